@@ -1,6 +1,13 @@
-"""Raft as a pure function of its inputs, with mosaik's membership (``docs/explanation/consensus.md``).
+"""Raft with automatic membership, as a deterministic state machine.
 
-No clock, no chance of its own, no I/O: time, randomness and messages are arguments.
+This package reads no clock, draws no randomness of its own and performs no I/O. A driver passes
+inputs and the time to `Consensus.step`, and carries out the `Effects` that it returns.
+
+* `step`: the entry point, which sequences everything else.
+* `raft`: elections, log replication, reads and leadership transfer, as in Ongaro's thesis.
+* `membership`: bootstrap, joining, leaving and configuration changes.
+* `faults`: recovery from a corrupt log tail, a rolled-back store, and the loss of volatile voters.
+* `state`: the data that these modules operate on.
 """
 
 from mosaik.consensus.effects import (

@@ -1,4 +1,4 @@
-"""Everything a replica can want from the world. The driver carries these out; it decides nothing."""
+"""The outputs of `Consensus.step`. The driver carries them out and makes no protocol decisions itself."""
 
 from __future__ import annotations
 
@@ -28,26 +28,26 @@ __all__ = [
 ]
 
 
-#: The reason of a `Refused` that protects a history from ending by accident.
+#: The reason with which a `Leave` is refused if it would end the cluster by accident.
 LAST_VOTER: Final = "it is the last voter"
 
 
 class Persist(msgspec.Struct, frozen=True, gc=False):
-    """Commit this batch, then say `Persisted` with the sequence. At most one is outstanding."""
+    """A request to write a batch durably and then pass `Persisted`. At most one is in flight."""
 
     sequence: int
     batch: WriteBatch[Any]
 
 
 class Outgoing(msgspec.Struct, frozen=True, gc=False):
-    """Send this over the bond with ``peer``; drop it if there is none."""
+    """A message to send over the bond with `peer`. It is dropped if there is no such bond."""
 
     peer: bytes
     envelope: Envelope
 
 
 class Fetch(msgspec.Struct, frozen=True, gc=False):
-    """Read entries ``first`` to ``last`` (at most ``limit`` bytes of them) and say `Fetched`."""
+    """A request to read the entries from `first` to `last`, up to `limit` bytes, and then pass `Fetched`."""
 
     first: int
     last: int
@@ -55,8 +55,11 @@ class Fetch(msgspec.Struct, frozen=True, gc=False):
 
 
 class Accepted(msgspec.Struct, frozen=True, gc=False):
-    """The commands of ``token`` were appended at ``first`` and after, in ``term``. If an entry of
-    another term is ever committed at one of these indices, that command is certainly not done."""
+    """The result of a `Submit`: `count` commands were appended in `term`, starting at index `first`.
+
+    They are not committed yet. If an entry of another term is committed at a command's index, that
+    command was certainly not applied.
+    """
 
     token: int
     first: int
@@ -65,7 +68,7 @@ class Accepted(msgspec.Struct, frozen=True, gc=False):
 
 
 class Refused(msgspec.Struct, frozen=True, gc=False):
-    """What ``token`` asked for was certainly not done, and ``leader``, if known, may do it."""
+    """The result of a request that was certainly not carried out. It may be retried at `leader`, if known."""
 
     token: int
     leader: Replica | None
@@ -73,20 +76,22 @@ class Refused(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReadReady(msgspec.Struct, frozen=True, gc=False):
-    """A read answered from a state that has applied ``index`` is linearizable."""
+    """The result of a `ReadRequest`: the read is linearizable on any state machine that has applied
+    `index`.
+    """
 
     token: int
     index: int
 
 
 class Done(msgspec.Struct, frozen=True, gc=False):
-    """The transfer, leave or removal of ``token`` has taken effect."""
+    """The result of a `TransferLeadership` or `Leave` that has taken effect."""
 
     token: int
 
 
 class EventKind(StrEnum):
-    """What an operator or an application wants to hear of."""
+    """The kinds of events that are reported to the operator and the application."""
 
     BOOTSTRAPPED = "bootstrapped"
     JOINED = "joined"
@@ -107,20 +112,21 @@ class EventKind(StrEnum):
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
-    """Something worth a log line, a metric, or somebody's ``when()``."""
+    """An event for a log line, a metric or a `when()` condition."""
 
     kind: EventKind
     detail: str = ""
 
 
 class BootstrapProgress(msgspec.Struct, frozen=True):
-    """Where a replica without a log stands with bootstrapping.
+    """What an uninitialized replica is waiting for before it bootstraps.
 
     Attributes:
-        met: the replicas that could be initial voters, this one included.
-        expected: the largest ``bootstrap_expect`` among the nodes without a log.
-        may_join: a bonded peer has a log, or has not said yet whether it has one.
-        mixed: durable and volatile replicas have met; only the durable ones can be initial voters.
+        candidates: The number of replicas that could be initial voters, including this one.
+        expected: The largest `bootstrap_expect` among the nodes without a log.
+        may_join: A bonded peer has a log, or has not yet said whether it has one.
+        mixed: Both durable and volatile replicas are present. Only the durable ones can be initial
+            voters.
     """
 
     candidates: int
@@ -130,26 +136,28 @@ class BootstrapProgress(msgspec.Struct, frozen=True):
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):
-    """What a replica shows of itself after a step.
+    """The observable state of a replica after a step.
 
     Attributes:
-        term: the current term.
-        leader: who leads, as far as it knows.
-        leading: whether that is itself.
-        commit: the commit index.
-        applicable: entries up to here are committed and durable here, and may be applied.
-        last: the last index of its log.
-        last_term: the term of that entry.
-        history: the history it is bound to.
-        founded: that history may take commands.
-        online: it leads, or follows a leader whose log its own continues.
-        configuration: the newest configuration in its log.
-        role: follower, pre-candidate, candidate or leader.
-        lost: a majority of the volatile history forgot; writes are refused for good.
-        quarantined: this store was rolled back; it takes no part any more.
-        catch_up_index: covers all that was committed when it met the leader; 0 until that is known.
-        voter: it is a voter of the newest configuration that it knows to be committed.
-        waiting: None once the replica is bound to a history.
+        term: The current term.
+        leader: The leader, if known.
+        is_leader: This replica is the leader.
+        commit_index: The highest index known to be committed.
+        applicable_index: The highest index that is committed and durable here, and so may be
+            applied.
+        last_index: The index of the last entry in the log.
+        last_term: The term of that entry.
+        cluster_id: The cluster that the replica is bound to; empty while it is uninitialized.
+        bootstrapped: The cluster's bootstrap is committed, so it may accept commands.
+        online: This replica is the leader, or follows a leader whose log matches its own.
+        configuration: The newest configuration in the log, committed or not.
+        role: `follower`, `pre-candidate`, `candidate` or `leader`.
+        lost: A majority of the voters was volatile and lost the log. Writes are refused.
+        quarantined: This store was rolled back and no longer takes part.
+        catch_up_index: An index that covers everything committed when this replica first heard from
+            the current leader; 0 until it is known.
+        is_voter: This replica is a voter in the newest configuration known to be committed.
+        bootstrap_progress: What an uninitialized replica is waiting for; otherwise None.
     """
 
     term: int
@@ -172,17 +180,18 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Effects(msgspec.Struct, kw_only=True):
-    """What one step asks for.
+    """What the driver must do after a step.
 
     Attributes:
-        write: one batch, or nothing.
-        send: messages that may go now, in order. Those that wait for a write are held back inside.
-        fetch: entries wanted from the store.
-        answers: to what tokens asked.
-        events: for people.
-        deadline: step again at this time at the latest, with or without inputs.
-        restart: the replica has ended its life in a history (dissolved, lost, left): whoever applied
-            its entries starts from an empty machine.
+        write: A batch to write, if any.
+        send: Messages to send now, in order. Messages that depend on a write are returned by a
+            later step.
+        fetch: Entries to read from the store.
+        results: The results of local callers' requests.
+        events: Events to report.
+        deadline: The latest monotonic time, in seconds, for the next step, even without inputs.
+        reset_machine: The replica has erased its log. The state machine must start again from
+            empty.
     """
 
     write: Persist | None = None

@@ -1,4 +1,8 @@
-"""Everything that can happen to a replica. `mosaik.consensus.step` takes these and nothing else."""
+"""The inputs of `Consensus.step`, and the state that a replica starts from.
+
+A request of a local caller carries a `token` of the driver's choice. Its result carries the same
+token.
+"""
 
 from __future__ import annotations
 
@@ -30,18 +34,21 @@ __all__ = [
 
 
 class RecoveredState(msgspec.Struct, frozen=True, kw_only=True):
-    """What the store held when it was opened; where a replica starts from.
+    """The contents of a replica's store when it was opened.
 
     Attributes:
-        peer: this node's id.
-        hard_state: as it was last written; its ``store`` is set.
-        anchor: where the log begins.
-        tail: where it ends.
-        term_starts: ``(first index, term)`` of each run of equal terms.
-        configurations: ``(index, configuration)`` of the entries that ``hard_state.configs`` names.
-        newest: some of the newest entries, ending at ``tail``: one at least, if there are any.
-        suspect: the last index of a damaged tail beyond ``tail``; 0 without one.
-        suspect_term: no acknowledged entry of that tail was of a higher term.
+        peer: This node's peer id.
+        hard_state: The hard state as last written. Its `store` must be set.
+        last_pruned: The entry just before the first one in the log.
+        last_id: The last readable entry.
+        term_starts: `(first index, term)` for each term in the log.
+        configurations: `(index, configuration)` for the entries that `hard_state.configs` refers
+            to.
+        recent_entries: The last entries, ending at `last_id`. At least one, unless the log is
+            empty.
+        suspect: The last index of a suspect tail, which is a run of unreadable entries after
+            `last_id`; 0 if there is none.
+        suspect_term: An upper bound on the terms of the acknowledged entries in that tail.
     """
 
     peer: bytes
@@ -56,44 +63,46 @@ class RecoveredState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Received(msgspec.Struct, frozen=True, gc=False):
-    """A message arrived over the bond of ``envelope.sender.peer`` (the driver has checked that)."""
+    """A message from a peer. The driver has checked that it came over the bond with
+    `envelope.sender.peer`.
+    """
 
     envelope: Envelope
 
 
 class Submit(msgspec.Struct, frozen=True, gc=False):
-    """Commands to append, in order and without others between them; answered by `Accepted` or
-    `Refused` with the same token."""
+    """Commands to append consecutively and in order. The result is `Accepted` or `Refused`."""
 
     token: int
     payloads: Sequence[bytes]
 
 
 class Persisted(msgspec.Struct, frozen=True, gc=False):
-    """The write of this sequence is durable."""
+    """The completion of the `Persist` with this sequence number: its batch is durable."""
 
     sequence: int
 
 
 class Fetched(msgspec.Struct, frozen=True, gc=False):
-    """Answers a `Fetch`: entries from ``first`` on; none when they are gone."""
+    """The result of a `Fetch`: the entries from index `first` on. Empty if the store no longer has them."""
 
     first: int
     entries: Sequence[Entry[Any]]
 
 
 class Bonded(msgspec.Struct, frozen=True):
-    """A peer can be spoken to."""
+    """A new bond with a peer."""
 
     peer: bytes
 
 
 class Unbonded(msgspec.Struct, frozen=True):
-    """A peer cannot be spoken to any more.
+    """The end of the bond with a peer.
 
     Attributes:
-        died: its side of the connection was closed, as a dying process's is; not a time-out.
-        goodbye: it announced that it closes the group.
+        died: The peer's side closed the connection, as happens when its process dies. False for a
+            timeout.
+        goodbye: The peer announced that it was closing the group.
     """
 
     peer: bytes
@@ -102,12 +111,14 @@ class Unbonded(msgspec.Struct, frozen=True):
 
 
 class InTransit(msgspec.Struct, frozen=True):
-    """A part of a long message has just arrived, and what else was said waits behind it. That is no silence,
-    after which a leader would have to go; the next one would send the same again.
+    """Progress on a large message, which delays all messages behind it on the same bond.
+
+    It counts as a sign that the peer is alive. Otherwise the leader would be replaced, and the next
+    leader would send the same message again.
 
     Attributes:
-        peer: who sends it, or who receives it from us.
-        sends: the former.
+        peer: The other end of the bond.
+        inbound: True if the peer is sending the message, False if it is receiving it.
     """
 
     peer: bytes
@@ -115,20 +126,26 @@ class InTransit(msgspec.Struct, frozen=True):
 
 
 class ReadRequest(msgspec.Struct, frozen=True, gc=False):
-    """Asks for an index at which a read is linearizable; answered by `ReadReady` or `Refused`."""
+    """A request for an index at which a read is linearizable. The result is `ReadReady` or `Refused`."""
 
     token: int
 
 
 class TransferLeadership(msgspec.Struct, frozen=True):
-    """Hand leadership over, to ``peer`` or to the most advanced voter."""
+    """A request to transfer leadership to `peer`, or to the best voter. The result is `Done` or `Refused`."""
 
     token: int
     peer: bytes | None = None
 
 
 class Leave(msgspec.Struct, frozen=True):
-    """Remove ``replica_of`` (this replica, when None) from the configuration for good."""
+    """A request to remove a member permanently. The result is `Done` or `Refused`.
+
+    Attributes:
+        peer: The peer whose replica is removed; None for this replica.
+        end_cluster: Allow this replica to leave even if it is the last voter, which ends the
+            cluster.
+    """
 
     token: int
     peer: bytes | None = None
@@ -136,11 +153,12 @@ class Leave(msgspec.Struct, frozen=True):
 
 
 class BootstrapGate(msgspec.Struct, frozen=True):
-    """What the driver knows against bootstrapping. It holds until the next `BootstrapGate`.
+    """The driver's restrictions on bootstrapping. They apply until the next `BootstrapGate`.
 
     Attributes:
-        closed: a peer without a bond may run this group; neither propose nor accept a bootstrap.
-        isolated: no bootstrap address has answered; do not bootstrap alone.
+        closed: An unbonded peer may be running this group, so neither propose nor accept a
+            bootstrap.
+        isolated: No bootstrap address has answered, so do not bootstrap alone.
     """
 
     closed: bool = False

@@ -1,8 +1,9 @@
-"""What replicas say to each other. The meaning of each message is in ``docs/explanation/membership.md`` and in
-Ongaro's thesis, whose names these are.
+"""The messages between replicas. Section numbers refer to Ongaro's thesis.
 
-Every message travels in an `Envelope` that names the history it is about and the exact replica it is
-for. Terms of different histories are not comparable, so a receiver looks at nothing else first.
+Every message travels in an `Envelope` that names the sender's cluster and the exact replica that it
+is for. Terms of different clusters are not comparable, so the receiver checks the envelope first.
+
+Messages are encoded by tag and field position. Never renumber a tag or reorder fields.
 """
 
 from __future__ import annotations
@@ -48,12 +49,13 @@ __all__ = [
 ]
 
 
-#: The id of a history, where none other will do: an empty one would sort below all others.
+#: A cluster id that must not be empty. An empty one would sort below all others and win every
+#: tie-break.
 ClusterId = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 
 
 class Phase(IntEnum):
-    """Where a replica stands towards histories."""
+    """A replica's relation to a cluster: none, a bootstrap in progress, or bound to a bootstrapped one."""
 
     UNINITIALIZED = 0
     BOOTSTRAPPING = 1
@@ -61,7 +63,7 @@ class Phase(IntEnum):
 
 
 class CommandStatus(IntEnum):
-    """Whether a history holds client commands: none, only uncommitted ones, or committed ones."""
+    """Whether a log has client commands: none, only uncommitted ones, or committed ones."""
 
     NONE = 0
     UNCOMMITTED = 1
@@ -69,7 +71,7 @@ class CommandStatus(IntEnum):
 
 
 class Vote(IntEnum):
-    """A voter's answer. ``ABSTAINED`` says why it could not grant; it counts as a refusal."""
+    """A voter's decision. A voter with a suspect tail replies `ABSTAINED`, which counts as a denial."""
 
     DENIED = 0
     GRANTED = 1
@@ -77,17 +79,27 @@ class Vote(IntEnum):
 
 
 class Body(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """The base of every message."""
+    """The base class of all messages."""
 
 
 class Status(Body, frozen=True, tag=1):
-    """What a replica says of itself: at bonding, on change, and with each refusal.
+    """A replica's description of itself, sent on a new bond, on a change, on request and with
+    rejections.
 
-    ``bootstrapped`` means that the founding is committed, as far as this replica knows. ``asks`` is a nonce that
-    the receiver sends back as ``echo``: its status is then newer than the question. ``quarantined`` says
-    that the replica takes no part any more. ``damaged`` is the first index of a damaged tail, which ends at
-    ``last``; 0 without one. ``bootstrap_expect`` is the replica's own setting. ``departed`` are the members
-    that said goodbye and have not connected since.
+    Attributes:
+        last: The position of its last entry, including a suspect tail.
+        bootstrapped: It knows that its cluster's bootstrap is committed.
+        has_commands: It knows of a committed command.
+        member: It is in its own newest configuration.
+        abandoned: `(cluster id, successor)` for the abandoned clusters that its store belonged to.
+        lost: It has concluded that a majority of its cluster's voters lost the log.
+        nonce: If not 0, the receiver replies with its own status and this value as `echo`.
+        echo: The nonce of the request that this status replies to. It proves that the status is
+            newer.
+        quarantined: Its store was rolled back and no longer takes part.
+        first_corrupt: The first index of its suspect tail; 0 if there is none.
+        bootstrap_expect: Its own setting.
+        departed: The members that said goodbye and have not reconnected.
     """
 
     phase: Phase
@@ -111,14 +123,18 @@ class Status(Body, frozen=True, tag=1):
 
 
 class BootstrapRequest(Body, frozen=True, tag=2):
-    """Asks a founder to accept an attempt, or to say that it never will."""
+    """A request to an initial voter to accept a proposal or, with `cancel`, to promise that it never will."""
 
     proposal: BootstrapProposal
     cancel: bool = False
 
 
 class BootstrapVerdict(IntEnum):
-    """A founder's answer to a proposal: ``DEAD`` is a proof, ``BUSY`` decides nothing."""
+    """An initial voter's decision on a proposal.
+
+    `REJECTED` proves that the proposal can never succeed. `ABANDONED` means that its cluster was
+    abandoned. `BUSY` decides nothing.
+    """
 
     ACCEPTED = 0
     REJECTED = 1
@@ -127,7 +143,7 @@ class BootstrapVerdict(IntEnum):
 
 
 class BootstrapReply(Body, frozen=True, tag=3):
-    """A founder's answer; ``ACCEPTED`` is its vote for the proposer in term 1 as well."""
+    """An initial voter's reply. `ACCEPTED` is also its vote for the proposer in term 1."""
 
     cluster_id: ClusterId
     verdict: BootstrapVerdict
@@ -135,10 +151,13 @@ class BootstrapReply(Body, frozen=True, tag=3):
 
 
 class RequestVote(Body, frozen=True, tag=4):
-    """RequestVote (§3.4), or a pre-vote (§9.6) that changes nobody's term.
+    """A request for a vote (§3.4), or for a pre-vote (§9.6), which changes no replica's term.
 
-    ``forced`` marks a candidate told to stand by its leader: leader stickiness does not apply (§3.10).
-    ``led`` is the last term that this process has led, and so holds whole; 0 if there is none.
+    Attributes:
+        last: The position of the candidate's last entry.
+        forced: The leader wants this election, so leader stickiness does not apply (§3.10).
+        last_led_term: The last term that the candidate's process has led, and whose entries it
+            therefore has in full; 0 if none.
     """
 
     term: Count
@@ -149,9 +168,11 @@ class RequestVote(Body, frozen=True, tag=4):
 
 
 class RequestVoteReply(Body, frozen=True, tag=5):
-    """A voter's answer. A granted pre-vote speaks of the term asked about, all else of the voter's.
+    """A voter's reply.
 
-    ``wall_ms`` is the voter's wall clock, see `mosaik.consensus.state.log_time`.
+    Attributes:
+        term: The voter's term. For a granted pre-vote, the term that was asked about.
+        wall_ms: The voter's wall clock; see `mosaik.consensus.state.log_time`.
     """
 
     term: Count
@@ -162,10 +183,16 @@ class RequestVoteReply(Body, frozen=True, tag=5):
 
 
 class AppendEntries(Body, frozen=True, tag=6):
-    """AppendEntries (§3.5). ``entries`` is the concatenation of sealed entries.
+    """Entries or a heartbeat from the leader (§3.5).
 
-    ``round`` echoes in the reply, so that a leader knows which of its rounds a follower confirmed
-    (check-quorum §6.2, ReadIndex §6.4). ``time_ms`` is the leader's log time.
+    Attributes:
+        prev_log: The term, index and checksum of the entry before `entries`.
+        entries: The encoded entries, concatenated.
+        round: The leader's current round. The reply echoes it, which confirms leadership for reads
+            (§6.4).
+        acked_positions: The highest position that each member has acknowledged. Sent only without
+            entries.
+        time_ms: The leader's log time.
     """
 
     term: Count
@@ -178,10 +205,14 @@ class AppendEntries(Body, frozen=True, tag=6):
 
 
 class AppendEntriesReply(Body, frozen=True, tag=7):
-    """``match`` is durable at the follower. After a refusal ``hint`` is where to try next.
+    """A follower's reply to `AppendEntries`.
 
-    A replica with a suspect tail is sent entries like any other, but what it holds is not ``counted``.
-    ``wall_ms`` is the follower's wall clock; a refusal carries none.
+    Attributes:
+        match_index: The highest index that is durable at the follower and matches the leader's log.
+        hint: After a rejection, where the leader should retry.
+        counted: False while the follower has a suspect tail. Its copy must not count towards a
+            quorum.
+        wall_ms: The follower's wall clock; 0 in a rejection.
     """
 
     term: Count
@@ -194,7 +225,7 @@ class AppendEntriesReply(Body, frozen=True, tag=7):
 
 
 class InstallSnapshot(Body, frozen=True, tag=8):
-    """One chunk of a snapshot (§5). The state transfer that sends it is not built yet."""
+    """One chunk of a snapshot (§5). Reserved: snapshot transfer is not implemented yet."""
 
     term: Count
     last_pruned: LogId
@@ -204,26 +235,26 @@ class InstallSnapshot(Body, frozen=True, tag=8):
 
 
 class InstallSnapshotReply(Body, frozen=True, tag=9):
-    """How much of a snapshot has arrived."""
+    """The number of snapshot bytes received. Reserved, like `InstallSnapshot`."""
 
     term: Count
     offset: Count
 
 
 class TimeoutNow(Body, frozen=True, tag=10):
-    """Stand for election at once (§3.10)."""
+    """The leader's request that the transfer target campaign at once (§3.10)."""
 
     term: Count
 
 
 class ReadIndex(Body, frozen=True, tag=11):
-    """Asks the leader for an index at which a read is linearizable (§6.4)."""
+    """A follower's request for an index at which a read is linearizable (§6.4)."""
 
     nonce: int
 
 
 class ReadIndexReply(Body, frozen=True, tag=12):
-    """``index`` 0 means: not the leader; try the hint."""
+    """The read index. If it is 0, the sender is not the leader and `leader` is a hint."""
 
     nonce: int
     index: Count
@@ -231,8 +262,12 @@ class ReadIndexReply(Body, frozen=True, tag=12):
 
 
 class ClusterInfo(Body, frozen=True, tag=13):
-    """From a leader to the leader of another history. ``confirmed``: by a quorum, just now.
-    ``volatile``: the kind of its group."""
+    """A leader's description of its cluster, for the leader of another cluster of the same group.
+
+    Attributes:
+        confirmed: A quorum has just confirmed the sender's leadership.
+        volatile: The cluster was bootstrapped by volatile replicas.
+    """
 
     cluster_id: ClusterId
     term: Count
@@ -243,17 +278,17 @@ class ClusterInfo(Body, frozen=True, tag=13):
 
 
 class JoinRequest(Body, frozen=True, tag=14):
-    """A replica bound to this history asks to be a learner in it."""
+    """A request to be added as a learner, from a replica that is bound to this cluster."""
 
     member: Member
 
 
-#: The reason of a `JoinReply` that a leader sends unasked to a replica that it has removed.
+#: The reason in the `JoinReply` that a leader sends, unasked, to a replica that it has removed.
 NOT_A_MEMBER: Final = "not a member"
 
 
 class JoinReply(Body, frozen=True, tag=15):
-    """``index`` of the configuration entry that admits; 0 with a hint or a reason."""
+    """The index of a configuration that includes the replica, or 0 with a leader hint and a reason."""
 
     index: Count
     leader: Replica | None = None
@@ -261,13 +296,13 @@ class JoinReply(Body, frozen=True, tag=15):
 
 
 class LeaveRequest(Body, frozen=True, tag=16):
-    """Asks the leader to remove a replica, the sender or a third one."""
+    """A request that the leader remove a replica: the sender or another member."""
 
     replica: Replica
 
 
 class LeaveReply(Body, frozen=True, tag=17):
-    """``index`` of the configuration entry without ``replica``; 0 with a hint or a reason."""
+    """The index of a configuration without `replica`, or 0 with a leader hint and a reason."""
 
     replica: Replica
     index: Count
@@ -276,14 +311,14 @@ class LeaveReply(Body, frozen=True, tag=17):
 
 
 class RolledBack(Body, frozen=True, tag=18):
-    """Tells a replica that its store claims less than it once showed: what it acknowledged, and its life."""
+    """A claim that the receiver's store was rolled back, with the position and incarnation it once had."""
 
     acked: Cursor
     incarnation: Count
 
 
 class AbandonedNotice(Body, frozen=True, tag=19):
-    """``cluster_id`` was dissolved; ``into`` names where its members go, empty for nowhere."""
+    """A notice that a cluster was abandoned. Its members move to `successor`, unless that is empty."""
 
     cluster_id: ClusterId
     successor: bytes
@@ -313,7 +348,7 @@ AnyBody = (
 
 
 class Target(NamedTuple):
-    """The store and life a message is for; empty for whoever this peer is now."""
+    """The store and incarnation that a message is for. An empty store means any replica of the peer."""
 
     store: bytes
     incarnation: Count
@@ -323,10 +358,10 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A message between two replicas of one group.
 
     Attributes:
-        history: the history it speaks of; empty when the sender is pristine.
-        sender: who says it; ``sender.peer`` must be the link's authenticated peer.
-        target: whom it is for.
-        body: what is said.
+        cluster_id: The sender's cluster; empty if the sender is uninitialized.
+        sender: The sending replica. `sender.peer` must be the bond's authenticated peer.
+        target: The receiving replica.
+        body: The message.
     """
 
     cluster_id: bytes
@@ -335,7 +370,7 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     body: AnyBody
 
 
-#: How large an encoded envelope may be: one entry of the largest size, or a window of small ones.
+#: The maximum size of an encoded envelope in bytes. It fits one entry of the maximum size.
 MAX_ENVELOPE: Final = 18 * 1024 * 1024
 
 envelope_codec: Codec[Envelope] = Codec(Envelope, limit=MAX_ENVELOPE)

@@ -1,4 +1,4 @@
-"""The numbers a replica runs by. Times are seconds."""
+"""The timeouts and limits of a replica."""
 
 from __future__ import annotations
 
@@ -8,28 +8,34 @@ __all__ = ["Parameters"]
 
 
 class Parameters(msgspec.Struct, frozen=True, kw_only=True):
-    """What one replica is told when it starts.
+    """The settings that a replica starts with. Times are in seconds.
 
     Attributes:
-        group: the group's id.
-        heartbeat_interval: how often a leader speaks when it has nothing to say.
-        election_timeout: the shortest silence after which a voter stands.
-        election_timeout_jitter: a uniform addition to it, drawn anew each time.
-        bootstrap_delay: how long a pristine replica listens before it proposes a history.
-        bootstrap_expect: how many must meet before a history begins, unless a neighbour asks for more.
-        max_voters: promotion stops here. Used only while the log holds no value; see `Core.settings`.
-        dead_voter_timeout: a silence after which a voter gives its place to a learner.
-        reluctance: multiplies this replica's own election timers and its bootstrap delay; 1 is normal.
-        observer: it never becomes a voter.
-        volatile: its store does not outlive its process.
-        reset_on_state_loss: on a lost volatile history, start over instead of blocking. Used only while the
-            log holds no value.
-        window: unacknowledged AppendEntries messages a follower may have in flight.
-        message_bytes: sealed bytes in one AppendEntries, unless one entry is larger.
-        write_bytes: sealed bytes in one write, unless one entry is larger. Whoever prepares a write keeps the
-            interpreter for that long, and with it the event loop.
-        tail_entries: how many of the newest entries are kept in memory.
-        tail_bytes: and how many bytes of them.
+        group: The group id.
+        heartbeat_interval: The time between the leader's heartbeats.
+        election_timeout: The minimum time without a leader after which a voter campaigns.
+        election_timeout_jitter: The maximum of the uniformly random time that is added to each
+            timeout.
+        bootstrap_delay: How long an uninitialized replica looks for a cluster before it proposes
+            one.
+        bootstrap_expect: The minimum number of initial voters. A peer's larger value takes
+            precedence.
+        max_voters: The maximum number of voters. Used only while the log has no settings.
+        dead_voter_timeout: How long a voter may be silent before it is replaced.
+        reluctance: A factor on this replica's election timeout and bootstrap delay. A value above 1
+            makes it less likely to lead.
+        observer: This replica never becomes a voter.
+        volatile: This replica's store is lost when its process ends.
+        reset_on_state_loss: If a majority of volatile voters loses the log, start over instead of
+            refusing writes. Used only while the log has no settings.
+        window: The maximum number of unacknowledged AppendEntries messages per follower.
+        message_bytes: The maximum bytes of entries in one AppendEntries, unless a single entry is
+            larger.
+        write_bytes: The maximum bytes of entries in one write, unless a single entry is larger.
+            Preparing a write holds the interpreter lock, so this bounds how long the event loop
+            stalls.
+        tail_entries: The number of recent entries kept in memory.
+        tail_bytes: The total size of the recent entries kept in memory.
     """
 
     group: bytes
@@ -52,10 +58,10 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def bootstrap_timeout(self) -> float:
-        """How long an attempt or a join may take before it is given up."""
+        """How long a bootstrap proposal or a join may take before it is given up."""
         return max(self.bootstrap_delay, 2 * self.election_timeout)
 
     @property
     def own_bootstrap_delay(self) -> float:
-        """The bootstrap delay of this replica: longer if it is reluctant to lead."""
+        """This replica's bootstrap delay, scaled by its reluctance."""
         return self.bootstrap_delay * self.reluctance

@@ -1,18 +1,22 @@
-"""The one door of consensus: inputs and the time go in, effects come out.
+"""The entry point of consensus: inputs and the time go in, and effects come out.
 
 Theory of operation
 -------------------
-`Consensus.step` handles each input in order, then lets the timers run, then does once what the inputs
-together made necessary: commit, read rounds, sending, one write. A driver therefore collects what
-arrived in one turn of its loop and steps once.
+`Consensus.step` has three phases. It handles each input in order. It runs the timers. It then does, once, the
+work that the inputs made necessary together: committing, starting a read round, replicating and writing. A
+driver should therefore collect everything that arrived in one iteration of its loop and step once.
 
-A message passes these checks before anybody looks at what it says:
+This module also does all sequencing between the packages. `raft` returns what happened (an election was won,
+the commit index advanced, a heartbeat was sent), and the functions here pass that on to `membership` and
+`faults`.
 
-1. a quarantined store answers with its status only;
-2. a message for another store or life of this peer is answered with our status;
-3. a Raft message of another history is answered with our status, and **its term is not read**: terms
-   of different histories are not comparable. If that history was dissolved, the answer says so;
-4. a status below what its sender once acknowledged is answered with ``RolledBack``.
+A `Status` is always accepted. Any other message must pass these checks before its handler sees it:
+
+* A quarantined replica replies only with its status.
+* A message for another store or incarnation of this peer is answered with a status.
+* A Raft message from another cluster is answered with a status. **Its term is not read**, because terms of
+  different clusters are not comparable. If that cluster was abandoned, the reply says so.
+* A Raft message from a replica that seems to have been rolled back is answered with `RolledBack`.
 """
 
 from __future__ import annotations
@@ -22,10 +26,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, assert_never
 
 from mosaik.consensus import messages
-from mosaik.consensus.effects import Accepted, Effects, EventKind, Refused, View
-from mosaik.consensus.faults import corrupt_tail as suspect
-from mosaik.consensus.faults import rollback as acked_positions
-from mosaik.consensus.faults import volatile as lost
+from mosaik.consensus.effects import Effects, EventKind, View
+from mosaik.consensus.faults import corrupt_tail, rollback, volatile
 from mosaik.consensus.inputs import (
     Bonded,
     BootstrapGate,
@@ -41,29 +43,34 @@ from mosaik.consensus.inputs import (
     TransferLeadership,
     Unbonded,
 )
-from mosaik.consensus.membership import bootstrap as genesis
-from mosaik.consensus.membership import durability
-from mosaik.consensus.membership import join as joining
-from mosaik.consensus.membership import leave as leaving
-from mosaik.consensus.membership import merge as histories
-from mosaik.consensus.membership import reconfigure as changes
-from mosaik.consensus.messages import AbandonedNotice, Envelope, Status, Target
+from mosaik.consensus.membership import (
+    bootstrap,
+    departures,
+    durability,
+    join,
+    leave,
+    merge,
+    reconfigure,
+)
+from mosaik.consensus.messages import Envelope, Status, Target
 from mosaik.consensus.parameters import Parameters
-from mosaik.consensus.raft import election, readiness
-from mosaik.consensus.raft import follower as following
-from mosaik.consensus.raft import leader as replication
-from mosaik.consensus.raft import read_index as reads
-from mosaik.consensus.state import departures
-from mosaik.consensus.state.core import GREETING, Core, status_of
-from mosaik.consensus.state.peers import Neighbour
-from mosaik.errors import CodecError
-from mosaik.primitives.entry import Entry, EntryKind
+from mosaik.consensus.raft import (
+    election,
+    follower,
+    leader,
+    proposals,
+    read_index,
+    readiness,
+    transfer,
+)
+from mosaik.consensus.state.core import ANY_STATUS, Core
+from mosaik.primitives.entry import Entry
 from mosaik.primitives.membership import Replica
 
 __all__ = ["Consensus"]
 
-#: Messages that speak within one history.
-RAFT: Final = (
+#: The messages that are meaningful only within one cluster.
+_CLUSTER_MESSAGES: Final = (
     messages.RequestVote,
     messages.RequestVoteReply,
     messages.AppendEntries,
@@ -77,35 +84,18 @@ RAFT: Final = (
     messages.LeaveRequest,
 )
 
-#: Who handles what. Looked up by the exact type, so that each message costs one dictionary access.
-_HANDLERS: Final[dict[type, Callable[[Core, Replica, Any], None]]] = {
-    messages.BootstrapRequest: genesis.on_propose,
-    messages.BootstrapReply: genesis.on_propose_reply,
-    messages.RequestVote: election.on_vote_request,
-    messages.RequestVoteReply: election.on_vote_reply,
-    messages.AppendEntries: following.on_append_entries,
-    messages.AppendEntriesReply: replication.on_append_reply,
-    messages.TimeoutNow: election.on_timeout_now,
-    messages.ReadIndex: reads.on_read_index,
-    messages.ReadIndexReply: reads.on_read_index_reply,
-    messages.ClusterInfo: histories.on_cluster_info,
-    messages.JoinRequest: changes.on_join_request,
-    messages.JoinReply: joining.on_join_reply,
-    messages.LeaveRequest: changes.on_leave_request,
-    messages.LeaveReply: leaving.on_leave_reply,
-    messages.RolledBack: acked_positions.on_rolled_back,
-    messages.AbandonedNotice: histories.on_abandoned,
-}
-
 
 class Consensus:
-    """One replica of one group, as a function of its inputs.
+    """One replica of one group, as a deterministic function of its inputs.
 
     Args:
-        parameters: the numbers it runs by.
-        recovered: what its store holds.
-        rng: the only source of chance.
-        now: a monotonic time in seconds; later calls never pass a lower one.
+        parameters: The replica's timeouts and limits.
+        recovered: The contents of its store.
+        rng: The only source of randomness.
+        now: The monotonic time in seconds. Later calls must not pass an earlier time.
+
+    Raises:
+        InternalError: ``recovered`` has no store id, or lacks the last entry of a non-empty log.
     """
 
     def __init__(
@@ -113,73 +103,79 @@ class Consensus:
     ) -> None:
         self._core = core = Core(parameters, recovered, rng, now)
         self._view: View | None = None
-        if core.suspect:
-            suspect.face(core, recovered)
-        if core.configuration.voters == (core.me,):
-            # Alone, there is nobody to wait for.
-            core.election_due = core.now
+        corrupt_tail.on_start(core, recovered)
+        if core.is_sole_voter:
+            core.set_election_timer(now)  # There can be no other leader to wait for.
 
     @property
     def view(self) -> View:
-        """What the replica shows of itself now."""
+        """The replica's observable state after the last step."""
         if self._view is None:
-            self._view = self._look()
+            self._view = _build_view(self._core)
         return self._view
-
-    def _look(self) -> View:
-        core = self._core
-        return View(
-            term=core.term,
-            leader=core.leader,
-            is_leader=core.is_leader,
-            commit_index=core.commit,
-            applicable_index=min(core.commit, core.log.stable),
-            last_index=core.log.last.index,
-            last_term=core.log.last.term,
-            cluster_id=core.cluster_id,
-            bootstrapped=0 < core.summary.bootstrapped <= core.commit,
-            online=core.is_leader or (core.online and core.leader is not None),
-            configuration=core.configuration,
-            role=core.standing.value,
-            lost=core.lost,
-            quarantined=core.quarantine,
-            catch_up_index=core.catch_up_index,
-            is_voter=readiness.is_committed_voter(core),
-            bootstrap_progress=genesis.waiting(core) if core.pristine else None,
-        )
 
     @property
     def replica(self) -> Replica:
-        """Who this replica is in its present life."""
+        """This replica's id. It changes when the replica erases its state."""
         return self._core.me
 
     def entries(self, first: int, last: int) -> list[Entry[Any]] | None:
-        """Entries from memory; None when some of them have left it and must be read from the store."""
+        """Return the entries from index ``first`` to ``last``, inclusive.
+
+        Returns:
+            The entries, or None if some are no longer in memory and must be read from the store.
+        """
         return self._core.log.entries(first, last)
 
     def step(self, inputs: Sequence[Input], now: float, wall_ms: int) -> Effects:
-        """Handles what happened and says what to do about it.
+        """Process inputs and expired timers.
 
         Args:
-            inputs: what happened since the last step, in order.
-            now: the monotonic time, seconds.
-            wall_ms: the wall clock, milliseconds since 1970; for log time only (`mosaik.consensus.state.log_time`).
+            inputs: What has happened since the last step, in order.
+            now: The monotonic time in seconds.
+            wall_ms: The wall clock in milliseconds since 1970. It is used only for the timestamps of entries.
+
+        Returns:
+            What the driver must do.
 
         Raises:
-            InternalError: an invariant is broken; the replica must not be stepped again.
+            InternalError: An invariant is broken. The replica must not be stepped again.
         """
         core = self._core
         self._view = None
-        core.now = now
-        core.wall_ms = max(wall_ms, 0)
-        core.clock.tick(now, core.wall_ms)
+        core.begin_step(now, wall_ms)
         for item in inputs:
             _handle(core, item)
         _run_timers(core)
         _conclude(core)
         effects = core.finish()
-        effects.deadline = _deadline(core)
+        effects.deadline = _next_deadline(core)
         return effects
+
+
+def _build_view(core: Core) -> View:
+    return View(
+        term=core.term,
+        leader=core.leader_id,
+        is_leader=core.is_leader,
+        commit_index=core.commit_index,
+        applicable_index=min(core.commit_index, core.log.stable),
+        last_index=core.log.last.index,
+        last_term=core.log.last.term,
+        cluster_id=core.cluster_id,
+        bootstrapped=0 < core.summary.bootstrapped <= core.commit_index,
+        online=core.is_leader or (core.follower.online and core.leader_id is not None),
+        configuration=core.configuration,
+        role=core.role.value,
+        lost=core.state_loss.cluster_lost,
+        quarantined=core.quarantined,
+        catch_up_index=core.readiness.catch_up_index,
+        is_voter=readiness.is_committed_voter(core),
+        bootstrap_progress=bootstrap.progress(core) if core.is_uninitialized else None,
+    )
+
+
+# -- inputs -----------------------------------------------------------------------------------------
 
 
 def _handle(core: Core, item: Input) -> None:
@@ -187,220 +183,283 @@ def _handle(core: Core, item: Input) -> None:
         case Received():
             _receive(core, item.envelope)
         case Submit():
-            _submit(core, item)
+            proposals.on_submit(core, item)
         case Persisted():
-            core.persisted(item.sequence)
-            following.acknowledge(core)
+            core.on_persisted(item.sequence)
+            corrupt_tail.check_repaired(core)
+            follower.acknowledge_persisted(core)
         case Fetched():
-            if core.dissolve_fetch and item.first == core.dissolve_fetch:
-                _dissolve_fetched(core, item)
-            replication.on_fetched(core, item)
+            merge.on_fetched(core, item)
+            leader.on_fetched(core, item)
         case Bonded():
-            core.neighbours[item.peer] = Neighbour(heard=core.now)
-            departures.on_bonded(core, item.peer)
-            # Asks, since a bond may be older than this core, and the other side has spoken on it long ago.
-            core.send_peer(item.peer, status_of(core, asks=GREETING))
-            _greet(core, item.peer)
+            _on_bonded(core, item.peer)
         case Unbonded():
-            core.neighbours.pop(item.peer, None)
-            if item.goodbye:
-                departures.on_goodbye(core, item.peer)
-            if item.died and core.leader is not None and core.leader.peer == item.peer:
-                election.leader_died(core)
+            _on_unbonded(core, item)
         case InTransit():
-            replication.on_busy(core, item.peer)
+            leader.on_in_transit(core, item.peer)
             if item.inbound:
-                following.on_busy(core, item.peer)
+                follower.on_in_transit(core, item.peer)
         case ReadRequest():
-            reads.on_read(core, item.token)
+            read_index.on_read(core, item.token)
         case TransferLeadership():
-            leaving.on_transfer(core, item)
+            transfer.on_transfer(core, item)
         case Leave():
-            leaving.on_leave(core, item)
+            leave.on_leave(core, item)
         case BootstrapGate():
-            genesis.on_gate(core, item)
+            bootstrap.on_gate(core, item)
         case _:
             assert_never(item)
 
 
-def _greet(core: Core, peer: bytes) -> None:
-    """A member that can be spoken to again is probed anew: what was under way is gone.
+def _on_bonded(core: Core, peer: bytes) -> None:
+    core.add_peer(peer)
+    departures.on_bonded(core, peer)
+    # Request the peer's status. The bond may be older than this core, so the peer may have sent it long ago.
+    core.send_to_peer(peer, core.status(nonce=ANY_STATUS))
+    leader.on_bonded(core, peer)
+    transfer.on_bonded(core, peer)
 
-    Of one that was away when this leader was elected nothing is known: it is sent the last entry, since as a
-    rule it lacks little.
-    """
-    for replica, progress in core.progress.items():
-        if replica.peer == peer:
-            progress.probe(progress.match + 1 if progress.match else core.log.last_index)
-            progress.fetching = 0
-            core.broadcast_due = True
-            core.failed_heirs.pop(replica, None)  # perhaps it only started again
+
+def _on_unbonded(core: Core, item: Unbonded) -> None:
+    core.remove_peer(item.peer)
+    if item.goodbye:
+        departures.on_goodbye(core, item.peer)
+    if item.died and core.leader_id is not None and core.leader_id.peer == item.peer:
+        follower.on_leader_lost(core)
+        election.on_leader_died(core)
+
+
+# -- messages ---------------------------------------------------------------------------------------
 
 
 def _receive(core: Core, envelope: Envelope) -> None:
     sender, body = envelope.sender, envelope.body
-    if sender.peer not in core.neighbours or sender.peer == core.me.peer:
+    if sender.peer not in core.peers or sender.peer == core.me.peer:
         return
     if isinstance(body, Status):
-        _on_status(core, envelope, body)
-        return
-    if core.quarantine:
-        # The status itself is what a peer objects to: answering that too would go on for ever.
-        if isinstance(body, messages.LeaveReply):
-            leaving.on_leave_reply(core, sender, body)
-        elif not isinstance(body, messages.RolledBack):
-            core.send_peer(sender.peer, status_of(core))
-        return
-    if envelope.target.store and envelope.target != Target(core.me.store, core.me.incarnation):
+        _on_status(core, sender, envelope.cluster_id, body)
+    elif core.quarantined:
+        _receive_in_quarantine(core, sender, body)
+    elif not _is_addressed_here(core, envelope.target):
         if isinstance(body, messages.BootstrapRequest):
-            # It cites an earlier life of this store: that is answered with a proof.
-            genesis.on_propose(core, sender, body)
+            # It may name an earlier incarnation of this store. The proposer needs the proof of that.
+            bootstrap.on_bootstrap_request(core, sender, body)
         else:
-            core.send_peer(sender.peer, status_of(core))
-        return
-    if isinstance(body, RAFT) and envelope.cluster_id != core.cluster_id:
-        into = core.abandoned.get(envelope.cluster_id)
-        if into is not None:
-            core.send_peer(sender.peer, AbandonedNotice(envelope.cluster_id, into))
-        core.send_peer(sender.peer, status_of(core))
-        return
-    leaves = isinstance(body, messages.LeaveRequest)
-    if isinstance(body, RAFT) and acked_positions.doubtful(core, sender) and not leaves:
-        # Nothing that it says is counted and nothing that it asks is granted, but to go: it may lack what it
-        # confirmed. It is wrong to doubt it if an old status came late; then it says so.
-        acked_positions.object_to(core, sender)
-        return
-    handler = _HANDLERS.get(type(body))
-    if handler is not None:
+            core.send_to_peer(sender.peer, core.status())
+    elif _is_from_other_cluster(core, envelope):
+        merge.notify_if_abandoned(core, sender.peer, envelope.cluster_id)
+        core.send_to_peer(sender.peer, core.status())
+    elif _is_from_suspected_replica(core, envelope):
+        rollback.challenge(core, sender)
+    elif (handler := _HANDLERS.get(type(body))) is not None:
         handler(core, sender, body)
+        _take_office_if_elected(core)
 
 
-def _on_status(core: Core, envelope: Envelope, status: Status) -> None:
-    neighbour = core.neighbours[envelope.sender.peer]
-    known = neighbour.replica
-    neighbour.status, neighbour.heard = status, core.now
-    neighbour.replica = envelope.sender
-    neighbour.cluster_id = envelope.cluster_id
-    neighbour.echo = status.echo or neighbour.echo
-    genesis.on_status(core, envelope.sender, status)
+def _receive_in_quarantine(core: Core, sender: Replica, body: messages.AnyBody) -> None:
+    if isinstance(body, messages.LeaveReply):
+        leave.on_leave_reply(core, sender, body)
+    elif not isinstance(body, messages.RolledBack):
+        # RolledBack is itself the reply to a status, so replying to it would loop.
+        core.send_to_peer(sender.peer, core.status())
+
+
+def _is_addressed_here(core: Core, target: Target) -> bool:
+    """Return True if a message is for this store and incarnation, or for any replica of this peer."""
+    return not target.store or target == (core.me.store, core.me.incarnation)
+
+
+def _is_from_other_cluster(core: Core, envelope: Envelope) -> bool:
+    return envelope.cluster_id != core.cluster_id and isinstance(envelope.body, _CLUSTER_MESSAGES)
+
+
+def _is_from_suspected_replica(core: Core, envelope: Envelope) -> bool:
+    """Return True if the sender may have lost what it acknowledged. It may then only request a removal."""
+    return (
+        rollback.is_suspected(core, envelope.sender)
+        and isinstance(envelope.body, _CLUSTER_MESSAGES)
+        and not isinstance(envelope.body, messages.LeaveRequest)
+    )
+
+
+def _on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) -> None:
+    previous = core.peers[sender.peer].replica
+    core.record_status(sender, cluster_id, status)
+    bootstrap.on_status(core, sender, status)
     if status.nonce:
-        core.send_peer(envelope.sender.peer, status_of(core, echo=status.nonce))
-    acked_positions.check(core, envelope.sender, status, envelope.cluster_id)
-    into = core.abandoned.get(envelope.cluster_id)
-    if into is not None:
-        core.send_peer(envelope.sender.peer, AbandonedNotice(envelope.cluster_id, into))
-    for cluster_id, onward in status.abandoned:
-        histories.on_abandoned(core, envelope.sender, AbandonedNotice(cluster_id, onward))
-    if core.attempt is not None and not core.bootstrapped and known != envelope.sender:
-        genesis.propose_to_all(core)
+        core.send_to_peer(sender.peer, core.status(echo=status.nonce))
+    rollback.on_status(core, sender, cluster_id, status)
+    merge.notify_if_abandoned(core, sender.peer, cluster_id)
+    for abandoned, successor in status.abandoned:
+        merge.on_abandoned_notice(core, sender, messages.AbandonedNotice(abandoned, successor))
+    if previous != sender:
+        bootstrap.on_new_replica(core)
     departures.on_status(core, status)
-    if known is None:
-        departures.on_return(core, envelope.sender, envelope.cluster_id, status)
-    lost.consider(core)
-    changes.next_change(core)  # whoever came back as somebody new may be gone again in a moment
+    if previous is None:
+        departures.on_return(core, sender, cluster_id, status)
+    volatile.on_status(core)
+    # Remove a superseded voter now. Its peer may disconnect again before the next heartbeat.
+    reconfigure.next_change(core)
 
 
-def _submit(core: Core, submit: Submit) -> None:
-    if not core.is_leader:
-        core.answer(Refused(submit.token, core.leader, "this replica does not lead"))
-    elif core.fenced:
-        core.answer(Refused(submit.token, None, "the history is being dissolved"))
-    elif not core.established or (
-        # An only voter leads at once. If its disk fails before it knows the term, the term comes again, and
-        # another command would stand where the first one was accepted.
-        core.configuration.voters == (core.me,) and not reads.term_is_committed(core)
-    ):
-        # A moment at most, or the attempt fails and with it everything that waits here.
-        core.submitted_early.append(submit)
-    elif core.transfer_target is not None:
-        core.answer(Refused(submit.token, None, "leadership is being handed over"))
+def _on_request_vote(core: Core, sender: Replica, request: messages.RequestVote) -> None:
+    if election.reject_in_lease(core, sender, request):
+        return
+    corrupt_tail.on_request_vote(core, sender, request)
+    if core.suspect:
+        log_ok = corrupt_tail.is_log_acceptable(core, sender, request)
     else:
-        try:
-            first = core.append(EntryKind.COMMAND, list(submit.payloads))
-        except CodecError as error:
-            core.answer(Refused(submit.token, core.leader, str(error)))
-            return
-        core.answer(Accepted(submit.token, first, core.term, len(submit.payloads)))
+        log_ok = election.is_up_to_date(core, request)
+    election.on_request_vote(core, sender, request, log_ok=log_ok)
 
 
-def _resubmit(core: Core) -> None:
-    """The history is founded, or leadership is lost: what was submitted early gets its answer."""
-    waiting, core.submitted_early = core.submitted_early, []
-    for submit in waiting:
-        _submit(core, submit)
+def _on_append_entries(core: Core, sender: Replica, message: messages.AppendEntries) -> None:
+    result = follower.on_append_entries(core, sender, message)
+    if result.from_leader:
+        election.on_leader_known(core)
+        join.on_leader_contact(core)
+        volatile.on_leader_contact(core)
+    if result.violation:
+        rollback.on_safety_violation(core, result.violation)
+    if result.accepted:
+        corrupt_tail.check_repaired(core)  # First, so that the acknowledgement can count.
+        follower.acknowledge(core, sender, message.round, result.last_index)
 
 
-def _dissolve_fetched(core: Core, fetched: Fetched) -> None:
-    core.dissolve_fetch = 0
-    for entry in fetched.entries:
-        committed = entry.index == core.summary.abandon <= core.commit
-        if committed and entry.kind is EntryKind.ABANDON:
-            histories.end(core, entry.payload)
+def _on_append_entries_reply(
+    core: Core, sender: Replica, reply: messages.AppendEntriesReply
+) -> None:
+    leader.on_append_entries_reply(core, sender, reply)
+    read_index.release_confirmed(core)
+
+
+def _on_bootstrap_reply(core: Core, sender: Replica, reply: messages.BootstrapReply) -> None:
+    if not bootstrap.on_bootstrap_reply(core, sender, reply):
+        return
+    if rollback.is_suspected(core, sender):
+        rollback.challenge(core, sender)  # It may have cast another vote and forgotten it.
+    else:
+        election.count_vote(core, sender, granted=True)
+
+
+#: The handler of each message type. Looking up the exact type costs one dictionary access per message.
+_HANDLERS: Final[dict[type, Callable[[Core, Replica, Any], None]]] = {
+    messages.RequestVote: _on_request_vote,
+    messages.RequestVoteReply: election.on_request_vote_reply,
+    messages.AppendEntries: _on_append_entries,
+    messages.AppendEntriesReply: _on_append_entries_reply,
+    messages.TimeoutNow: election.on_timeout_now,
+    messages.ReadIndex: read_index.on_read_index,
+    messages.ReadIndexReply: read_index.on_read_index_reply,
+    messages.BootstrapRequest: bootstrap.on_bootstrap_request,
+    messages.BootstrapReply: _on_bootstrap_reply,
+    messages.JoinRequest: reconfigure.on_join_request,
+    messages.JoinReply: join.on_join_reply,
+    messages.LeaveRequest: reconfigure.on_leave_request,
+    messages.LeaveReply: leave.on_leave_reply,
+    messages.ClusterInfo: merge.on_cluster_info,
+    messages.AbandonedNotice: merge.on_abandoned_notice,
+    messages.RolledBack: rollback.on_rolled_back,
+}
+
+
+# -- taking office ----------------------------------------------------------------------------------
+
+
+def _take_office_if_elected(core: Core) -> None:
+    if election.has_won(core):
+        _take_office(core)
+
+
+def _take_office(core: Core) -> None:
+    """Become the leader, append the term's first entry, and send the first heartbeat."""
+    leader.become_leader(core)
+    election.on_leader_known(core)
+    transfer.on_elected(core)
+    reconfigure.on_elected(core)
+    if bootstrap.is_undecided(core):
+        bootstrap.on_elected(core)
+    else:
+        leader.append_noop(core)
+    leader.start_round(core)
+    read_index.release_confirmed(core)
+
+
+# -- timers and the end of a step -------------------------------------------------------------------
 
 
 def _run_timers(core: Core) -> None:
-    if core.quarantine:
-        core.election_due = float("inf")
-        leaving.tick(core)  # what was asked of it before has to have an answer
-        return
-    lost.tick(core)
-    genesis.tick(core)
-    joining.tick(core)
-    election.arm(core)
+    if core.quarantined:
+        core.stop_election_timer()
+        volatile.cancel_check(core)
+    else:
+        _run_protocol_timers(core)
+    # These run in quarantine too, because their callers still need a result.
+    transfer.tick(core)
+    leave.tick(core)
+
+
+def _run_protocol_timers(core: Core) -> None:
+    if volatile.tick(core):
+        _take_office(core)
+    bootstrap.tick(core)
+    _take_office_if_elected(core)  # A sole voter wins without receiving a message.
+    join.tick(core)
     election.tick(core)
-    election.renew(core)
-    replication.heartbeat(core)
-    leaving.tick(core)
+    election.renew_term(core)
+    _take_office_if_elected(core)
+    if leader.heartbeat(core):
+        read_index.release_confirmed(core)
+        reconfigure.on_heartbeat(core)
+        merge.on_heartbeat(core)
 
 
 def _conclude(core: Core) -> None:
-    """What the inputs of one step made necessary together."""
+    """Do the work that is batched over all inputs of a step."""
     if core.is_leader:
-        replication.advance_commit(core)
-        if core.removing:
-            changes.next_change(core)  # what that waits for may have been answered
-        if core.established or core.fenced:
-            _resubmit(core)
-        reads.start(core)
-        if core.broadcast_due:
-            replication.broadcast(core)
+        if leader.advance_commit(core):
+            read_index.start_queued(core)
+            reconfigure.on_commit(core)
+        if core.reconfigure.removals:
+            reconfigure.next_change(core)  # A reply may have completed a barrier without a commit.
+        if core.is_bootstrap_committed or core.is_fenced:
+            proposals.retry_deferred(core)
+        read_index.start_queued(core)
+        leader.broadcast(core)
     else:
-        core.broadcast_due = False
-        _resubmit(core)
-        reads.fail_all(core, "leadership was lost before the read could be confirmed")
-        leaving.hand_over(core)
-    reads.fail_remote(core, "the leader changed before the read was answered")
-    histories.apply_dissolve(core)
-    readiness.fix_target(core)
+        proposals.retry_deferred(core)
+        read_index.refuse_all(core)
+        leave.forward_pending_removals(core)
+    read_index.refuse_stale_forwarded(core)
+    merge.apply_abandon(core)
+    readiness.update_catch_up_index(core)
     durability.report_mismatch(core)
-    if jump := core.clock.check():
-        core.report(EventKind.CLOCK_JUMP, jump)
+    if message := core.clock.check():
+        core.report(EventKind.CLOCK_JUMP, message)
 
 
-def _deadline(core: Core) -> float:
-    """When something may be due without any input."""
-    p = core.parameters
-    due = min(core.election_due, core.heartbeat_due, core.transfer_deadline)
-    waiting = (
-        bool(core.leave_tokens)
-        or bool(core.remote_removals)
-        or core.pristine
-        or not core.bootstrapped
+def _next_deadline(core: Core) -> float:
+    """Return the latest time for the next step if no input arrives."""
+    poll = core.now + core.parameters.heartbeat_interval / 2
+    deadline = min(core.election_deadline, core.leader.heartbeat_deadline, core.transfer.deadline)
+    if _needs_polling(core):
+        deadline = min(deadline, poll)
+    elif not core.is_leader:
+        # A replica that was removed while offline receives nothing. It must wake up by itself to notice.
+        silent_at = core.follower.last_contact + core.parameters.bootstrap_timeout
+        deadline = min(deadline, silent_at if silent_at > core.now else poll)
+    if core.state_loss.check is not None:
+        deadline = min(deadline, core.state_loss.check.decide_at)
+    if core.is_uninitialized:
+        deadline = min(deadline, bootstrap.next_deadline(core))
+    return deadline if deadline > core.now else core.now + 1e-4
+
+
+def _needs_polling(core: Core) -> bool:
+    """Return True while a bootstrap, a join or a removal is in progress. Their requests are resent."""
+    return (
+        bool(core.leave.tokens or core.leave.forwarded)
+        or core.is_uninitialized
+        or not core.is_bootstrapped
         or core.configuration.find(core.me) is None
     )
-    if waiting:
-        due = min(due, core.now + p.heartbeat_interval / 2)
-    elif not core.is_leader:
-        # Somebody removed while away is spoken to by nobody: it has to wake up by itself to notice.
-        silent = core.included + p.bootstrap_timeout
-        due = min(due, silent if silent > core.now else core.now + p.heartbeat_interval / 2)
-    if core.loss is not None:
-        due = min(due, core.loss.due)
-    if core.pristine:
-        if core.quiet_until > core.now:
-            due = min(due, core.quiet_until)
-        if core.eligible_since is not None:
-            rank_step = max(p.election_timeout, 1e-3)
-            passed = max(0.0, core.now - core.eligible_since)
-            due = min(due, core.eligible_since + (passed // rank_step + 1) * rank_step)
-    return max(due, core.now + 1e-4) if due <= core.now else due

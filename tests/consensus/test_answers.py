@@ -13,9 +13,9 @@ import pytest
 
 from mosaik.consensus import Received, step
 from mosaik.consensus.messages import AppendEntriesReply, Envelope, ReadIndex, Target
-from mosaik.consensus.raft import leader as replication
-from mosaik.consensus.raft import read_index as reads
+from mosaik.consensus.raft import proposals, read_index
 from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.requests import ForwardedRead
 from mosaik.primitives.membership import Replica
 from tests.consensus.simulation import Violation
 from tests.consensus.transcript import Transcript
@@ -59,9 +59,9 @@ def an_older_round() -> bool:
 
 def any_round_will_do(patch: pytest.MonkeyPatch) -> None:
     def on_append_reply(core: Core, sender: Replica, reply: AppendEntriesReply) -> None:
-        before(core, sender, msgspec.structs.replace(reply, round=core.round))
+        before(core, sender, msgspec.structs.replace(reply, round=core.leader.round))
 
-    before = replication.on_append_reply
+    before = step._HANDLERS[AppendEntriesReply]
     patch.setitem(step._HANDLERS, AppendEntriesReply, on_append_reply)
 
 
@@ -82,14 +82,14 @@ def an_earlier_process() -> bool:
 
 def tokens_as_nonces(patch: pytest.MonkeyPatch) -> None:
     def on_read(core: Core, token: int) -> None:
-        if core.is_leader or core.leader is None:
+        if core.is_leader or core.leader_id is None:
             before(core, token)
             return
-        core.reads_remote[token] = (token, core.leader)
-        core.send(core.leader, ReadIndex(token))
+        core.reads.forwarded[token] = ForwardedRead(token, core.leader_id)
+        core.send(core.leader_id, ReadIndex(token))
 
-    before = reads.on_read
-    patch.setattr(reads, "on_read", on_read)
+    before = read_index.on_read
+    patch.setattr(read_index, "on_read", on_read)
 
 
 def test_a_read_is_not_confirmed_by_an_answer_to_an_earlier_process() -> None:
@@ -102,7 +102,7 @@ def test_a_read_is_not_confirmed_by_an_answer_to_an_earlier_process() -> None:
 def an_earlier_term() -> bool:
     """An acknowledgement from an earlier term says nothing of the log of this one."""
     transcript = group(1, 2, 3)
-    do(transcript, "cut 1/2,3", "submit 1 a b", "run 3", "repair", "bond all", "run 3")
+    do(transcript, "cut 1/2,3", "submit 1 a b", "run 3", "heal", "bond all", "run 3")
     leader = next(
         n for n in transcript.nodes.values() if n.core is not None and n.core.view.is_leader
     )
@@ -121,7 +121,7 @@ def every_term_counts(patch: pytest.MonkeyPatch) -> None:
     def on_append_reply(core: Core, sender: Replica, reply: AppendEntriesReply) -> None:
         before(core, sender, msgspec.structs.replace(reply, term=max(reply.term, core.term)))
 
-    before = replication.on_append_reply
+    before = step._HANDLERS[AppendEntriesReply]
     patch.setitem(step._HANDLERS, AppendEntriesReply, on_append_reply)
 
 
@@ -151,9 +151,9 @@ def before_the_founding() -> bool:
 
 def forgetful(patch: pytest.MonkeyPatch) -> None:
     def resubmit(core: Core) -> None:
-        core.submitted_early = []
+        core.proposals.deferred = []
 
-    patch.setattr(step, "_resubmit", resubmit)
+    patch.setattr(proposals, "retry_deferred", resubmit)
 
 
 def test_commands_wait_for_the_founding() -> None:

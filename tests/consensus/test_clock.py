@@ -50,7 +50,7 @@ class Clocks(Transcript):
 
     def restart_all(self, *, down: int, leader: int) -> None:
         self.do("crash 1", "crash 2", "crash 3", f"tick {down}", "start 1", "start 2", "start 3")
-        self.do("bond all", "deliver", f"stand {leader}", "deliver")
+        self.do("bond all", "deliver", f"campaign {leader}", "deliver")
 
 
 def about(ms: int) -> object:

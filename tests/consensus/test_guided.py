@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.consensus.faults import rollback as acked_positions
+from mosaik.consensus.faults import rollback
 from mosaik.consensus.state.core import Core
-from tests.consensus.mutants import counts_old_terms, ignores_the_term_of_the_commit
+from tests.consensus.mutants import changes_before_commit_in_term, counts_old_terms
 from tests.consensus.simulation import Property, Violation
 from tests.consensus.transcript import Transcript, commands_of
 
@@ -35,14 +35,14 @@ def forgets_what_was_seen(patch: pytest.MonkeyPatch) -> None:
     def below_floor(*_: object) -> bool:
         return False
 
-    patch.setattr(acked_positions, "below_floor", below_floor)
+    patch.setattr(rollback, "is_below_acked", below_floor)
 
 
 def trusts_a_damaged_tail(patch: pytest.MonkeyPatch) -> None:
     def able(core: Core) -> bool:
-        return not core.quarantine
+        return not core.quarantined
 
-    patch.setattr(Core, "able", property(able))
+    patch.setattr(Core, "is_store_intact", property(able))
 
 
 CASES: list[tuple[str, Callable[[pytest.MonkeyPatch], None], Property, Property]] = [
@@ -53,8 +53,8 @@ CASES: list[tuple[str, Callable[[pytest.MonkeyPatch], None], Property, Property]
         Property.LEADER_COMPLETENESS,
     ),
     (
-        "12_change_in_a_new_term",
-        ignores_the_term_of_the_commit,
+        "12_config_change_in_new_term",
+        changes_before_commit_in_term,
         Property.ONE_CHANGE,
         Property.LEADER_COMPLETENESS,
     ),

@@ -22,7 +22,6 @@ from mosaik.consensus.messages import (
     Target,
     envelope_codec,
 )
-from mosaik.consensus.raft import follower as following
 from mosaik.errors import CodecError, MosaikError
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LogId
@@ -34,7 +33,7 @@ from mosaik.primitives.membership import (
     configuration_codec,
 )
 from mosaik.primitives.position import MAX_COUNT, Cursor
-from tests.consensus.rules.world import status
+from tests.consensus.rules.helpers import status
 from tests.consensus.simulation import Property
 from tests.consensus.simulation.node import SimNode
 from tests.consensus.transcript import Transcript
@@ -123,7 +122,7 @@ def test_they_would_end_a_replica_or_spoil_its_log() -> None:
         assert follower.core is not None
         log = follower.log.last
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(following, "_require_sound", unseen)
+            patch.setattr(follower, "_validate_entries", unseen)
             try:
                 says(transcript, leader, follower, UNSOUND[wrong](follower))
             except (MosaikError, AssertionError):

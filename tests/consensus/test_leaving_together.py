@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from tests.consensus.rules.world import core_of, do, said
+from tests.consensus.rules.helpers import core_of, do, matching
 from tests.consensus.transcript import Transcript
 
 #: Seconds that a message takes, and the disk.
@@ -60,13 +60,13 @@ def play(seed: int) -> None:
     assert not [line for line in lines if "cluster lost" in line]
     for node in leavers:
         # Who died has forgotten that it wanted to go.
-        assert node == dies or said(lines, f"n{node} answers: done"), f"n{node} has not left"
+        assert node == dies or matching(lines, f"n{node} answers: done"), f"n{node} has not left"
     up = [core_of(transcript, node) for node in nodes if transcript._one(str(node)).up]
     (leader,) = [core for core in up if core.is_leader]
     assert leader.configuration.durable
-    before = leader.commit
+    before = leader.commit_index
     do(transcript, f"submit {leader.me.peer[0]} b", "run 1")  # nodes' ids begin with their numbers
-    assert leader.commit > before
+    assert leader.commit_index > before
 
 
 @pytest.mark.slow

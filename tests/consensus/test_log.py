@@ -55,14 +55,14 @@ class Model:
     def take(self, limit: int) -> None:
         if self.busy:
             return
-        _, _, entries = self.log.take(limit)
+        _, _, entries = self.log.take_pending(limit)
         assert entries == run_of(self.all[self.taken :], limit)
         self.taken += len(entries)
         self.busy = True
 
     def settle(self) -> None:
         if self.busy:
-            self.log.settle()
+            self.log.mark_stable()
             self.busy = False
             assert self.log.stable == self.taken
 
@@ -74,7 +74,7 @@ class Model:
         assert log.last_index == len(self.all)
         for first in range(1, len(self.all) + 2):
             for limit in (1, 150, 10_000):
-                run = log.run(first, limit)
+                run = log.entries_from(first, limit)
                 assert run is None or run == run_of(self.all[first - 1 :], limit)
                 assert (run is not None) == bool(held and first >= held[0].index)
         size = sum(len(entry.sealed) for entry in held)

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from mosaik.consensus.faults import volatile as lost
+from mosaik.consensus.faults import volatile
 from mosaik.consensus.state.core import Core
-from tests.consensus.rules.world import core_of
+from tests.consensus.rules.helpers import core_of
 from tests.consensus.transcript import Transcript
 
 
@@ -40,7 +40,7 @@ def is_kept() -> bool:
     do(transcript, "run 0.1", "submit 1 a", "run 0.1")
     cluster_id, _, payload = transcript.workload.acknowledged[-1]
     assert payload == b"a"
-    do(transcript, "crash 1", "start 1", "repair", "bond all", "run 8")
+    do(transcript, "crash 1", "start 1", "heal", "bond all", "run 8")
     core = transcript._one("2").core
     assert core is not None
     return core.view.cluster_id == cluster_id and not core.view.lost and core.view.commit_index >= 7
@@ -56,20 +56,20 @@ def nobody(*_: object) -> bool:
 
 def at_once(patch: pytest.MonkeyPatch) -> None:
     """Nobody waits for anybody."""
-    patch.setattr(lost, "_somebody_may_know_more", nobody)
-    consider = lost.consider
+    patch.setattr(volatile, "_is_configuration_uncertain", nobody)
+    consider = volatile.on_status
 
     def judge(core: Core) -> None:
         consider(core)
-        if core.loss is not None:
-            core.loss.due = core.now
+        if core.state_loss.check is not None:
+            core.state_loss.check.decide_at = core.now
 
-    patch.setattr(lost, "consider", judge)
+    patch.setattr(volatile, "on_status", judge)
 
 
 def nobody_is_asked(patch: pytest.MonkeyPatch) -> None:
     """The verdict waits, but not for what others say."""
-    patch.setattr(lost, "_may_know_more", nobody)
+    patch.setattr(volatile, "_may_be_ahead", nobody)
 
 
 def test_it_would_at_once_by_its_own_old_configuration() -> None:
@@ -95,7 +95,7 @@ def is_kept_for_strangers() -> bool:
     for name in "12":
         do(transcript, f"crash {name}", f"start {name}", "bond 1 2", f"bond {name} 4")
         do(transcript, f"bond {name} 5", "run 8")
-    do(transcript, "unbond 3 5", "repair", "cut 3/5")
+    do(transcript, "unbond 3 5", "heal", "cut 3/5")
     do(transcript, "bond 3 1", "bond 3 2", "bond 3 4", "run 8")
     core = transcript._one("3").core
     assert core is not None
@@ -137,12 +137,12 @@ def test_an_attempt_whose_founders_forgot_is_given_up() -> None:
 
 def test_it_would_be_held_for_ever() -> None:
     def founded_only(core: Core) -> None:
-        if core.bootstrapped:
+        if core.is_bootstrapped:
             consider(core)
 
-    consider = lost.consider
+    consider = volatile.on_status
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(lost, "consider", founded_only)
+        patch.setattr(volatile, "on_status", founded_only)
         assert not begins_anew()
 
 
@@ -185,4 +185,4 @@ def test_a_learner_that_got_half_of_a_lost_history_does_not_hold_the_others_up(
     assert learner.configuration.find(learner.me) is None
     said = do(transcript, "crash 1", "start 1", "bond all", "run 30")
     assert forget or any("n2 reports: cluster lost" in line for line in said)
-    assert core_of(transcript, 1).bootstrapped is forget
+    assert core_of(transcript, 1).is_bootstrapped is forget

@@ -1,4 +1,4 @@
-"""Every rule that the simulator checks is seen to catch the bug that it is there for."""
+"""Each property that the simulator checks catches the bugs that it is meant for."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from tests.consensus.mutants import MUTANTS, Mutant
 from tests.consensus.simulation import Property, Simulation, Violation
 
 
-def hunt(mutant: Mutant) -> tuple[int, Violation] | None:
-    """The first seed that shows the bug, and how."""
+def first_violation(mutant: Mutant) -> tuple[int, Violation] | None:
+    """Return the first seed that exposes the mutant, with its violation."""
     for seed in range(mutant.seeds):
         try:
             Simulation(seed, mutant.scenario, ignored=mutant.ignoring).storm()
@@ -20,19 +20,19 @@ def hunt(mutant: Mutant) -> tuple[int, Violation] | None:
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_a_planted_bug_is_found(mutant: Mutant) -> None:
+def test_simulator_catches_mutant(mutant: Mutant) -> None:
     with pytest.MonkeyPatch.context() as patch:
         mutant.plant(patch)
-        found = hunt(mutant)
-    assert found is not None, f"{mutant.seeds} seeds did not show that {mutant.name}"
-    seed, violation = found
+        exposed = first_violation(mutant)
+    assert exposed is not None, f"{mutant.seeds} seeds did not expose the mutant: {mutant.name}"
+    seed, violation = exposed
     assert violation.property in mutant.finds, str(violation)
-    # The correct core survives the very same faults.
+    # The correct core must survive the same seed.
     Simulation(seed, mutant.scenario).storm()
 
 
-#: Seen broken in `test_simulation`, where groups are run to their end, and in ``tests/testing/simulation``, where
-#: machines and clients are there, too.
+#: Properties whose mutants are elsewhere: in `test_simulation`, which runs clusters until they
+#: converge, and in ``tests/testing/simulation``, which adds state machines and clients.
 ELSEWHERE = {
     Property.LIVENESS,
     Property.LINEARIZABLE,
@@ -44,6 +44,6 @@ ELSEWHERE = {
 }
 
 
-def test_every_rule_is_seen_to_catch_something() -> None:
-    seen = {which for mutant in MUTANTS for which in mutant.finds} | ELSEWHERE
-    assert seen == set(Property)
+def test_every_property_has_a_mutant() -> None:
+    covered = {each for mutant in MUTANTS for each in mutant.finds} | ELSEWHERE
+    assert covered == set(Property)

@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 
-from mosaik.consensus.state.quorum import Outcome, committed_index, has_majority, vote_outcome
+from mosaik.consensus.state.quorum import VoteResult, committed_index, has_majority, vote_result
 from mosaik.primitives.membership import Replica
 
 
@@ -29,7 +29,7 @@ def dumb_committed_index(voters: list[Replica], match: dict[Replica, int]) -> in
     return 0
 
 
-def dumb_outcome(voters: list[Replica], votes: dict[Replica, bool]) -> Outcome:
+def dumb_outcome(voters: list[Replica], votes: dict[Replica, bool]) -> VoteResult:
     """Tries every way in which those who have not voted yet might."""
     silent = [voter for voter in voters if voter not in votes]
     wins: set[bool] = set()
@@ -37,8 +37,8 @@ def dumb_outcome(voters: list[Replica], votes: dict[Replica, bool]) -> Outcome:
         complete = {**votes, **dict(zip(silent, rest, strict=True))}
         wins.add(2 * sum(complete[voter] for voter in voters) > len(voters))
     if wins == {True}:
-        return Outcome.WON
-    return Outcome.LOST if wins == {False} else Outcome.PENDING
+        return VoteResult.WON
+    return VoteResult.LOST if wins == {False} else VoteResult.PENDING
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -51,9 +51,9 @@ def test_they_agree(seed: int) -> None:
         match = {replica: chance.randrange(0, 6) for replica in known}
         assert committed_index(voters, match) == dumb_committed_index(voters, match)
         votes = {replica: chance.random() < 0.5 for replica in known}
-        assert vote_outcome(voters, votes) is dumb_outcome(voters, votes)
+        assert vote_result(voters, votes) is dumb_outcome(voters, votes)
         agreeing = {replica for replica, vote in votes.items() if vote}
-        assert has_majority(voters, agreeing) == (vote_outcome(voters, votes) is Outcome.WON)
+        assert has_majority(voters, agreeing) == (vote_result(voters, votes) is VoteResult.WON)
 
 
 @pytest.mark.parametrize(
@@ -83,4 +83,4 @@ def test_a_past_life_does_not_vote_for_the_present_one() -> None:
     one, two, three = replicas(3)
     reborn = two._replace(incarnation=1)
     assert committed_index([one, two, three], {one: 5, reborn: 5}) == 0
-    assert vote_outcome([one, two, three], {one: True, reborn: True}) is Outcome.PENDING
+    assert vote_result([one, two, three], {one: True, reborn: True}) is VoteResult.PENDING

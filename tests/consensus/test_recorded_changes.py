@@ -16,9 +16,7 @@ import msgspec
 import pytest
 
 from mosaik.consensus import LAST_VOTER, Done, step
-from mosaik.consensus.membership import bootstrap as genesis
-from mosaik.consensus.membership import leave as leaving
-from mosaik.consensus.membership import reconfigure as changes
+from mosaik.consensus.membership import bootstrap, leave, reconfigure
 from mosaik.consensus.messages import JoinRequest
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log_summary import LogSummary
@@ -175,36 +173,38 @@ def test_what_is_not_done_together_is_done_one_by_one(case: Case) -> None:
 
 
 def keeps_whom_it_removed(patch: pytest.MonkeyPatch) -> None:
-    def remove(core: Core, replica: Replica, **_: object) -> bool:
-        for waiter in removal.waiters if (removal := core.removing.pop(replica, None)) else ():
-            changes._confirm_removal(core, replica, waiter)
+    def remove(core: Core, replica: Replica, *_: object) -> bool:
+        for waiter in (
+            removal.waiters if (removal := core.reconfigure.removals.pop(replica, None)) else ()
+        ):
+            reconfigure._confirm_removal(core, replica, waiter)
         return True
 
-    patch.setattr(changes, "_remove", remove)
+    patch.setattr(reconfigure, "_remove", remove)
 
 
 def promotes_nobody(patch: pytest.MonkeyPatch) -> None:
     def nobody(core: Core, **_: object) -> None:
         del core
 
-    patch.setattr(changes, "next_voter", nobody)
+    patch.setattr(reconfigure, "next_voter", nobody)
 
 
 def promotes_observers(patch: pytest.MonkeyPatch) -> None:
     def may_vote(core: Core, learner: Member, **_: object) -> bool:
-        return core.bonded(learner.replica)
+        return core.is_bonded(learner.replica)
 
-    patch.setattr(changes, "may_vote", may_vote)
+    patch.setattr(reconfigure, "can_promote", may_vote)
 
 
 def promotes_whoever_asks_again(patch: pytest.MonkeyPatch) -> None:
     def on_join_request(core: Core, sender: Replica, request: JoinRequest) -> None:
         member = core.configuration.find(sender)
         if member is not None and member.role is Role.LEARNER:
-            changes.promote(core, member)
+            reconfigure.promote(core, member)
         before(core, sender, request)
 
-    before = changes.on_join_request
+    before = reconfigure.on_join_request
     patch.setitem(step._HANDLERS, JoinRequest, on_join_request)
 
 
@@ -218,37 +218,37 @@ def knows_nobody_after_a_restart(patch: pytest.MonkeyPatch) -> None:
 def refuses_to_remove_a_stranger(patch: pytest.MonkeyPatch) -> None:
     def request_removal(core: Core, replica: Replica, waiter: int | Replica) -> None:
         if core.configuration.find(replica) is None:
-            changes._refuse_removal(core, replica, waiter, "that is no member")
+            reconfigure._refuse_removal(core, replica, waiter, "that is no member")
         else:
             before(core, replica, waiter)
 
-    before = changes.request_removal
-    patch.setattr(changes, "request_removal", request_removal)
+    before = reconfigure.request_removal
+    patch.setattr(reconfigure, "request_removal", request_removal)
 
 
 def lets_the_last_voter_go(patch: pytest.MonkeyPatch) -> None:
     def leave_as_leader(core: Core) -> None:
-        tokens, core.leave_tokens = core.leave_tokens, {}
+        tokens, core.leave.tokens = core.leave.tokens, {}
         for token in tokens:
-            changes.propose(core, core.configuration.without(core.me))
-            core.answer(Done(token))
+            reconfigure.propose(core, core.configuration.without(core.me))
+            core.respond(Done(token))
 
-    patch.setattr(leaving, "_leave_as_leader", leave_as_leader)
+    patch.setattr(leave, "_leave_as_leader", leave_as_leader)
 
 
 def stays_silent_to_the_last_voter(patch: pytest.MonkeyPatch) -> None:
     def nothing(core: Core) -> None:
         del core
 
-    patch.setattr(leaving, "_leave_as_leader", nothing)
+    patch.setattr(leave, "_leave_as_leader", nothing)
 
 
 def founds_with_an_observer(patch: pytest.MonkeyPatch) -> None:
     def consider(core: Core) -> None:
-        if core.now >= core.quiet_until:
-            genesis._propose(core, [core.member(Role.VOTER)])
+        if core.now >= core.bootstrap.not_before:
+            bootstrap._propose(core, [core.as_member(Role.VOTER)])
 
-    patch.setattr(genesis, "_consider", consider)
+    patch.setattr(bootstrap, "_propose_if_due", consider)
 
 
 PLANTS: Final[list[tuple[Callable[[pytest.MonkeyPatch], None], str]]] = [
@@ -294,10 +294,10 @@ def test_two_promotions_in_one_change_are_noticed() -> None:
         for member in learners:
             voter = msgspec.structs.replace(member, role=Role.VOTER)
             configuration = configuration.with_member(voter)
-        changes.propose(core, configuration)
+        reconfigure.propose(core, configuration)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(changes, "next_voter", promote_all)
+        patch.setattr(reconfigure, "next_voter", promote_all)
         found = list(together(case, EVERY_RULE))
     assert len(found) == 1
     assert "follows" in found[0]

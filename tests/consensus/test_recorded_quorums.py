@@ -16,16 +16,16 @@ from typing import Final, NamedTuple
 
 import pytest
 
-from mosaik.consensus.state.quorum import Outcome, committed_index, vote_outcome
+from mosaik.consensus.state.quorum import VoteResult, committed_index, vote_result
 from mosaik.primitives.membership import Replica
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 SHARED = Path(os.environ.get("MOSAIK_SHARED_DATA", ROOT.parent / "shared" / "data"))
 QUORUM = SHARED / "etcd-raft" / "quorum"
 OUTCOMES: Final = {
-    "VoteWon": Outcome.WON,
-    "VoteLost": Outcome.LOST,
-    "VotePending": Outcome.PENDING,
+    "VoteWon": VoteResult.WON,
+    "VoteLost": VoteResult.LOST,
+    "VotePending": VoteResult.PENDING,
 }
 
 
@@ -123,4 +123,4 @@ def test_the_same_index_is_committed(case: Case) -> None:
 )
 def test_the_same_vote_is_won(case: Case) -> None:
     votes = {who: value == "y" for who, value in known(case).items()}
-    assert vote_outcome({replica(voter) for voter in case.voters}, votes) is OUTCOMES[case.answer]
+    assert vote_result({replica(voter) for voter in case.voters}, votes) is OUTCOMES[case.answer]

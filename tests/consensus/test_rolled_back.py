@@ -6,9 +6,8 @@ import msgspec
 import pytest
 
 from mosaik.consensus import Envelope, Received
-from mosaik.consensus.faults import rollback as acked_positions
-from mosaik.consensus.membership import leave as leaving
-from mosaik.consensus.membership import reconfigure as changes
+from mosaik.consensus.faults import rollback
+from mosaik.consensus.membership import leave, reconfigure
 from mosaik.consensus.messages import Phase, Status, Target
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Role
@@ -27,11 +26,11 @@ def rolled_back_candidate() -> Transcript:
     transcript = Transcript()
     play(
         transcript,
-        *("node 1 2 3 expect=3", "bond all", "run 1", "keep 2"),
+        *("node 1 2 3 expect=3", "bond all", "run 1", "save 2"),
         *("submit 1 a", "drop 1>3", "deliver persist=1 1>2 persist=2 2>1"),
         *("drop 1>3", "tick 0.26", "deliver 1>2 2>1", "deliver 1>3"),
         *("drop all", "crash 1", "crash 2", "roll back 2", "start 2", "tick 1.6", "drop all"),
-        *("bond 2 3", "deliver 2>3", "drop 3>2", "stand 2"),
+        *("bond 2 3", "deliver 2>3", "drop 3>2", "campaign 2"),
     )
     return transcript
 
@@ -51,7 +50,7 @@ def test_the_planted_bug_that_grants_it_loses_what_was_committed() -> None:
     transcript = rolled_back_candidate()
     rounds = ["deliver 2>3 persist=3 3>2 persist=2"] * 8
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(acked_positions, "doubtful", trusts)
+        patch.setattr(rollback, "is_suspected", trusts)
         with pytest.raises(Violation) as found:
             play(transcript, *rounds)
     assert found.value.property is Property.LEADER_COMPLETENESS
@@ -81,8 +80,8 @@ def test_the_planted_bug_that_does_leaves_nobody_who_can_commit() -> None:
         return [m for m in core.configuration.members if m.role is Role.LEARNER]
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(leaving, "_able_learners", anybody)
-        patch.setattr(changes, "keeps_up", anybody)
+        patch.setattr(leave, "_eligible_learners", anybody)
+        patch.setattr(reconfigure, "is_caught_up", anybody)
         play(transcript, "leave 1", "run 3")
         assert "commits" not in play(transcript, "submit 1 b", "run 3")
 
@@ -125,13 +124,13 @@ def back_in_an_earlier_life() -> Transcript:
         transcript,
         *(
             "node 1 2 expect=2",
-            "keep 2",
+            "save 2",
             "bond all",
             "deliver",
             "cut 1/2",
             "tick 1.5",
             "drop all",
-            "repair",
+            "heal",
         ),
         *("run 8", "submit 1 a", "run 1", "crash 2", "roll back 2", "start 2", "bond all"),
     )
@@ -155,7 +154,7 @@ def test_nobody_sees_that_by_its_log_alone() -> None:
 
     transcript = back_in_an_earlier_life()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(acked_positions, "seen_incarnation", unseen)
+        patch.setattr(rollback, "latest_incarnation", unseen)
         play(transcript, "run 2")
         core = transcript._one("2").core
         assert core is not None

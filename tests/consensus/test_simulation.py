@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.consensus import Submit, step
-from mosaik.consensus.raft import election
+from mosaik.consensus import Submit
+from mosaik.consensus.raft import election, proposals
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.progress import Progress
 from tests.consensus.mutants import counts_old_terms, scenarios
@@ -56,10 +56,10 @@ SPECIAL = {
     "churn": scenarios.CHURN,
     "split votes": scenarios.SPLIT,
     "growth": scenarios.GROWTH,
-    "genesis": scenarios.GENESIS,
+    "genesis": scenarios.BOOTSTRAP,
     "overlapping attempts": scenarios.OVERLAP,
-    "meeting": replace(scenarios.MEETING, submit_every=0.1, submit_from=7.0),
-    "meeting under load": scenarios.MEETING_UNDER_LOAD,
+    "meeting": replace(scenarios.MERGE, submit_every=0.1, submit_from=7.0),
+    "meeting under load": scenarios.MERGE_UNDER_LOAD,
 }
 
 
@@ -92,7 +92,7 @@ def test_a_seed_gives_one_trace_whatever_the_hash_seed() -> None:
 def test_a_failing_seed_says_how_to_see_it_again() -> None:
     with pytest.MonkeyPatch.context() as patch:
         counts_old_terms(patch)
-        patch.setattr(Core, "_forget_agreement", nothing)
+        patch.setattr(Core, "_forget_leader_match", nothing)
         failing = next(o for o in map(run_seed, range(200)) if o.violation)
         assert run_seed(failing.seed).hash == failing.hash
     summary = new_summary()
@@ -169,8 +169,8 @@ def test_a_command_that_is_neither_taken_nor_refused_is_noticed() -> None:
         if item.token % 7:
             before(core, item)
 
-    before = step._submit
+    before = proposals.on_submit
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(step, "_submit", submit)
+        patch.setattr(proposals, "on_submit", submit)
         with pytest.raises(Violation, match="neither taken nor refused"):
             churn(range(5))  # some of it comes when nobody leads, and is refused before this

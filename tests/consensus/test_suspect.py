@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from mosaik.consensus.faults import corrupt_tail as suspect
+from mosaik.consensus.faults import corrupt_tail
 from mosaik.consensus.messages import RequestVote
 from mosaik.consensus.raft import election
 from mosaik.consensus.state.core import Core
@@ -36,7 +36,7 @@ def trusted_at() -> int:
     do(transcript, "deliver persist=1 1>3 persist=3 3>1 1>3 persist=3 3>1 1>3 persist=3")
     third: SimNode = transcript._one("3")
     assert third.store.last == 4
-    do(transcript, "crash 3", "damage 3 3", "start 3", "bond 1 3", "drop 3>1")
+    do(transcript, "crash 3", "corrupt 3 3", "start 3", "bond 1 3", "drop 3>1")
     for _ in range(20):
         lines = do(transcript, "tick 0.13", "deliver 1>3 persist=3", "deliver 3>1")
         if "n3 reports: suspect tail" in lines:
@@ -50,12 +50,12 @@ def test_not_while_the_leader_may_count_what_is_missing() -> None:
 
 def test_it_is_trusted_too_early_where_the_term_of_the_damage_is_ignored() -> None:
     def regain(core: Core) -> None:
-        core.suspect_term = -1
+        core.recovery.ack_term = -1
         before(core)
 
-    before = suspect.regain
+    before = corrupt_tail.check_repaired
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(suspect, "regain", regain)
+        patch.setattr(corrupt_tail, "check_repaired", regain)
         assert trusted_at() < 4
 
 
@@ -66,7 +66,7 @@ def two_of_which_one_is_damaged() -> list[str]:
     """Both restart, and n2 cannot read the newest entry, which n1 has."""
     transcript = Transcript()
     do(transcript, "node 1 2 expect=2", "bond all", "run 1", "submit 1 a", "run 0.6")
-    do(transcript, "crash 1", "crash 2", "damage 2 3", "start 1", "start 2", "bond all")
+    do(transcript, "crash 1", "crash 2", "corrupt 2 3", "start 1", "start 2", "bond all")
     return do(transcript, "run 8", "submit 1 b", "run 1", "status")
 
 
@@ -80,18 +80,18 @@ def test_it_votes_for_one_whose_log_reaches_as_far_as_its_own_once_did() -> None
 def test_two_voters_of_which_one_is_damaged_are_lost_where_it_never_votes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def silent(core: Core, candidate: Replica, request: RequestVote) -> bool:
-        return not core.suspect and before(core, candidate, request)
+    def silent(core: Core, candidate: Replica, request: RequestVote, log_ok: bool) -> bool:
+        return not core.suspect and before(core, candidate, request, log_ok)
 
-    before = election.may_grant
-    monkeypatch.setattr(election, "may_grant", silent)
+    before = election.can_grant
+    monkeypatch.setattr(election, "can_grant", silent)
     assert not any(line.startswith("n1: leader") for line in two_of_which_one_is_damaged())
 
 
 def without_the_first(transcript: Transcript) -> None:
     """A command is committed by n1 and n3; n1 is gone, and n3 cannot read it any more. n2 never saw it."""
     do(transcript, "node 1 2 3 expect=3", "bond all", "run 1", "cut 1/2", "submit 1 a", "run 0.3")
-    do(transcript, "crash 1", "crash 3", "damage 3 3", "repair", "start 3", "bond 2 3", "run 8")
+    do(transcript, "crash 1", "crash 3", "corrupt 3 3", "heal", "start 3", "bond 2 3", "run 8")
 
 
 def test_it_does_not_vote_for_one_that_may_lack_what_it_acknowledged() -> None:
@@ -106,7 +106,7 @@ def test_the_planted_bug_that_votes_as_if_the_tail_had_never_been_loses_a_comman
     def as_if_whole(core: Core, _: Replica, request: RequestVote) -> bool:
         return not request.last.is_behind(core.log.last_cursor)
 
-    monkeypatch.setattr(suspect, "lacks_nothing", as_if_whole)
+    monkeypatch.setattr(corrupt_tail, "is_log_acceptable", as_if_whole)
     with pytest.raises(Violation) as found:
         without_the_first(Transcript())
     assert found.value.property is Property.LEADER_COMPLETENESS
@@ -122,7 +122,7 @@ def regained_early(transcript: Transcript) -> None:
         "submit 1 a b",
         "run 0.6",
     )
-    do(transcript, "crash 3", "damage 3 3", "transfer 1 2", "run 0.6", "start 3", "bond 2 3")
+    do(transcript, "crash 3", "corrupt 3 3", "transfer 1 2", "run 0.6", "start 3", "bond 2 3")
     third: SimNode = transcript._one("3")
     for _ in range(20):
         lines = do(transcript, "deliver 2>3 persist=3 3>2", "tick 0.1")
@@ -139,10 +139,10 @@ def test_the_planted_bug_that_counts_with_any_entry_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def trusting(core: Core) -> None:
-        if core.suspect and min(core.matched, core.log.stable):
-            core.trust("the leader said something")
+        if core.suspect and min(core.follower.match_index, core.log.stable):
+            core.clear_suspect("the leader said something")
 
-    monkeypatch.setattr(suspect, "regain", trusting)
+    monkeypatch.setattr(corrupt_tail, "check_repaired", trusting)
     with pytest.raises(AssertionError):
         regained_early(Transcript())
 
@@ -164,7 +164,7 @@ def test_a_tail_that_may_have_admitted_a_voter_is_not_cut() -> None:
         "run 0.6",
     )
     promoted = transcript._one("1").store.hard_state.configs[-1]
-    do(transcript, "crash 1", f"damage 1 {promoted}", "start 1")
+    do(transcript, "crash 1", f"corrupt 1 {promoted}", "start 1")
     lines = do(transcript, "submit 1 b", "deliver", "status")
     assert "n1 answers: refused: this replica does not lead" in lines
     assert any(line.startswith("n1: follower") for line in lines)
@@ -178,7 +178,7 @@ def test_a_tail_that_a_learner_may_hold_is_not_cut() -> None:
         "submit 1 a b",
         "run 0.6",
         "crash 1",
-        "damage 1 4",
+        "corrupt 1 4",
         "start 1",
         "bond all",
         "run 3",
@@ -193,7 +193,7 @@ def test_a_member_that_was_always_alone_cuts_its_tail_and_goes_on() -> None:
     transcript = Transcript(
         frozenset({Property.LEADER_COMPLETENESS, Property.STATE_MACHINE_SAFETY})
     )
-    do(transcript, "node 1 expect=1", "run 1", "submit 1 a", "deliver", "crash 1", "damage 1 3")
+    do(transcript, "node 1 expect=1", "run 1", "submit 1 a", "deliver", "crash 1", "corrupt 1 3")
     lines = do(transcript, "start 1", "deliver", "submit 1 b", "deliver")
     assert "n1 reports: suspect tail" in lines
     assert "n1 answers: accepted at 4 in t2" in lines
@@ -212,13 +212,13 @@ def test_a_replica_whose_whole_log_is_damaged_does_not_begin_a_new_life() -> Non
         "submit 1 a",
         "run 0.6",
     )
-    do(transcript, "crash 1", "crash 2", "damage 2 1", "start 2", "run 4")
+    do(transcript, "crash 1", "crash 2", "corrupt 2 1", "start 2", "run 4")
     assert transcript._one("2").store.hard_state.incarnation == 0
 
 
 def test_a_suspect_that_was_removed_meanwhile_asks_to_come_back() -> None:
     transcript = Transcript()
     do(transcript, "node 1 2 3 4 expect=4", "bond all", "run 1", "submit 1 a", "deliver")
-    do(transcript, "crash 4", "damage 4 3", "remove 1 4", "run 1", "start 4", "bond all", "run 30")
+    do(transcript, "crash 4", "corrupt 4 3", "remove 1 4", "run 1", "start 4", "bond all", "run 30")
     lines = do(transcript, "status")
     assert any(line.startswith("n4: follower") and "last=7" in line for line in lines), lines

@@ -28,7 +28,7 @@ def said(lines: list[str], start: str) -> list[str]:
 
 def test_3_4_a_vote_is_written_before_it_is_spoken() -> None:
     transcript = group(1, 2, 3)
-    do(transcript, "crash 1", "tick 1.6", "drop all", "stand 2", "deliver 2>3 3>2 persist=2")
+    do(transcript, "crash 1", "tick 1.6", "drop all", "campaign 2", "deliver 2>3 3>2 persist=2")
     asked = do(transcript, "deliver 2>3")
     assert "n3 writes: A t2 vote=n2" in asked
     assert not do(transcript, "deliver 3>2")
@@ -39,7 +39,7 @@ def asked_again_in_the_same_term() -> None:
     """n1 votes for n2 in term 2, restarts, and is asked by n3, which stands in term 2 as well."""
     transcript = group(1, 2, 3)
     do(transcript, "crash 1", "start 1", "bond all", "cut 2/3", "tick 1.6", "drop all")
-    do(transcript, "stand 2", "stand 3", "deliver 2>1 3>1 1>2 1>3 persist=2 persist=3")
+    do(transcript, "campaign 2", "campaign 3", "deliver 2>1 3>1 1>2 1>3 persist=2 persist=3")
     assert "n1 > n2: RequestVoteReply t2 granted" in do(transcript, "deliver 2>1 persist=1 1>2")
     do(transcript, "crash 1", "start 1", "bond 1 3")
     lines = do(transcript, "deliver 3>1 persist=1 1>3")
@@ -94,12 +94,12 @@ def test_3_6_1_a_candidate_that_is_behind_gets_no_vote() -> None:
         "cut 1,3/2",
         "submit 1 a",
         "deliver",
-        "repair",
+        "heal",
         "crash 1",
         "tick 1.6",
         "drop all",
     )
-    lines = do(transcript, "stand 2", "deliver 2>3 3>2")
+    lines = do(transcript, "campaign 2", "deliver 2>3 3>2")
     assert "n3 > n2: RequestVoteReply pre t1 denied (log is behind)" in lines
 
 
@@ -113,7 +113,7 @@ def test_4_2_1_a_learner_never_counts() -> None:
 
 def test_4_2_3_who_hears_a_leader_shields_it() -> None:
     transcript = group(1, 2, 3)
-    lines = do(transcript, "stand 3", "deliver 3>2 2>3 3>1 1>3", "status")
+    lines = do(transcript, "campaign 3", "deliver 3>2 2>3 3>1 1>3", "status")
     assert "n2 > n3: RequestVoteReply pre t1 denied (hears a leader)" in lines
     assert "n1: leader of A t1 last=2 commit=2 (n1 n2 n3)" in lines
 
@@ -138,7 +138,7 @@ def test_9_6_a_pre_vote_changes_nobodys_term() -> None:
     do(transcript, "cut 3/1,2", "run 6")
     lines = do(transcript, "status")
     assert "n3: pre-candidate of A t1 last=2 commit=2 (n1 n2 n3)" in lines
-    do(transcript, "repair", "run 2")
+    do(transcript, "heal", "run 2")
     assert "n1: leader of A t1 last=2 commit=2 (n1 n2 n3)" in do(transcript, "status")
 
 

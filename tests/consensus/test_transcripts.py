@@ -1,4 +1,4 @@
-"""The core, documented by what it does: each transcript is run, and compared word by word."""
+"""Golden transcripts: each file is run, and its output is compared with the recorded one."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ TRANSCRIPTS = sorted(Path(__file__).with_name("transcripts").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", TRANSCRIPTS, ids=lambda path: path.stem)
-def test_it_goes_as_written(path: Path, pytestconfig: pytest.Config) -> None:
-    written = path.read_text()
-    happened = render(written)
+def test_transcript_matches_recorded_output(path: Path, pytestconfig: pytest.Config) -> None:
+    recorded = path.read_text()
+    actual = render(recorded)
     if pytestconfig.getoption("--rewrite-transcripts"):
-        path.write_text(happened)
+        path.write_text(actual)
         return
-    assert happened == written, "review the difference, then rewrite with --rewrite-transcripts"
+    assert actual == recorded, "review the difference, then rewrite with --rewrite-transcripts"
 
 
-def test_there_are_transcripts() -> None:
+def test_transcript_files_are_discovered() -> None:
     assert len(TRANSCRIPTS) >= 10

@@ -1,29 +1,30 @@
-"""Scenarios as text: commands, and the whole exchange that they lead to.
+"""Scenarios as text: commands, and the complete exchange that they cause.
 
 Theory of operation
 -------------------
-A transcript is a sequence of blocks, each a command line, a line of dashes, and what happened. Nothing
-is delivered, written or timed out unless a command says so:
+A transcript is a sequence of blocks. Each block has commands, a line of dashes, and their output. No message
+is delivered, no write completes and no time passes unless a command says so:
 
-``node 1 2 3 expect=3``     starts nodes; also ``observer``, ``volatile``, ``reluctant``,
-                            ``message=1`` and ``write=1`` byte
-``bond all``, ``bond 1 2``  makes bonds; ``unbond 1 2``, and ``unbond 1 2 died``
-``tick 3.1``                lets time pass; whose deadline comes is stepped, and nothing is delivered
-``deliver``                 completes writes and delivers messages until all is quiet
-``deliver 1>2 persist=2``   only messages of these links, and only these nodes' writes
-``stand 1``                 its election timer runs out now
-``drop 1>2``, ``drop all``  loses what is under way
-``run 3``                   lets time pass and delivers at once; heartbeats and statuses are not shown
-``submit 1 x y``            commands; ``read 1``, ``transfer 1 2``, ``leave 1``, ``remove 1 3``
-``crash 1``, ``start 1``    the write in flight is lost, unless ``crash 1 written``; ``wipe 1``
-``close 1``                 as ``crash``, but its peers hear a goodbye
-``keep 1``, ``roll back 1`` remembers a disk, and puts it back behind the replica's back
-``damage 1 3``              its disk cannot be read from index 3 on
-``cut 1/2,3``, ``repair``     links between two groups carry nothing
-``status``                  what every node shows
+``node 1 2 3 expect=3``     Start nodes. Other options: ``observer``, ``volatile``, ``reluctant``, and the
+                            byte limits ``message=1`` and ``write=1``.
+``bond all``, ``bond 1 2``  Make bonds. ``unbond 1 2`` and ``unbond 1 2 died`` end one.
+``tick 3.1``                Advance time and step the nodes whose deadlines pass. Nothing is delivered.
+``deliver``                 Complete writes and deliver messages until none are left.
+``deliver 1>2 persist=2``   Deliver only on these links, and complete only these nodes' writes.
+``campaign 1``              Expire a node's election timer now.
+``drop 1>2``, ``drop all``  Lose the messages in flight.
+``run 3``                   Advance time and deliver at once. Heartbeats and statuses are not shown.
+``submit 1 x y``            Submit commands. Also ``read 1``, ``transfer 1 2``, ``leave 1``, ``remove 1 3``.
+``crash 1``, ``start 1``    Crash or start a node. Its write in flight is lost, unless ``crash 1 written``.
+``close 1``                 Stop a node gracefully, so that its peers receive a goodbye.
+``wipe 1``                  Give a stopped node an empty store.
+``save 1``, ``roll back 1`` Copy a node's store, and later replace the store with that copy.
+``corrupt 1 3``             Make a node's log unreadable from index 3 on.
+``cut 1/2,3``, ``heal``     Partition the network, and remove all partitions.
+``status``                  Show the state of every node.
 
-The rules of the simulator are checked throughout. ``pytest --rewrite-transcripts`` writes the outcome
-into the files, to be reviewed as a difference.
+The simulator's properties are checked throughout. ``pytest --rewrite-transcripts`` writes the current output
+into the files, so that it can be reviewed as a diff.
 """
 
 from __future__ import annotations
@@ -51,21 +52,21 @@ from tests.consensus.simulation.node import SimNode
 
 __all__ = ["Transcript", "commands_of", "render"]
 
-#: More deliveries than this without quiet, and something goes in circles.
+#: The maximum number of deliveries and writes before a message loop is assumed.
 MAX_DELIVERIES: Final = 2000
 
 
 class Transcript(Simulation):
-    """A simulation in which every step is asked for."""
+    """A simulation in which nothing happens unless a command asks for it."""
 
     def __init__(self, ignored: frozenset[Property] = frozenset()) -> None:
         super().__init__(1, Scenario(nodes=(), expect=1), ignored=ignored)
-        # Whoever leaves stays away.
+        # A node that leaves is not restarted.
         self.faults.active = False
         self.lines: list[str] = []
         self._under_way: deque[tuple[SimNode, Outgoing]] = deque()
         self._brief = False
-        self._kept: dict[str, PlainStore] = {}
+        self._saved: dict[str, PlainStore] = {}
         self._generation = 0
         self._commands: dict[str, Callable[[list[str]], None]] = {
             "node": self._node,
@@ -75,7 +76,7 @@ class Transcript(Simulation):
             "run": self._run,
             "deliver": self._deliver_some,
             "drop": self._drop,
-            "stand": self._stand,
+            "campaign": self._campaign,
             "submit": self._submit,
             "read": lambda words: self._ask(words[0], self.workload.read(self._one(words[0]))),
             "transfer": self._transfer,
@@ -85,24 +86,25 @@ class Transcript(Simulation):
             "close": lambda words: self._crash([*words, "written", "goodbye"]),
             "start": lambda words: self.start(self._one(words[0])),
             "wipe": self._wipe,
-            "keep": self._keep,
+            "save": self._save,
             "roll": self._roll_back,
-            "damage": self._damage,
+            "corrupt": self._corrupt,
             "cut": self._cut,
-            "repair": lambda words: self.network.cut.clear(),
+            "heal": lambda words: self.network.cut.clear(),
             "status": self._status,
         }
 
     def execute(self, command: str) -> list[str]:
-        """Carries one command out; answers what happened."""
+        """Run one command and return its output."""
         self.lines = []
         word, *words = command.split()
         self._commands[word](words)
         return self.lines
 
-    # -- what is shown ------------------------------------------------------------------------------
+    # -- output
+    # -------------------------------------------------------------------------------------
 
-    def say(self, line: str) -> None:
+    def _print(self, line: str) -> None:
         self.lines.append(line)
 
     def observe(
@@ -113,21 +115,21 @@ class Transcript(Simulation):
         view = core.view
         name = self.show.names.replica(core.replica)
         if (view.role, view.term) != (before.role, before.term):
-            self.say(f"  {name} is {view.role} in t{view.term}")
+            self._print(f"  {name} is {view.role} in t{view.term}")
         if view.leader != before.leader and view.leader is not None and not view.is_leader:
-            self.say(f"  {name} follows {self.show.names.replica(view.leader)}")
+            self._print(f"  {name} follows {self.show.names.replica(view.leader)}")
         if view.commit_index != before.commit_index and view.cluster_id == before.cluster_id:
-            self.say(f"  {name} commits {view.commit_index}")
+            self._print(f"  {name} commits {view.commit_index}")
         if effects.write is not None and not self._brief:
-            self.say(f"  {name} writes: {self.show.batch(effects.write.batch)}")
+            self._print(f"  {name} writes: {self.show.batch(effects.write.batch)}")
         for event in effects.events:
             # Each start draws a wall clock that is up to ten seconds off.
             if event.kind not in (EventKind.CONFIGURATION, EventKind.CLOCK_JUMP):
-                self.say(f"  {name} reports: {event.kind}")
+                self._print(f"  {name} reports: {event.kind}")
         for answer in effects.results:
-            self.say(f"  {name} answers: {self.show.answer(answer)}")
+            self._print(f"  {name} answers: {self.show.answer(answer)}")
 
-    def _worth_saying(self, body: m.AnyBody) -> bool:
+    def _is_shown(self, body: m.AnyBody) -> bool:
         if not self._brief:
             return True
         if isinstance(body, m.AppendEntries):
@@ -136,7 +138,8 @@ class Transcript(Simulation):
             return not body.success
         return not isinstance(body, m.Status | m.JoinRequest | m.ClusterInfo | m.RolledBack)
 
-    # -- the world ----------------------------------------------------------------------------------
+    # -- disks and network
+    # --------------------------------------------------------------------------
 
     def write(self, node: SimNode, write: Persist) -> None:
         node.writing = write
@@ -151,26 +154,26 @@ class Transcript(Simulation):
             self.commit(node, write)
             self.step(node, (Persisted(write.sequence),))
 
-    def _pass_on(self, sender: SimNode, outgoing: Outgoing) -> None:
+    def _deliver_one(self, sender: SimNode, outgoing: Outgoing) -> None:
         receiver = self.nodes[outgoing.peer]
         body = outgoing.envelope.body
-        if self._worth_saying(body):
+        if self._is_shown(body):
             words = self.show.body(body)
-            self.say(f"{sender.name} > {receiver.name}: {words}")
+            self._print(f"{sender.name} > {receiver.name}: {words}")
         if receiver.up and sender.peer in receiver.bonds:
             self.step(receiver, (Received(outgoing.envelope),))
 
     def settle(self) -> None:
-        """Completes writes and delivers messages until all is quiet."""
+        """Complete writes and deliver messages until none are left."""
         for _ in range(MAX_DELIVERIES):
             writing = [node for node in self.nodes.values() if node.writing is not None]
             if writing:
                 self._persist(writing[0])
             elif self._under_way:
-                self._pass_on(*self._under_way.popleft())
+                self._deliver_one(*self._under_way.popleft())
             else:
                 return
-        raise AssertionError("messages go in circles")
+        raise AssertionError("the nodes exchange messages without end")
 
     # -- commands -----------------------------------------------------------------------------------
 
@@ -187,9 +190,9 @@ class Transcript(Simulation):
     def _node(self, words: list[str]) -> None:
         numbers = [int(word) for word in words if word.isdigit()]
         fields = {"expect": "expect", "message": "message_bytes", "write": "write_bytes"}
-        given = (word.partition("=") for word in words)
+        options = (word.partition("=") for word in words)
         changes: dict[str, Any] = {
-            fields[name]: int(value) for name, equals, value in given if equals
+            fields[name]: int(value) for name, equals, value in options if equals
         }
         self.scenario = replace(self.scenario, **changes)
         plan = NodePlan(
@@ -210,20 +213,20 @@ class Transcript(Simulation):
         running = [node for node in chosen if node.up]
         for at, one in enumerate(running):
             for other in running[at + 1 :]:
-                for here, there in ((one, other), (other, one)):
-                    if there.peer not in here.bonds:
-                        here.bonds.add(there.peer)
-                        self.step(here, (Bonded(there.peer),))
+                for local, remote in ((one, other), (other, one)):
+                    if remote.peer not in local.bonds:
+                        local.bonds.add(remote.peer)
+                        self.step(local, (Bonded(remote.peer),))
 
     def _unbond(self, words: list[str]) -> None:
         one, other = self._one(words[0]), self._one(words[1])
         self.unbond(one, other.peer, "died" in words)
         self.unbond(other, one.peer, "died" in words)
 
-    def _stand(self, words: list[str]) -> None:
+    def _campaign(self, words: list[str]) -> None:
         node = self._one(words[0])
         assert node.core is not None
-        node.core._core.election_due = self.now
+        node.core._core.election_deadline = self.now
         self.step(node, ())
 
     def _tick(self, words: list[str]) -> None:
@@ -248,15 +251,15 @@ class Transcript(Simulation):
                 self._persist(self._one(word.partition("=")[2]))
                 continue
             for sender, outgoing in self._take(word):
-                self._pass_on(sender, outgoing)
+                self._deliver_one(sender, outgoing)
 
     def _take(self, link: str) -> list[tuple[SimNode, Outgoing]]:
-        """Takes what is under way over a link, or over all, off the wires."""
+        """Remove and return the messages in flight on one link, or on all."""
         sender, _, receiver = link.partition(">")
 
         def chosen(one: SimNode, outgoing: Outgoing) -> bool:
-            there = self.nodes[outgoing.peer].name
-            return link == "all" or (one.name, there) == (f"n{sender}", f"n{receiver}")
+            remote = self.nodes[outgoing.peer].name
+            return link == "all" or (one.name, remote) == (f"n{sender}", f"n{receiver}")
 
         taken = [pair for pair in self._under_way if chosen(*pair)]
         self._under_way = deque(pair for pair in self._under_way if not chosen(*pair))
@@ -266,7 +269,7 @@ class Transcript(Simulation):
         for word in words:
             for sender, outgoing in self._take(word):
                 receiver = self.nodes[outgoing.peer].name
-                self.say(
+                self._print(
                     f"lost: {sender.name} > {receiver}: {self.show.body(outgoing.envelope.body)}"
                 )
 
@@ -296,15 +299,15 @@ class Transcript(Simulation):
         assert not node.up, "crash it first"
         node.store = PlainStore(self._store_id(int(words[0])))
 
-    def _keep(self, words: list[str]) -> None:
-        self._kept[words[0]] = self._one(words[0]).store.copy()
+    def _save(self, words: list[str]) -> None:
+        self._saved[words[0]] = self._one(words[0]).store.copy()
 
     def _roll_back(self, words: list[str]) -> None:
         node = self._one(words[-1])
         assert not node.up, "crash it first"
-        node.store = self._kept[words[-1]].copy()
+        node.store = self._saved[words[-1]].copy()
 
-    def _damage(self, words: list[str]) -> None:
+    def _corrupt(self, words: list[str]) -> None:
         node = self._one(words[0])
         assert not node.up, "crash it first"
         node.store.corrupt_from(int(words[1]))
@@ -319,12 +322,12 @@ class Transcript(Simulation):
         del words
         for node in self.nodes.values():
             if node.core is None:
-                self.say(f"{node.name} is down")
+                self._print(f"{node.name} is down")
                 continue
             view = node.core.view
             cluster_id = self.show.names.cluster_id(view.cluster_id)
             quarantined = " quarantined" if view.quarantined else ""
-            self.say(
+            self._print(
                 f"{self.show.names.replica(node.core.replica)}: {view.role} of {cluster_id} t{view.term} "
                 f"last={view.last_index} commit={view.commit_index} "
                 f"{self.show.configuration(view.configuration)}{quarantined}"
@@ -332,7 +335,7 @@ class Transcript(Simulation):
 
 
 def commands_of(block: str) -> list[str]:
-    """The commands of a block, or of a whole transcript: what stands above a line of dashes."""
+    """Return the commands of a block or a whole transcript: the lines above each line of dashes."""
     commands: list[str] = []
     for one in block.split("\n\n"):
         above = one.split("\n----", maxsplit=1)[0]
@@ -341,12 +344,12 @@ def commands_of(block: str) -> list[str]:
 
 
 def render(text: str) -> str:
-    """Runs a transcript; answers it with the outcome as it is now. Comments and order are kept."""
+    """Run a transcript and return it with the current output. Comments and order are kept."""
     transcript = Transcript()
     rendered: list[str] = []
     for block in text.split("\n\n"):
         comments = [line for line in block.splitlines() if line.startswith("#")]
         commands = commands_of(block)
-        happened = [line for command in commands for line in transcript.execute(command)]
-        rendered.append("\n".join([*comments, *commands, "----", *(happened or ["quiet"])]))
+        output = [line for command in commands for line in transcript.execute(command)]
+        rendered.append("\n".join([*comments, *commands, "----", *(output or ["quiet"])]))
     return "\n\n".join(rendered) + "\n"

@@ -1,3 +1,8 @@
-"""faults."""
+"""Storage faults that Raft assumes never happen.
+
+* `corrupt_tail`: the last entries of the log are unreadable.
+* `rollback`: a store was replaced by an older copy of itself.
+* `volatile`: a majority of the in-memory voters restarted and lost the log.
+"""
 
 __all__: list[str] = []

@@ -1,16 +1,17 @@
-"""A damaged tail: what this replica once held, perhaps acknowledged, and cannot read any more.
+"""Recovery from a suspect tail: entries at the end of the log that can no longer be read.
 
 Theory of operation
 -------------------
-Beyond what was certainly acknowledged, a torn write and rot look alike. So a replica whose tail is damaged
-neither leads nor counts, and votes only for a candidate that can lack nothing which this replica helped to
-commit (`lacks_nothing`). Three things end that:
+Past the last entry that was certainly acknowledged, a torn write and media corruption look the same. The
+replica cannot tell whether it helped to commit the unreadable entries. So it does not campaign, and its
+acknowledgements do not count towards a quorum. It votes only for a candidate that must have everything this
+replica helped to commit (`is_log_acceptable`). This state ends in one of three ways:
 
-* a leader supplies what is missing (`regain`);
-* the candidates prove that no majority can ever have held it (`hear_candidate`): then it was never committed,
-  and is cut. This is the rule of protocol-aware recovery (Alagappan and others, FAST 2018). Without it two
-  voters, of which one tore its last write and so is ahead of the other, could never elect anybody again;
-* it is the only member, and nobody else ever saw an entry acknowledged (`face`).
+* A leader supplies the missing entries (`check_repaired`).
+* The logs of candidates prove that no majority can have stored the tail (`on_request_vote`). It was therefore
+  never committed, and is discarded. This is the rule of protocol-aware recovery (Alagappan et al., FAST
+  2018). Without it, two voters could never elect a leader if the one that is ahead tore its last write.
+* The replica is the only member, so no other replica depends on the entries (`on_start`).
 """
 
 from __future__ import annotations
@@ -18,128 +19,143 @@ from __future__ import annotations
 from mosaik.consensus.effects import EventKind
 from mosaik.consensus.inputs import RecoveredState
 from mosaik.consensus.messages import RequestVote
+from mosaik.consensus.raft import election, follower
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.quorum import committed_index, has_majority
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 
-__all__ = ["face", "hear_candidate", "lacks_nothing", "regain", "wants_proof"]
+__all__ = ["check_repaired", "is_log_acceptable", "on_request_vote", "on_start"]
 
 
-def lacks_nothing(core: Core, candidate: Replica, request: RequestVote) -> bool:
-    """Whether a candidate holds whatever this replica helped to commit (thesis §3.6.1).
-
-    So does one whose log reaches the place that our own once reached, and one that has led the term in which
-    the damaged entries were acknowledged, or a later one. That helps where nobody knows how far they reached,
-    and the most is assumed. It counts for the leader's own process only: after a restart its log may end
-    before what others have acknowledged.
-
-    Of a shorter one it is enough that no majority can have held what it lacks. The candidate did not: had it
-    helped to commit an entry, it would hold it still (Leader Completeness). Nor did a voter whose log it is
-    not behind. All others may have. So of two voters a damaged one can always vote for the other.
-    """
-    last = request.last
-    if not core.suspect or _never_counted(core):
-        return not last.is_behind(_vouched_for(core))
-    if not last.is_behind(core.suspect_cursor) or request.last_led_term >= core.suspect_term:
-        return True
-    voters = core.suspect_voters
-    if candidate not in voters or last.is_behind(core.log.last_cursor):
-        return False
-    others = [voter for voter in voters if voter != candidate]
-    return not has_majority(
-        voters,
-        [each for each in others if each not in core.reached or last.is_behind(core.reached[each])],
-    )
-
-
-def _vouched_for(core: Core) -> Cursor:
-    """The last entry that this replica's copy can have helped to commit.
-
-    Of one without a vote it stands before the configuration which says so. Whoever asks it all the same has
-    another configuration, and among those whom it needs is one who knows what was committed since, and
-    refuses. If a learner refused for an entry that perhaps nobody else has any more, it could keep the voters
-    from ever electing a leader (``docs/explanation/membership.md``).
-    """
-    if core.is_voter:
-        return core.log.last_cursor
-    index = max(core.config_index - 1, core.log.last_pruned.index)
-    return Cursor(core.log.term_at(index) or 0, index)
-
-
-def _never_counted(core: Core) -> bool:
-    """Whether the damaged tail is that of a learner: nothing in it was committed with this copy."""
-    voters = core.suspect_voters
-    return bool(voters) and core.me not in voters and not core.is_voter
-
-
-def face(core: Core, recovered: RecoveredState) -> None:
-    """Starts with a damaged tail: cuts it if it can have mattered to nobody, and says so either way."""
-    damaged = f"entries {core.log.last_index + 1} to {core.suspect} are damaged"
+def on_start(core: Core, recovered: RecoveredState) -> None:
+    """Report a suspect tail at startup. Discard it if this replica is the only member."""
+    if not core.suspect:
+        return
+    problem = f"entries {core.log.last_index + 1} to {core.suspect} are corrupt"
     if all(index <= core.log.last_index for index in recovered.hard_state.configs):
-        # No damaged entry admitted anybody, so the configuration that is known decided about all of them.
-        core.suspect_voters = core.configuration.voters
+        # The tail contains no configuration, so the current voters decided on all of it.
+        core.recovery.tail_voters = core.configuration.voters
         if [member.replica for member in core.configuration.members] == [core.me]:
-            core.report(
-                EventKind.SUSPECT_TAIL, f"{damaged} and were cut: this replica is the only member"
-            )
-            core.forget_tail()
+            detail = f"{problem} and were discarded: this replica is the only member"
+            core.report(EventKind.SUSPECT_TAIL, detail)
+            core.discard_suspect_tail()
             return
-    if core.configuration.voters == (core.me,):
-        # Learners may have them, and have applied them; but no learner leads, unless a damaged entry made it
-        # a voter.
-        way_out = "if nobody else votes, `mosaik recover plan` has to say how to go on"
+    if core.is_sole_voter:
+        # Learners may have applied the entries. But a learner can lead only if a corrupt entry promoted it.
+        remedy = "if there is no other voter, run `mosaik recover plan`"
     else:
-        way_out = "this replica neither leads nor counts until a leader supplies them"
-    core.report(EventKind.SUSPECT_TAIL, f"{damaged}: {way_out}")
+        remedy = "this replica neither leads nor counts towards quorums until a leader repairs them"
+    core.report(EventKind.SUSPECT_TAIL, f"{problem}: {remedy}")
 
 
-def regain(core: Core) -> None:
-    """Ends the suspicion once nothing can be missing that this replica once acknowledged.
+def check_repaired(core: Core) -> None:
+    """Clear the suspect state once the log again has every entry that this replica acknowledged.
 
-    Whatever it acknowledged in earlier terms and was committed lies below the first entry of this one
-    (Leader Completeness), so a log that agrees with the leader's up to such an entry lacks none of it.
-    What it acknowledged in this very term, before the damage, may be counted by this leader still: then
-    the log has to reach as far as it once did.
+    A committed entry of an earlier term precedes the first entry of the current term (Leader Completeness).
+    So it is enough to match the leader up to an entry of the current term. The exception is a tail that was
+    acknowledged in this very term: the leader may still count it, so the log must reach its old length.
     """
     if not core.suspect:
         return
-    agreed = min(core.matched, core.log.stable)
-    if core.term > core.suspect_term:
-        complete = core.log.term_at(agreed) == core.term
+    index = follower.durable_match_index(core)
+    if core.term > core.recovery.ack_term:
+        repaired = core.log.term_at(index) == core.term
     else:
-        complete = agreed >= core.suspect
-    if complete:
-        core.trust("the leader supplied the tail")
+        repaired = index >= core.suspect
+    if repaired:
+        core.clear_suspect("the leader repaired the corrupt entries")
 
 
-def wants_proof(core: Core, candidate: Replica) -> bool:
-    """Whether this candidate could show something by entering a new term; a pre-vote for it binds nobody.
+# -- voting -----------------------------------------------------------------------------------------
 
-    Once for each, or two voters that can never elect anybody would raise their term for ever.
+
+def is_log_acceptable(core: Core, candidate: Replica, request: RequestVote) -> bool:
+    """Return True if a replica with a suspect tail may grant this vote or pre-vote."""
+    return _has_committed_entries(core, candidate, request) or (
+        request.pre_vote and _needs_log_end(core, candidate)
+    )
+
+
+def _has_committed_entries(core: Core, candidate: Replica, request: RequestVote) -> bool:
+    """Return True if the candidate must have every entry that this replica helped to commit (§3.6.1)."""
+    if _was_learner(core):
+        return election.is_up_to_date(core, request)
+    return (
+        not request.last.is_behind(core.recovery.tail_end)
+        or _has_led_since(core, request)
+        or _lacks_only_uncommitted(core, candidate, request.last)
+    )
+
+
+def _was_learner(core: Core) -> bool:
+    """Return True if this replica was a learner throughout the tail, so that its copy never counted."""
+    voters = core.recovery.tail_voters
+    return bool(voters) and core.me not in voters and not core.is_voter
+
+
+def _has_led_since(core: Core, request: RequestVote) -> bool:
+    """Return True if the candidate led the term in which the tail was acknowledged, or a later one.
+
+    This helps when the length of the tail is unknown and the maximum is assumed. It holds only within the
+    leader's process: after a restart its log may end before entries that its followers acknowledged.
     """
-    return bool(core.suspect) and candidate in core.suspect_voters and candidate not in core.reached
+    return request.last_led_term >= core.recovery.ack_term
 
 
-def hear_candidate(core: Core, candidate: Replica, request: RequestVote) -> None:
-    """Learns from a candidate how far its log reached; cuts what no majority can have held.
+def _lacks_only_uncommitted(core: Core, candidate: Replica, last: Cursor) -> bool:
+    """Return True if no majority can have stored the entries after the candidate's ``last``.
 
-    Once it is in a later term than any in which the damaged entries were acknowledged, it takes none of them
-    any more from a leader that could still count our copy. Had it once held one that was committed, it would
-    hold it still (Leader Completeness).
+    The candidate did not help to commit them, or it would still have them (Leader Completeness). Neither did
+    a voter whose log is known to end no later. All other voters may have. So if there are two voters, the
+    suspect one can always vote for the other.
     """
-    voters = core.suspect_voters
-    entered = request.term - 1 if request.pre_vote else request.term
-    if not core.suspect or candidate not in voters or entered <= core.suspect_term:
+    voters, log_ends = core.recovery.tail_voters, core.recovery.log_ends
+    if candidate not in voters or last.is_behind(core.log.last_cursor):
+        return False
+    possible_holders = [
+        voter
+        for voter in voters
+        if voter != candidate and (voter not in log_ends or last.is_behind(log_ends[voter]))
+    ]
+    return not has_majority(voters, possible_holders)
+
+
+def _needs_log_end(core: Core, candidate: Replica) -> bool:
+    """Return True if the candidate should enter a new term, so that its log end becomes evidence.
+
+    Granting a pre-vote is harmless. It is done once per candidate, or else two voters that cannot elect a
+    leader would increase their term without end.
+    """
+    return candidate in core.recovery.tail_voters and candidate not in core.recovery.log_ends
+
+
+def on_request_vote(core: Core, candidate: Replica, request: RequestVote) -> None:
+    """Record where a candidate's log ends, and discard the tail if no majority can have stored it.
+
+    The candidate must be in a later term than any in which the tail was acknowledged. It can then no longer
+    receive the tail from a leader that still counts this replica's copy. If it had ever stored a committed
+    entry of the tail, it would still have that entry (Leader Completeness).
+    """
+    state, term = core.recovery, _current_term_of(request)
+    if not core.suspect or candidate not in state.tail_voters or term <= state.ack_term:
         return
-    core.reached.setdefault(candidate, request.last)
-    # Whoever has shown nothing may have held it all.
-    held = {
-        each: core.reached[each].index if each in core.reached else core.suspect for each in voters
-    }
-    # In memory there may be more by now, which the next write would pass over.
-    if committed_index(voters, held) <= core.log.handed:
-        # In the old term a shorter log would look like a disk that was rolled back.
-        if entered > core.term:
-            core.adopt_term(entered)
-        core.trust("no majority can ever have held the tail, which was cut")
+    state.log_ends.setdefault(candidate, request.last)
+    # Compare with the store, not with memory. The next write would skip entries that are only in memory.
+    if _highest_possible_commit(core) <= core.log.submitted:
+        # In the old term, a shorter log would look like a rollback.
+        if term > core.term:
+            core.advance_term(term)
+        core.clear_suspect("the corrupt entries were never committed and were discarded")
+
+
+def _current_term_of(request: RequestVote) -> int:
+    """Return the term that the candidate has entered. A pre-vote asks about the one after it."""
+    return request.term - 1 if request.pre_vote else request.term
+
+
+def _highest_possible_commit(core: Core) -> int:
+    """Return the highest index that a majority may have stored. An unknown log may have the whole tail."""
+    voters, log_ends = core.recovery.tail_voters, core.recovery.log_ends
+    ends = {voter: log_ends[voter].index if voter in log_ends else core.suspect for voter in voters}
+    return committed_index(voters, ends)

@@ -1,119 +1,116 @@
-"""Noticing a store that was rolled back behind its replica's back, as far as that can be noticed.
+"""Detection of a store that was rolled back, for example by restoring a disk image.
 
-For one replica the pair (term, match) never decreases: terms only rise, and within a term the prefix
-that agrees with the leader only grows. (The length of the log is no such measure: a new term may
-lawfully shorten it.) Every peer remembers the highest pair it saw, and leaders spread theirs, with their own.
-A replica that claims less than it once acknowledged is told so; it compares with what it really holds, so
-that a message that was merely late accuses nobody, and stops if the claim is true. Lives never go back
-either: a store in an earlier life than one it was seen in has forgotten how that one ended.
+Theory of operation
+-------------------
+A replica's pair (term, match index) never decreases: terms only increase, and within a term the prefix that
+matches the leader only grows. The length of the log would not do, because a new term may shorten it. Every
+replica remembers the highest pair that it has seen from each peer. Leaders distribute these pairs, and their
+own, with heartbeats. Incarnations never decrease either.
 
-A store that went back to when it was the only voter enters new terms by itself, and so claims more than
-ever. It notices when a leader contradicts it (`mosaik.consensus.raft.follower`).
+A replica whose status shows less than it once acknowledged is *suspected*. Its Raft messages are ignored, and
+it is sent `RolledBack`. It compares that message with its actual state, so a status that merely arrived late
+does no harm. If the claim is true, the replica quarantines itself.
 
-This detects, on a best effort; it cannot prevent (see ``docs/explanation/membership.md`` for its limits).
+A store that was rolled back to a time when it was the sole voter elects itself in new terms, so its pair does
+not decrease. It notices the rollback when another leader contradicts it (`on_safety_violation`).
+
+This detection is best effort. It cannot prevent a rollback from losing committed entries; see
+``docs/explanation/membership.md`` for its limits.
 """
 
 from __future__ import annotations
 
 from mosaik.consensus.effects import EventKind
 from mosaik.consensus.messages import RolledBack, Status
-from mosaik.consensus.state.core import Core, status_of
+from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 
 __all__ = [
-    "below_floor",
-    "check",
-    "doubtful",
-    "object_to",
+    "challenge",
+    "is_below_acked",
+    "is_suspected",
+    "latest_incarnation",
     "on_rolled_back",
-    "quarantine",
-    "told",
+    "on_safety_violation",
+    "on_status",
 ]
 
 
-def told(core: Core) -> tuple[tuple[Replica, Cursor], ...]:
-    """What a leader spreads: how far he saw others, and how far he is himself."""
-    return tuple(
-        sorted({**core.acked_positions, core.me: Cursor(core.term, core.log.stable)}.items())
+def on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) -> None:
+    """Compare a replica's status with what it once acknowledged."""
+    suspicion = core.peers[sender.peer].suspicion
+    incarnation = latest_incarnation(core, sender)
+    same_cluster = bool(cluster_id) and cluster_id == core.cluster_id
+    suspicion.active = incarnation > sender.incarnation or (
+        same_cluster and is_below_acked(core, sender, status.term, status.last.index)
     )
-
-
-def below_floor(core: Core, replica: Replica, term: int, last_index: int) -> bool:
-    """Whether a replica that claims this term and log end once showed more."""
-    floor = core.acked_positions.get(replica)
-    if floor is None:
-        return False
-    return term < floor.term or (term == floor.term and last_index < floor.index)
-
-
-def check(core: Core, sender: Replica, status: Status, cluster_id: bytes) -> None:
-    """Compares what a replica says of itself with what it once showed."""
-    neighbour = core.neighbours[sender.peer]
-    older = seen_incarnation(core, sender) > sender.incarnation
-    shorter = bool(cluster_id) and cluster_id == core.cluster_id
-    shorter = shorter and below_floor(core, sender, status.term, status.last.index)
-    neighbour.doubtful = older or shorter
-    if not neighbour.doubtful:
+    if not suspicion.active:
         return
-    if status.quarantined and not neighbour.reported:
-        # Before it has compared, an old status may only have come late, and nobody is to be alarmed.
-        neighbour.reported = True
-        seen = f"{core.acked_positions.get(sender)}, life {seen_incarnation(core, sender)}"
+    # Report only after the replica has confirmed it. Until then, the status may simply be an old one.
+    if status.quarantined and not suspicion.reported:
+        suspicion.reported = True
         core.report(
             EventKind.STORE_ROLLED_BACK,
-            f"{sender} claims term {status.term}, index {status.last.index}, and once showed {seen}",
+            f"{sender} reports term {status.term}, index {status.last.index}, but once acknowledged "
+            f"{core.acked_positions.get(sender)} in incarnation {incarnation}",
         )
-    object_to(core, sender)
+    challenge(core, sender)
 
 
-def seen_incarnation(core: Core, replica: Replica) -> int:
-    """The latest life in which a replica's store was seen; 0 for one that was not."""
-    known = (*core.acked_positions, *(member.replica for member in core.configuration.members))
-    return max((r.incarnation for r in known if r[:2] == replica[:2]), default=0)
-
-
-def doubtful(core: Core, replica: Replica) -> bool:
-    """Whether its store shows less than it once did: nothing that it says is counted."""
-    neighbour = core.neighbours.get(replica.peer)
-    if neighbour is None or not neighbour.doubtful:
+def is_below_acked(core: Core, replica: Replica, term: int, last_index: int) -> bool:
+    """Return True if the replica once acknowledged more than this term and last index."""
+    acked = core.acked_positions.get(replica)
+    if acked is None:
         return False
-    # The doubt is about the replica that spoke then; its peer may be somebody new by now.
-    return neighbour.replica == replica and (
-        replica in core.acked_positions or seen_incarnation(core, replica) > replica.incarnation
+    return term < acked.term or (term == acked.term and last_index < acked.index)
+
+
+def latest_incarnation(core: Core, replica: Replica) -> int:
+    """Return the latest known incarnation of the replica's store; 0 if none is known."""
+    known = (*core.acked_positions, *(member.replica for member in core.configuration.members))
+    return max((each.incarnation for each in known if each[:2] == replica[:2]), default=0)
+
+
+def is_suspected(core: Core, replica: Replica) -> bool:
+    """Return True if the replica's store seems to have been rolled back."""
+    peer = core.peers.get(replica.peer)
+    if peer is None or not peer.suspicion.active:
+        return False
+    # The suspicion concerns the replica that sent the status. The peer may run a new one by now.
+    return peer.replica == replica and (
+        replica in core.acked_positions or latest_incarnation(core, replica) > replica.incarnation
     )
 
 
-def object_to(core: Core, replica: Replica) -> None:
-    """Tells a doubtful replica what it once showed; it stops, or answers with a newer status."""
-    seen = core.acked_positions.get(replica, Cursor())
-    core.send(replica, RolledBack(seen, seen_incarnation(core, replica)))
+def challenge(core: Core, replica: Replica) -> None:
+    """Tell a suspected replica what it once acknowledged. It quarantines itself or sends a newer status."""
+    acked = core.acked_positions.get(replica, Cursor())
+    core.send(replica, RolledBack(acked, latest_incarnation(core, replica)))
 
 
 def on_rolled_back(core: Core, sender: Replica, message: RolledBack) -> None:
-    """A peer says that this store lost what it once showed: true if it really holds less."""
-    holds_less = core.term < message.acked.term or (
-        core.term == message.acked.term
-        and max(core.log.last_index, core.suspect) < message.acked.index
-    )
+    """Check a peer's claim that this store was rolled back, and quarantine the store if it is true."""
+    acked = message.acked
     if message.incarnation > core.me.incarnation:
-        quarantine(
-            core,
-            f"this store once was in life {message.incarnation}, and now is in {core.me.incarnation}",
+        core.quarantine(
+            f"this store was rolled back from incarnation {message.incarnation} to {core.me.incarnation}"
         )
-    elif holds_less:
-        here = Cursor(core.term, core.log.last_index)
-        quarantine(core, f"{sender} saw this store at {message.acked}, and it is at {here}")
+    elif (core.term, max(core.log.last_index, core.suspect)) < (acked.term, acked.index):
+        current = Cursor(core.term, core.log.last_index)
+        core.quarantine(f"this store was rolled back to {current}; {sender} saw it at {acked}")
     else:
-        # An old status came late; a new one clears the doubt.
-        core.send_peer(sender.peer, status_of(core))
+        # The peer saw an old status. A new one clears the suspicion.
+        core.send_to_peer(sender.peer, core.status())
 
 
-def quarantine(core: Core, why: str) -> None:
-    """This store was rolled back: durably, and for good, it takes no part any more."""
-    core.quarantine = True
-    core.loss = None
-    core.mark_dirty()
-    core.report(EventKind.QUARANTINED, f"{why}; start over with a new store (`mosaik log reset`)")
-    core.become_follower(None)
-    core.announce()
+def on_safety_violation(core: Core, violation: str) -> None:
+    """Handle a leader's message that contradicts this replica's term or its committed entries.
+
+    No other leader can be elected without a sole voter. So if this replica believes that it is the sole
+    voter, its store was rolled back to a time before it added others. Any other case is a bug.
+    """
+    if core.is_sole_voter:
+        core.quarantine(f"{violation}, but this store knows of no other voter: it was rolled back")
+    else:
+        core.report(EventKind.BUG, violation)

@@ -1,168 +1,206 @@
-"""A volatile group that lost its majority: what cannot be vouched for any more is not pretended.
+"""Detection of a cluster in which a majority of the voters kept the log in memory and has lost it.
 
 Theory of operation
 -------------------
-A voter with a volatile store whose authenticated peer is here as somebody else is provably gone. When
-the voters that are not provably gone no longer make a majority, the history, or the attempt at one, is
-*lost* for ever: nobody can know what was acknowledged. A survivor without client entries starts over;
-one that holds some blocks and says so, unless it was configured to forget. Durable stores are never
-provably gone, since an old disk may return: their lost quorum may come back.
+When the peer of a volatile member reconnects as a different replica, that member has provably lost its state.
+If the other voters are no longer a majority, the cluster is *lost*: it is impossible to know what was
+acknowledged. A survivor whose log has no commands starts again as a new replica. A survivor with commands
+refuses writes and reports the loss, unless the group is configured to reset. A durable member never counts as
+lost, because its old disk may come back.
 
-Of a pair, the one that led it can know, and goes on: nobody was elected without its vote (`_misses_nothing`).
+There is one exception. The last leader of two voters knows every commit, because no other leader can have
+been elected without its vote. It resumes its term (`_can_resume_leadership`).
 
-All this is judged by the configuration that the survivor knows, which may be an old one: others may have
-been let in since, and go on without those who are gone. So nobody judges at once. Everybody in reach is
-asked what he holds, and the verdict waits a genesis timeout for the answers and for bonds to come; it
-does not fall while anybody shows more of this history than the survivor has.
+A survivor judges by the newest configuration that it knows, which may be outdated. Voters may have been added
+since, and may continue without the lost ones. So the survivor first asks all peers for a fresh status, and
+waits one bootstrap timeout for replies and new bonds. It does not declare the loss while any peer may have a
+longer log of this cluster.
 """
 
 from __future__ import annotations
 
 from mosaik.consensus.effects import EventKind
-from mosaik.consensus.membership import incarnation as incarnations
-from mosaik.consensus.raft import leader as replication
-from mosaik.consensus.state.core import Core, status_of
-from mosaik.consensus.state.peers import Loss, Neighbour
-from mosaik.primitives.membership import Member, Role
+from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.faults import LossCheck
+from mosaik.consensus.state.peers import PeerState
+from mosaik.primitives.membership import Member, Replica, Role, next_store_id
 from mosaik.primitives.position import Cursor
 
-__all__ = ["consider", "tick"]
+__all__ = ["cancel_check", "on_leader_contact", "on_status", "tick"]
 
 
-def consider(core: Core) -> None:
-    """Notices, when a peer has said who it is, that the history may be lost; asks who knows more of it."""
-    # A learner may have got less than the entry that admits it, and never gets the rest.
-    if core.pristine or core.lost or core.quarantine:
-        core.loss = None
+def on_status(core: Core) -> None:
+    """Start, restart or cancel the loss check after a peer has identified itself."""
+    # Any bound replica checks, even a learner that never received the entry that added it.
+    inactive = core.is_uninitialized or core.state_loss.cluster_lost or core.quarantined
+    if inactive or not _is_majority_lost(core):
+        cancel_check(core)
         return
-    gone = frozenset(m.replica for m in core.configuration.members if _gone(core, m))
-    if not _majority_is_gone(core):
-        core.loss = None
-    elif core.loss is None or core.loss.gone != gone:
-        # Voters first: one of them may know that nothing is lost, and lead again.
-        due = core.now + core.parameters.bootstrap_timeout * (1 if core.is_voter else 2)
-        core.loss = Loss(gone, core.rng.getrandbits(62) | 1, due)
-        _ask(core, core.loss)
+    state = core.state_loss
+    restarted = frozenset(m.replica for m in core.configuration.members if _has_lost_state(core, m))
+    if state.check is None or state.check.restarted != restarted:
+        nonce = core.rng.getrandbits(62) | 1
+        state.check = LossCheck(restarted, nonce, core.now + _decision_delay(core))
+        _request_statuses(core, state.check)
 
 
-def tick(core: Core) -> None:
-    """Gives the verdict when it is due, and does what was configured."""
-    if core.loss is None or core.now < core.loss.due:
-        return
-    if not _majority_is_gone(core):
-        core.loss = None  # voters were exchanged meanwhile, and it is one of those who go on
-        return
-    if _misses_nothing(core):
-        core.loss = None
-        replication.become_leader(core)  # again in its own term; then it replaces who forgot
-        return
-    if _somebody_may_know_more(core, core.loss):
-        core.loss.due = core.now + core.parameters.heartbeat_interval
-        _ask(core, core.loss)
-        return
-    core.loss = None
-    shown = core.cluster_id[:5].hex()
-    if not core.summary.first_command and not core.suspect:
-        core.report(EventKind.CLUSTER_LOST, f"{shown} held no command; starting over")
-        incarnations.retire(core)
-    elif core.settings.reset_on_state_loss:
-        core.report(EventKind.CLUSTER_LOST, f"{shown} is forgotten, as configured")
-        incarnations.retire(core)
+def _decision_delay(core: Core) -> float:
+    """Return how long to wait. Learners wait longer, because a voter may resume its leadership."""
+    return core.parameters.bootstrap_timeout * (1 if core.is_voter else 2)
+
+
+def cancel_check(core: Core) -> None:
+    """Stop the loss check, if one is in progress."""
+    core.state_loss.check = None
+
+
+def on_leader_contact(core: Core) -> None:
+    """Withdraw a declared loss. The leader was elected by a majority, so that majority still exists."""
+    core.state_loss.cluster_lost = False
+
+
+def tick(core: Core) -> bool:
+    """Evaluate the loss check when it is due.
+
+    Returns:
+        True if this replica must become the leader of its current term again. It then replaces the voter
+        that lost its state.
+    """
+    check = core.state_loss.check
+    if check is None or core.now < check.decide_at:
+        return False
+    if not _is_majority_lost(core):
+        cancel_check(core)  # The configuration has changed since the check began.
+    elif _can_resume_leadership(core):
+        cancel_check(core)
+        return True
+    elif _is_configuration_uncertain(core, check):
+        check.decide_at = core.now + core.parameters.heartbeat_interval
+        _request_statuses(core, check)
     else:
-        core.lost = True
+        cancel_check(core)
+        _declare_loss(core)
+    return False
+
+
+def _declare_loss(core: Core) -> None:
+    cluster = core.cluster_id[:5].hex()
+    if _has_no_commands(core):
+        core.report(EventKind.CLUSTER_LOST, f"{cluster} held no commands; starting over")
+        _reset_as_new_replica(core)
+    elif core.settings.reset_on_state_loss:
+        core.report(EventKind.CLUSTER_LOST, f"{cluster} is discarded, as configured")
+        _reset_as_new_replica(core)
+    else:
+        core.state_loss.cluster_lost = True
         core.become_follower(None)
         core.report(
             EventKind.CLUSTER_LOST,
-            f"{shown}: a majority of its volatile voters forgot; writes are refused, weak reads go on. "
-            f"{_way_out(core)}",
+            f"{cluster}: a majority of the in-memory voters restarted and lost the log. Writes are "
+            f"disabled; weak reads still work. {_remedy(core)}",
         )
         core.announce()
 
 
-def _misses_nothing(core: Core) -> bool:
-    """Whether this replica has led a pair, and stepped down for nothing but the other one's silence.
+def _has_no_commands(core: Core) -> bool:
+    """Return True if the log certainly has no commands. A suspect tail may contain some."""
+    return not core.summary.first_command and not core.suspect
 
-    To elect anybody since, or to change the pair, took its own vote, or its leadership. So whatever was
-    committed is here.
+
+def _reset_as_new_replica(core: Core) -> None:
+    """Erase the state and take a new store id.
+
+    A new incarnation of the old store would not do. Peers would take it as proof that the old incarnation's
+    bootstrap proposal never succeeded.
     """
-    voters = core.configuration.voters
-    return (
-        core.able
-        and core.established
-        and not core.fenced
-        and not _goes_on_elsewhere(core)
-        and core.me in voters
-        and len(voters) == 2
-        and core.led == core.term
-        and core.config_index <= core.commit
-        and core.log.term_at(core.commit) == core.term
-    )
+    store = next_store_id(core.me.store, core.rng.randbytes(16))
+    core.reset(Replica(core.me.peer, store, 0))
 
 
-def _goes_on_elsewhere(core: Core) -> bool:
-    """Whether the one that forgot belongs to another history by now, which holds commands: two groups that
-    both take more could never be merged."""
-    return any(
-        neighbour.cluster_id not in (b"", core.cluster_id)
-        and neighbour.status is not None
-        and neighbour.status.has_commands
-        for member in core.configuration.members
-        if _gone(core, member)
-        and (neighbour := core.neighbours.get(member.replica.peer)) is not None
-    )
-
-
-def _way_out(core: Core) -> str:
+def _remedy(core: Core) -> str:
     if core.parameters.volatile:
-        return "Restart this node to forget too."
-    return "This node's store may hold all that was committed: see `mosaik recover`."
+        return "Restart this node to discard its copy."
+    return "This node's store may contain all committed entries: see `mosaik recover`."
 
 
-def _ask(core: Core, loss: Loss) -> None:
-    """Asks whoever may know more: he has not answered since the loss was noticed, or had not judged then."""
-    for peer, neighbour in core.neighbours.items():
-        if _may_know_more(core, loss, neighbour):
-            core.send_peer(peer, status_of(core, asks=loss.nonce))
+def _can_resume_leadership(core: Core) -> bool:
+    """Return True if this replica led two voters, and stepped down only because the other was silent.
+
+    Any later election or configuration change needed this replica, so its log has every committed entry.
+    """
+    return (
+        core.is_store_intact
+        and core.is_bootstrap_committed
+        and not core.is_fenced
+        and not _has_commands_elsewhere(core)
+        and core.is_voter
+        and len(core.configuration.voters) == 2
+        and core.leader.last_led_term == core.term
+        and core.config_index <= core.commit_index
+        and core.log.term_at(core.commit_index) == core.term
+    )
 
 
-def _majority_is_gone(core: Core) -> bool:
-    """Whether the voters that may still return are no majority of the configuration that we know."""
+def _has_commands_elsewhere(core: Core) -> bool:
+    """Return True if a restarted member now belongs to another cluster that has commands.
+
+    Two clusters that both accept commands can never be merged.
+    """
+    return any(
+        peer.cluster_id not in (b"", core.cluster_id)
+        and peer.status is not None
+        and peer.status.has_commands
+        for member in core.configuration.members
+        if _has_lost_state(core, member)
+        and (peer := core.peers.get(member.replica.peer)) is not None
+    )
+
+
+def _request_statuses(core: Core, check: LossCheck) -> None:
+    """Ask for a fresh status from every peer that may have a longer log."""
+    for peer_id, peer in core.peers.items():
+        if _may_be_ahead(core, check, peer):
+            core.send_to_peer(peer_id, core.status(nonce=check.nonce))
+
+
+def _is_majority_lost(core: Core) -> bool:
+    """Return True if the voters that may still return are not a majority of the known configuration."""
     voters = [member for member in core.configuration.members if member.role is Role.VOTER]
-    remaining = [voter for voter in voters if not _gone(core, voter)]
+    remaining = [voter for voter in voters if not _has_lost_state(core, voter)]
     return bool(voters) and len(remaining) <= len(voters) // 2
 
 
-def _gone(core: Core, member: Member) -> bool:
-    """Its peer is here as somebody else, and what it was existed in memory only."""
-    neighbour = core.neighbours.get(member.replica.peer)
-    reborn = neighbour is not None and neighbour.replica not in (None, member.replica)
-    return member.volatile and reborn
+def _has_lost_state(core: Core, member: Member) -> bool:
+    """Return True if the member is volatile and its peer now runs a different replica."""
+    peer = core.peers.get(member.replica.peer)
+    return member.volatile and peer is not None and peer.replica not in (None, member.replica)
 
 
-def _somebody_may_know_more(core: Core, loss: Loss) -> bool:
-    """Whether the configuration that we know may be an old one.
+def _is_configuration_uncertain(core: Core, check: LossCheck) -> bool:
+    """Return True if a newer configuration than the known one may exist.
 
-    A learner of it may have been promoted since, without us, and may be out of reach for now. One that has
-    seen the same voters go and holds no more than we do has not been, and will not be: a promotion that
-    neither of us holds was not committed by those who remain. Nor has an observer, ever. Others were let in
-    without us altogether: they count for as long as they can be asked.
+    A learner may have been promoted without this replica's knowledge, and may be unreachable for now, so it
+    is waited for. A learner that has replied and is not ahead was not promoted: a promotion that neither
+    replica has was not committed by the remaining voters. Observers are never promoted. Replicas that are not
+    in the known configuration at all are considered only while they are bonded.
     """
     learners = (m for m in core.configuration.members if m.role is Role.LEARNER and not m.observer)
-    absent = any(
-        not _gone(core, learner) and not core.bonded(learner.replica)
+    learner_absent = any(
+        not _has_lost_state(core, learner) and not core.is_bonded(learner.replica)
         for learner in learners
         if learner.replica.peer != core.me.peer
     )
-    return absent or any(_may_know_more(core, loss, each) for each in core.neighbours.values())
+    return learner_absent or any(_may_be_ahead(core, check, peer) for peer in core.peers.values())
 
 
-def _may_know_more(core: Core, loss: Loss, neighbour: Neighbour) -> bool:
-    if neighbour.status is None or neighbour.echo != loss.nonce:
-        return True  # it is asked, and will answer or go
-    # One that has judged already holds more, perhaps, and goes on with it no more than we can.
-    status = neighbour.status
+def _may_be_ahead(core: Core, check: LossCheck, peer: PeerState) -> bool:
+    """Return True if the peer has not replied to this check, or can read more of this cluster's log."""
+    status = peer.status
+    if status is None or peer.echo != check.nonce:
+        return True  # It will reply or disconnect.
     last = (
         Cursor(status.last.term, status.first_corrupt - 1) if status.first_corrupt else status.last
     )
-    same = neighbour.cluster_id == core.cluster_id and not status.lost
-    return same and core.log.last_cursor.is_behind(last)
+    # A peer that has declared the loss itself cannot continue the cluster, however long its log is.
+    can_continue = peer.cluster_id == core.cluster_id and not status.lost
+    return can_continue and core.log.last_cursor.is_behind(last)

@@ -1,39 +1,39 @@
-"""How a history begins, when nobody lists the members.
+"""Bootstrap: uninitialized replicas agree on a first configuration, although none was given a member list.
 
 Theory of operation
 -------------------
-Pristine replicas that can see each other propose *attempts*: a set of founders and the history's first
-entry, which is their configuration. Accepting an attempt is one synced write that makes the store a
-founder with that entry as its log, in term 1, having voted for the proposer. A store accepts at most
-one attempt in a life.
+An uninitialized replica that sees enough others makes a *bootstrap proposal*. It contains the initial voters
+and the first log entry, which is their configuration. A replica accepts a proposal in one synced write. That
+write stores entry 1, term 1 and a vote for the proposer. An incarnation accepts at most one proposal.
 
-From there ordinary elections run among the founders, by a majority of entry 1. Whoever leads a log
-that holds entry 1 only appends one of two things:
+From then on, ordinary Raft elections run among the initial voters. A leader whose log contains only entry 1
+appends one of two entries:
 
-* ``BOOTSTRAPPED``, when *every* founder is known to have accepted. Once committed, the history lives.
-* ``ABANDON``, when that takes too long. Once committed, every founder erases this life.
+* ``BOOTSTRAPPED``, once *every* initial voter is known to have accepted. When it commits, the cluster exists.
+* ``ABANDON``, if that takes too long. When it commits, every initial voter ends its incarnation.
 
-A founder that knows an attempt can never be founded, because its own life is past the cited one or is
-bound elsewhere, says ``DEAD``; a pristine founder that is asked to give up first ends its life, and
-then says so. ``DEAD`` is a proof, and whoever hears it erases this life at once. Any majority of the
-founders can decide, and a crashed minority locks nothing. Why two founded histories never share a
-store is argued in ``docs/explanation/membership.md``.
+An initial voter replies ``REJECTED`` if it can never accept: the incarnation that the proposal names has
+ended, or is bound to another cluster. An uninitialized voter that is asked to cancel first ends its
+incarnation, and then replies ``REJECTED``. That reply proves that the proposal cannot succeed, so its
+receiver ends its own incarnation at once. Any majority of the initial voters can decide, so a crashed
+minority blocks nothing. Because all initial voters must accept, two bootstrapped clusters never share an
+incarnation. ``docs/explanation/membership.md`` has the full argument.
 
-Who proposes, and when, is only a matter of liveness: ranks by reluctance and peer id stagger the proposals.
-The proposer leads term 1, so a reluctant replica also waits out the bootstrap delay of the others.
+Who proposes, and when, affects only liveness. Proposals are staggered by rank: first reluctance, then peer
+id. The proposer leads term 1, so a reluctant replica also waits for the bootstrap delay of the others.
 
-Three rules keep a replica from bootstrapping beside a group that it should join. It goes by the largest
-``bootstrap_expect`` of the nodes without a log that it has met. It waits while a neighbour has a log or may
-have one. And it obeys the driver's `BootstrapGate`, which covers the peers that it has no bond with.
+Three rules keep a replica from bootstrapping beside a cluster that it should join. It uses the largest
+``bootstrap_expect`` of all nodes without a log that it has met. It waits while a peer has a log or may have
+one. And it obeys the driver's `BootstrapGate`, which covers peers that it has no bond with.
 """
 
 from __future__ import annotations
 
+from typing import Final
+
 from mosaik.consensus.effects import BootstrapProgress, EventKind
-from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.inputs import BootstrapGate
-from mosaik.consensus.membership import durability
-from mosaik.consensus.membership import incarnation as incarnations
+from mosaik.consensus.membership import durability, incarnation
 from mosaik.consensus.messages import (
     BootstrapReply,
     BootstrapRequest,
@@ -42,11 +42,11 @@ from mosaik.consensus.messages import (
     Status,
 )
 from mosaik.consensus.raft import election
-from mosaik.consensus.state.core import Core, Standing
-from mosaik.consensus.state.log_summary import LogSummary
+from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.peers import PeerState
+from mosaik.consensus.state.roles import RaftRole
 from mosaik.errors import CodecError
 from mosaik.primitives.entry import Corruption, EntryKind, seal, unseal
-from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import (
     BootstrapProposal,
     Configuration,
@@ -59,130 +59,170 @@ from mosaik.primitives.membership import (
 from mosaik.primitives.position import Cursor
 
 __all__ = [
-    "NO_FILES",
+    "NO_SUCCESSOR",
     "accept",
     "decide",
-    "give_up",
-    "lead",
+    "is_undecided",
+    "is_well_formed",
+    "next_deadline",
+    "on_bootstrap_reply",
+    "on_bootstrap_request",
+    "on_elected",
     "on_gate",
-    "on_propose",
-    "on_propose_reply",
+    "on_new_replica",
     "on_status",
-    "propose_to_all",
+    "progress",
     "tick",
-    "waiting",
 ]
 
-#: The payload of a ``ABANDON`` entry that gives an attempt up, instead of naming another history.
-NO_FILES = b""
+#: The payload of an ``ABANDON`` entry that cancels a proposal instead of naming another cluster.
+NO_SUCCESSOR: Final = b""
 
 
 def tick(core: Core) -> None:
-    """Proposes, when the time has come; pushes an attempt forward, when there is one."""
-    if not core.able or core.lost:
+    """Make a proposal when one is due, or drive the accepted one towards a decision."""
+    if not core.is_store_intact or core.state_loss.cluster_lost:
         return
-    if core.pristine:
-        _consider(core)
-    elif core.attempt is not None and not core.bootstrapped:
-        _push(core)
+    if core.is_uninitialized:
+        _propose_if_due(core)
+    elif _is_in_progress(core):
+        _drive(core)
+
+
+def _is_in_progress(core: Core) -> bool:
+    return core.bootstrap_proposal is not None and not core.is_bootstrapped
+
+
+def next_deadline(core: Core) -> float:
+    """Return when an uninitialized replica may next become due to propose."""
+    state = core.bootstrap
+    deadline = state.not_before if state.not_before > core.now else float("inf")
+    if state.eligible_since is not None:
+        per_rank = max(core.parameters.election_timeout, 1e-3)
+        elapsed = max(0.0, core.now - state.eligible_since)
+        deadline = min(deadline, state.eligible_since + (elapsed // per_rank + 1) * per_rank)
+    return deadline
 
 
 def on_gate(core: Core, gate: BootstrapGate) -> None:
-    """Takes the driver's new gate."""
-    if core.gate.isolated and not gate.isolated:
-        # The node that just answered may have only just started, and is about to join its groups.
-        core.quiet_until = max(core.quiet_until, core.now + core.parameters.own_bootstrap_delay)
-    core.gate = gate
+    """Apply the driver's new gate."""
+    state = core.bootstrap
+    if state.gate.isolated and not gate.isolated:
+        # The node that has just answered may have only just started, and be about to join its groups.
+        state.not_before = max(state.not_before, core.now + core.parameters.own_bootstrap_delay)
+    state.gate = gate
 
 
 def on_status(core: Core, sender: Replica, status: Status) -> None:
-    """Remembers the ``bootstrap_expect`` of a peer without a log, until the group is bootstrapped."""
-    if core.established:
-        core.expectations.clear()
+    """Remember the ``bootstrap_expect`` of a peer without a log, until the cluster is bootstrapped."""
+    if core.is_bootstrap_committed:
+        core.bootstrap.peer_expects.clear()
     elif status.phase is Phase.MEMBER:
-        core.expectations.pop(sender.peer, None)
+        core.bootstrap.peer_expects.pop(sender.peer, None)
     else:
-        core.expectations[sender.peer] = status.bootstrap_expect
+        core.bootstrap.peer_expects[sender.peer] = status.bootstrap_expect
 
 
-def waiting(core: Core) -> BootstrapProgress:
-    """Where a pristine replica stands."""
-    statuses = (neighbour.status for neighbour in core.neighbours.values())
+def on_new_replica(core: Core) -> None:
+    """Send the proposal again at once, because a peer has connected or changed its identity."""
+    if _is_in_progress(core):
+        _send_proposal(core)
+
+
+def progress(core: Core) -> BootstrapProgress:
+    """Return what an uninitialized replica is waiting for."""
+    statuses = [peer.status for peer in core.peers.values()]
     may_join = any(each is None or each.phase is not Phase.UNINITIALIZED for each in statuses)
-    known = (n.status for n in core.neighbours.values() if n.status is not None)
-    mixed = any(not each.observer and each.volatile != core.parameters.volatile for each in known)
-    return BootstrapProgress(len(_pristine_around(core)), _expected(core), may_join, mixed)
+    mixed = any(
+        each is not None and not each.observer and each.volatile != core.parameters.volatile
+        for each in statuses
+    )
+    return BootstrapProgress(len(_candidates(core)), _expected_voters(core), may_join, mixed)
 
 
-def _expected(core: Core) -> int:
-    """The least number of initial voters that this replica agrees to."""
-    return max([core.parameters.bootstrap_expect, *core.expectations.values()])
+def _expected_voters(core: Core) -> int:
+    """Return the minimum number of initial voters that this replica agrees to."""
+    return max([core.parameters.bootstrap_expect, *core.bootstrap.peer_expects.values()])
 
 
-def _may_bootstrap(core: Core, voters: int) -> bool:
-    """Whether this replica may take part in a bootstrap with this many initial voters."""
-    alone = voters == 1 and core.gate.isolated
-    return voters >= _expected(core) and not alone and not core.gate.closed
+def _can_bootstrap(core: Core, voters: int) -> bool:
+    """Return True if this replica may take part in a bootstrap with this many initial voters."""
+    alone = voters == 1 and core.bootstrap.gate.isolated
+    return voters >= _expected_voters(core) and not alone and not core.bootstrap.gate.closed
 
 
 # -- proposing --------------------------------------------------------------------------------------
 
 
-def _consider(core: Core) -> None:
-    """Proposes an attempt once the conditions have held for as long as our rank asks."""
-    if core.parameters.observer or core.now < core.quiet_until or _must_wait(core):
-        core.eligible_since = None
+def _propose_if_due(core: Core) -> None:
+    """Make a proposal once the conditions have held for as long as this replica's rank requires."""
+    state = core.bootstrap
+    if core.parameters.observer or core.now < state.not_before or _may_cluster_exist(core):
+        state.eligible_since = None
         return
-    candidates = _pristine_around(core)
-    if not _may_bootstrap(core, len(candidates)):
-        core.eligible_since = None
+    candidates = _candidates(core)
+    if not _can_bootstrap(core, len(candidates)):
+        state.eligible_since = None
         return
-    if core.eligible_since is None:
-        core.eligible_since = core.now
-    candidates.sort(key=lambda member: (member.reluctance, member.replica.peer))
+    if state.eligible_since is None:
+        state.eligible_since = core.now
+    candidates.sort(key=_rank_key)
     rank = [member.replica for member in candidates].index(core.me)
-    wait = rank * core.parameters.election_timeout
+    delay = rank * core.parameters.election_timeout
     if candidates[0].reluctance < core.parameters.reluctance:
-        wait += core.parameters.own_bootstrap_delay  # the preferred one may have started just now
-    if core.now >= core.eligible_since + wait:
+        delay += core.parameters.own_bootstrap_delay  # The preferred node may have just started.
+    if core.now >= state.eligible_since + delay:
         _propose(core, candidates[: _initial_settings(core).max_voters])
 
 
+def _rank_key(member: Member) -> tuple[int, bytes]:
+    return member.reluctance, member.replica.peer
+
+
 def _initial_settings(core: Core) -> GroupSettings:
-    """The proposer's own settings, with room for every voter that a peer expects."""
-    max_voters = max(core.parameters.max_voters, _expected(core))
+    """Return the proposer's own settings, with room for every voter that a peer expects."""
+    max_voters = max(core.parameters.max_voters, _expected_voters(core))
     return GroupSettings(max_voters, core.parameters.reset_on_state_loss)
 
 
-def _must_wait(core: Core) -> bool:
-    """Whether a neighbour belongs to a history, or to an attempt that may still become one; or may, as it has
-    not said yet: its store may be on its way back. One that never says it keeps nobody waiting for ever."""
-    for neighbour in core.neighbours.values():
-        status = neighbour.status
+def _may_cluster_exist(core: Core) -> bool:
+    """Return True if a peer belongs to a cluster, is bootstrapping one, or has not sent its status yet."""
+    for peer in core.peers.values():
+        status = peer.status
         if status is None:
-            if core.now < neighbour.heard + core.parameters.dead_voter_timeout:
+            if _is_status_awaited(core, peer):
                 return True
             continue
         if status.bootstrapped or status.phase is Phase.MEMBER or status.lost:
             return True
         if status.phase is Phase.BOOTSTRAPPING:
-            since = core.seen_attempts.setdefault(neighbour.cluster_id, core.now)
+            since = core.bootstrap.proposals_seen_at.setdefault(peer.cluster_id, core.now)
             if core.now < since + core.parameters.bootstrap_timeout:
                 return True
     return False
 
 
-def _pristine_around(core: Core) -> list[Member]:
-    """This replica and every bonded one that could found with it."""
-    members = [core.member(Role.VOTER)]
-    for neighbour in core.neighbours.values():
-        status, replica = neighbour.status, neighbour.replica
+def _is_status_awaited(core: Core, peer: PeerState) -> bool:
+    """Return True while a silent peer may still be opening its store. The wait is bounded."""
+    return core.now < peer.status_at + core.parameters.dead_voter_timeout
+
+
+def _is_status_stale(core: Core, peer: PeerState) -> bool:
+    """Return True if the peer has missed a status poll.
+
+    A connected peer that cannot write stops replying. As an initial voter it would make every proposal fail.
+    """
+    return core.now > peer.status_at + 2 * core.parameters.bootstrap_timeout
+
+
+def _candidates(core: Core) -> list[Member]:
+    """Return the replicas that could be initial voters together with this one, including itself."""
+    members = [core.as_member(Role.VOTER)]
+    for peer in core.peers.values():
+        status, replica = peer.status, peer.replica
         if status is None or replica is None or status.observer or status.quarantined:
             continue
-        # It is asked once in that time. One that is there and cannot write would fail every attempt.
-        if core.now > neighbour.heard + 2 * core.parameters.bootstrap_timeout:
-            continue
-        if status.phase is Phase.UNINITIALIZED:
+        if status.phase is Phase.UNINITIALIZED and not _is_status_stale(core, peer):
             members.append(
                 Member(
                     replica=replica,
@@ -194,11 +234,10 @@ def _pristine_around(core: Core) -> list[Member]:
     return durability.initial_voters(core, members)
 
 
-def _propose(core: Core, founders: list[Member]) -> None:
-    if core.me not in [member.replica for member in founders]:
-        # The founders are the lowest ids, itself included: the proposer takes the last place.
-        founders = [*founders[:-1], core.member(Role.VOTER)]
-    members = tuple(sorted(founders, key=lambda member: member.replica))
+def _propose(core: Core, voters: list[Member]) -> None:
+    if core.me not in [member.replica for member in voters]:
+        voters = [*voters[:-1], core.as_member(Role.VOTER)]  # The proposer must be a voter.
+    members = tuple(sorted(voters, key=lambda member: member.replica))
     configuration = Configuration(
         members, volatile=core.parameters.volatile, settings=_initial_settings(core)
     )
@@ -208,164 +247,167 @@ def _propose(core: Core, founders: list[Member]) -> None:
     cluster_id = BootstrapProposal.derive_cluster_id(
         core.parameters.group, entry.sealed, core.me, nonce
     )
-    attempt = BootstrapProposal(configuration, core.me, nonce, entry.sealed, bytes(cluster_id))
-    accept(core, attempt)
-    election.stand_for_genesis(core)
+    accept(core, BootstrapProposal(configuration, core.me, nonce, entry.sealed, bytes(cluster_id)))
+    election.campaign_in_first_term(core)
+    _send_proposal(core)
 
 
-def propose_to_all(core: Core, *, giving_up: bool = False) -> None:
-    """Asks every founder that is not known to have accepted, or is known to live on without us.
+def _send_proposal(core: Core, *, cancel: bool = False) -> None:
+    """Send the proposal to each initial voter that has not accepted it, or whose peer has a new identity.
 
-    Whoever slept while the others gave the attempt up hears of it this way: a founder in a later life
-    answers with the proof.
+    The second case serves a replica that was offline while the others abandoned the proposal. Their next
+    incarnations reply with the proof.
     """
-    attempt = core.attempt
-    if attempt is None:
+    proposal = core.bootstrap_proposal
+    if proposal is None:
         return
-    for founder in attempt.initial_config.voters:
-        neighbour = core.neighbours.get(founder.peer)
-        if founder == core.me or neighbour is None:
+    for voter in proposal.initial_config.voters:
+        peer = core.peers.get(voter.peer)
+        if voter == core.me or peer is None:
             continue
-        if founder in core.accepts and neighbour.replica in (None, founder):
+        if voter in core.bootstrap.acceptors and peer.replica in (None, voter):
             continue
-        core.send(founder, BootstrapRequest(attempt, giving_up))
+        core.send(voter, BootstrapRequest(proposal, cancel))
 
 
-def _push(core: Core) -> None:
-    """Asks again once a heartbeat; after the genesis timeout, asks the undecided to give up."""
-    overdue = core.now >= core.attempt_since + core.parameters.bootstrap_timeout
-    if core.now >= core.propose_due:
-        core.propose_due = core.now + core.parameters.heartbeat_interval
-        propose_to_all(core, giving_up=overdue)
+def _drive(core: Core) -> None:
+    """Resend the proposal once per heartbeat. After the bootstrap timeout, ask the undecided to cancel."""
+    state = core.bootstrap
+    if core.now >= state.resend_at:
+        state.resend_at = core.now + core.parameters.heartbeat_interval
+        overdue = core.now >= state.accepted_at + core.parameters.bootstrap_timeout
+        _send_proposal(core, cancel=overdue)
     decide(core)
 
 
 # -- accepting --------------------------------------------------------------------------------------
 
 
-def accept(core: Core, attempt: BootstrapProposal) -> None:
-    """Binds this life to an attempt: entry 1, term 1 and the vote, in one write."""
-    entry = unseal(attempt.entry, expected=1)
-    core.cluster_id = attempt.cluster_id
-    core.attempt = attempt
-    core.attempt_since = core.now
-    core.propose_due = core.now + core.parameters.heartbeat_interval
-    core.accepts = {core.me, attempt.proposer}
-    core.term = 1
-    core.voted_for = attempt.proposer
-    core.log.reset(LogId())
-    core.summary = LogSummary()
-    core.extend([entry])
-    core.mark_dirty()
-    core.become_follower(None)
-    core.announce()
+def accept(core: Core, proposal: BootstrapProposal) -> None:
+    """Bind this incarnation to a proposal."""
+    core.bind_to_proposal(proposal)
+    core.bootstrap.accepted_at = core.now
+    core.bootstrap.resend_at = core.now + core.parameters.heartbeat_interval
+    core.bootstrap.acceptors = {core.me, proposal.proposer}
 
 
-def well_formed(core: Core, attempt: BootstrapProposal) -> bool:
-    """Whether an attempt is what its history id says, and is one that this group could make."""
+def is_well_formed(core: Core, proposal: BootstrapProposal) -> bool:
+    """Return True if the proposal is valid for this group and matches its cluster id."""
     try:
-        entry = unseal(attempt.entry, expected=1)
+        entry = unseal(proposal.entry, expected=1)
         configuration = configuration_codec.decode(entry.payload)
     except (Corruption, CodecError):
         return False
     voters = configuration.voters
-    named = BootstrapProposal.derive_cluster_id(
-        core.parameters.group, attempt.entry, attempt.proposer, attempt.nonce
+    derived_id = BootstrapProposal.derive_cluster_id(
+        core.parameters.group, proposal.entry, proposal.proposer, proposal.nonce
     )
     return (
         entry.kind is EntryKind.CONFIG
         and entry.term == 1
         and entry.previous == 0
-        and configuration == attempt.initial_config
+        and configuration == proposal.initial_config
         and len(voters) == len(configuration.members)
         and len({voter.peer for voter in voters}) == len(voters)
-        and attempt.proposer in voters
+        and proposal.proposer in voters
         and len(voters) <= (configuration.settings or core.settings).max_voters
-        and attempt.cluster_id == named
+        and proposal.cluster_id == derived_id
     )
 
 
-def on_propose(core: Core, sender: Replica, message: BootstrapRequest) -> None:
-    """Answers whether this store accepts, or never will."""
-    attempt = message.proposal
-    mine = [f for f in attempt.initial_config.voters if (f.peer, f.store) == core.me[:2]]
-    if not mine or not well_formed(core, attempt):
+def on_bootstrap_request(core: Core, sender: Replica, request: BootstrapRequest) -> None:
+    """Accept a proposal, reject it permanently, or decline it for now."""
+    proposal = request.proposal
+    voters = proposal.initial_config.voters
+    named = next((voter for voter in voters if voter[:2] == core.me[:2]), None)
+    if named is None or not is_well_formed(core, proposal):
         return
-    cited = mine[0].incarnation
-    if attempt.cluster_id in core.abandoned:
-        into = core.abandoned[attempt.cluster_id]
-        core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.ABANDONED, into))
-    elif core.cluster_id == attempt.cluster_id and cited == core.me.incarnation:
-        # A proposal is itself the proposer's acceptance, and a founder's who passes it on.
-        if sender in attempt.initial_config.voters:
-            core.accepts.add(sender)
-        core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.ACCEPTED))
-    elif cited > core.me.incarnation:
-        acked_positions.quarantine(
-            core, f"this store once was in life {cited}, and now is in {core.me.incarnation}"
+    successor = NO_SUCCESSOR
+    if proposal.cluster_id in core.abandoned:
+        verdict, successor = BootstrapVerdict.ABANDONED, core.abandoned[proposal.cluster_id]
+    elif core.cluster_id == proposal.cluster_id and named == core.me:
+        if sender in voters:
+            core.bootstrap.acceptors.add(sender)  # Only a voter that accepted sends the proposal.
+        verdict = BootstrapVerdict.ACCEPTED
+    elif named.incarnation > core.me.incarnation:
+        core.quarantine(
+            f"this store was rolled back from incarnation {named.incarnation} to {core.me.incarnation}"
         )
-    elif cited < core.me.incarnation or not core.pristine:
-        core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.REJECTED))
-    elif message.cancel:
-        # The life ends, durably, before the answer leaves (`Core.send` waits for the write).
-        incarnations.end_incarnation(core)
-        core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.REJECTED))
+        return
+    elif named.incarnation < core.me.incarnation or not core.is_uninitialized:
+        verdict = BootstrapVerdict.REJECTED
+    elif request.cancel:
+        # `Core.send` holds the reply until the end of the incarnation is durable.
+        incarnation.end_incarnation(core)
+        verdict = BootstrapVerdict.REJECTED
     elif (
-        not core.able
+        not core.is_store_intact
         or core.parameters.observer
-        or not _may_bootstrap(core, len(attempt.initial_config.voters))
+        or not _can_bootstrap(core, len(voters))
     ):
-        core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.BUSY))
+        verdict = BootstrapVerdict.BUSY
     else:
-        accept(core, attempt)
-        core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.ACCEPTED))
+        accept(core, proposal)
+        verdict = BootstrapVerdict.ACCEPTED
+    core.send(sender, BootstrapReply(proposal.cluster_id, verdict, successor))
 
 
-def on_propose_reply(core: Core, sender: Replica, reply: BootstrapReply) -> None:
-    """A founder of our attempt answered."""
-    attempt = core.attempt
-    if attempt is None or reply.cluster_id != core.cluster_id or sender.peer == core.me.peer:
-        return
+def on_bootstrap_reply(core: Core, sender: Replica, reply: BootstrapReply) -> bool:
+    """Handle an initial voter's verdict. Return True if it is also a vote for this candidate."""
+    proposal = core.bootstrap_proposal
+    if proposal is None or reply.cluster_id != core.cluster_id or sender.peer == core.me.peer:
+        return False
     if reply.verdict is BootstrapVerdict.ACCEPTED:
-        if sender in attempt.initial_config.voters:
-            _accepted(core, attempt, sender)
+        if sender in proposal.initial_config.voters:
+            core.bootstrap.acceptors.add(sender)
+            core.record_position(sender, Cursor(1, 0))
+            decide(core)
+            return _is_first_candidate(core, proposal)
     elif reply.verdict is BootstrapVerdict.REJECTED:
-        give_up(core)
-    elif reply.verdict is BootstrapVerdict.ABANDONED and not core.bootstrapped:
-        incarnations.end_incarnation(core, reply.successor)
+        _on_rejected(core)
+    elif reply.verdict is BootstrapVerdict.ABANDONED and not core.is_bootstrapped:
+        incarnation.end_incarnation(core, reply.successor)
+    return False
 
 
-def _accepted(core: Core, attempt: BootstrapProposal, founder: Replica) -> None:
-    core.accepts.add(founder)
-    core.raise_floor(founder, Cursor(1, 0))
-    if core.standing is Standing.CANDIDATE and core.term == 1 and attempt.proposer == core.me:
-        election.count_vote(core, founder, True)
-    decide(core)
+def _is_first_candidate(core: Core, proposal: BootstrapProposal) -> bool:
+    """Return True if this replica made the proposal and is still the candidate of term 1."""
+    return core.role is RaftRole.CANDIDATE and core.term == 1 and proposal.proposer == core.me
 
 
-def give_up(core: Core) -> None:
-    """A founder proved that the attempt can never be founded: this life of ours is over."""
-    if core.bootstrapped:
-        core.report(EventKind.BUG, "a founded history was declared dead")
-        return
-    incarnations.end_incarnation(core)
+def _on_rejected(core: Core) -> None:
+    """End this incarnation, because its proposal provably cannot succeed."""
+    if core.is_bootstrapped:
+        core.report(EventKind.BUG, "the proposal of a bootstrapped cluster was rejected")
+    else:
+        incarnation.end_incarnation(core)
 
 
 # -- deciding ---------------------------------------------------------------------------------------
 
 
-def lead(core: Core) -> None:
-    """Takes office over a log that holds entry 1 only."""
-    propose_to_all(core)
+def is_undecided(core: Core) -> bool:
+    """Return True if the log has only entry 1. The next entry must be a decision, not a no-op."""
+    return core.log.last_index == 1 and not core.is_bootstrapped
+
+
+def on_elected(core: Core) -> None:
+    """Start leading an undecided proposal."""
+    _send_proposal(core)
     decide(core)
 
 
 def decide(core: Core) -> None:
-    """At the leader of an attempt: founds it, or gives it up, as soon as either is right."""
-    attempt = core.attempt
-    if attempt is None or not core.is_leader or core.log.last_index != 1:
+    """At the leader, append ``BOOTSTRAPPED`` or ``ABANDON`` as soon as either is justified."""
+    proposal = core.bootstrap_proposal
+    if proposal is None or not core.is_leader or core.log.last_index != 1:
         return
-    if core.accepts.issuperset(attempt.initial_config.voters):
+    since = max(core.bootstrap.accepted_at, core.leader.elected_at)
+    if _have_all_accepted(core, proposal):
         core.append(EntryKind.BOOTSTRAPPED, [b""])
-    elif core.now >= max(core.attempt_since, core.led_since) + core.parameters.bootstrap_timeout:
-        core.append(EntryKind.ABANDON, [NO_FILES])
+    elif core.now >= since + core.parameters.bootstrap_timeout:
+        core.append(EntryKind.ABANDON, [NO_SUCCESSOR])
+
+
+def _have_all_accepted(core: Core, proposal: BootstrapProposal) -> bool:
+    return core.bootstrap.acceptors.issuperset(proposal.initial_config.voters)

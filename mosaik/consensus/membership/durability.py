@@ -3,12 +3,12 @@
 Theory of operation
 -------------------
 A volatile replica loses its log and its vote when its process ends. If it could vote beside durable replicas,
-killing it would remove a vote for good, and a commit could rest on copies that a restart erases. So a group
-has one kind, chosen at bootstrap and stored in every configuration entry:
+killing it would remove a vote permanently, and a commit could rest on copies that a restart erases. So a
+group has one kind, chosen at bootstrap and stored in every configuration entry:
 
 * A *durable* group is bootstrapped by durable replicas only. Volatile replicas join it as learners and are
   never promoted.
-* A *volatile* group is bootstrapped by volatile replicas only, and only while no durable replica in sight
+* A *volatile* group is bootstrapped by volatile replicas only, and only while no bonded durable replica
   waits to bootstrap. Any replica may vote in it. A durable one that joins is warned: its disk does not make
   the group durable.
 
@@ -23,7 +23,7 @@ from mosaik.consensus.effects import EventKind
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Configuration, Member, Replica, Role
 
-__all__ = ["initial_voters", "may_vote", "misplaced_voters", "report_mismatch"]
+__all__ = ["initial_voters", "can_vote", "misplaced_voters", "report_mismatch"]
 
 
 def initial_voters(core: Core, candidates: list[Member]) -> list[Member]:
@@ -37,7 +37,7 @@ def initial_voters(core: Core, candidates: list[Member]) -> list[Member]:
     return [] if durable else candidates
 
 
-def may_vote(configuration: Configuration, member: Member) -> bool:
+def can_vote(configuration: Configuration, member: Member) -> bool:
     """Return True if the kind of the group allows ``member`` to be a voter."""
     return not (member.volatile and configuration.durable)
 
@@ -47,15 +47,15 @@ def misplaced_voters(configuration: Configuration) -> list[Replica]:
     return [
         member.replica
         for member in configuration.members
-        if member.role is Role.VOTER and not may_vote(configuration, member)
+        if member.role is Role.VOTER and not can_vote(configuration, member)
     ]
 
 
 def report_mismatch(core: Core) -> None:
     """Report, once per start, that this replica is a member of a group of the other kind."""
-    if core.kind_checked or core.configuration.find(core.me) is None:
+    if core.durability.checked or core.configuration.find(core.me) is None:
         return
-    core.kind_checked = True
+    core.durability.checked = True
     if core.parameters.observer:
         return
     if core.configuration.durable and core.parameters.volatile:

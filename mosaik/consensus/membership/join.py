@@ -1,176 +1,188 @@
-"""How a pristine replica becomes a member of a history that exists.
+"""Joining: how an uninitialized replica becomes a member of an existing cluster.
 
-It binds its life to one founded history, durably, and asks that history's leader to be a learner, again
-with every heartbeat. Until the first AppendEntries came it may give up: then nothing of that history
-was ever acknowledged by it, and its next life may choose anew.
+The replica durably binds its incarnation to one bootstrapped cluster. It then asks that cluster's leader,
+once per heartbeat, to add it as a learner. It may give up until the first AppendEntries arrives. Up to then
+it has acknowledged nothing, so its next incarnation is free to choose another cluster.
 """
 
 from __future__ import annotations
 
+from math import inf
+
 from mosaik.consensus.effects import EventKind
-from mosaik.consensus.membership import incarnation as incarnations
+from mosaik.consensus.membership import incarnation, merge
 from mosaik.consensus.messages import NOT_A_MEMBER, JoinReply, JoinRequest
-from mosaik.consensus.state.core import Core, status_of
+from mosaik.consensus.state.core import ANY_STATUS, Core
 from mosaik.primitives.membership import Replica, Role
 
-__all__ = ["leader_of", "on_join_reply", "tick"]
+__all__ = ["find_leader", "on_join_reply", "on_leader_contact", "tick"]
 
 
 def tick(core: Core) -> None:
-    """Chooses a history to join; asks to be let in; gives up what cannot be reached."""
-    if core.quarantine or core.lost:
+    """Choose a cluster, ask its leader to be added, or give up on an unreachable one."""
+    if core.quarantined or core.state_loss.cluster_lost:
         return
-    if core.pristine:
-        if core.able:
-            _ask_around(core)
-            _choose(core)
-    elif not core.left and not core.is_leader and _wants_in(core):
-        _ask(core)
+    if core.is_uninitialized:
+        if core.is_store_intact:
+            _poll_peers(core)
+            _choose_cluster(core)
+    elif not core.leave.has_left and not core.is_leader and _wants_to_join(core):
+        _request_join(core)
 
 
-def _wants_in(core: Core) -> bool:
-    """Whether it is outside, and not because it has asked for that: it would be let in again at once."""
-    return not core.leave_tokens and _outside(core)
+def on_leader_contact(core: Core) -> None:
+    """Record that AppendEntries has arrived, after which the join can no longer be given up."""
+    core.join.replication_started = True
 
 
-def _outside(core: Core) -> bool:
-    """Whether this replica is no member, as far as it can tell.
+def _wants_to_join(core: Core) -> bool:
+    """Return True if this replica may be a non-member and has not asked to leave."""
+    return not core.leave.tokens and _may_be_non_member(core)
 
-    One that was removed while it was away does not hear of it: nobody speaks to it any more. So a
-    member that hears nothing, while others say who leads, asks to join as it is. If it is still a
-    member, the leader simply says so.
+
+def _may_be_non_member(core: Core) -> bool:
+    """Return True if this replica is not in its own configuration, or has not heard from a leader.
+
+    A replica that was removed while offline receives no more messages, so it never learns of the removal.
+    A member that hears nothing therefore asks to join. If it is still a member, the leader simply says so.
     """
-    if core.attempt is not None and not core.bootstrapped and not _founded_without_us(core):
+    bootstrapping = core.bootstrap_proposal is not None and not core.is_bootstrapped
+    if bootstrapping and not _has_missed_bootstrap(core):
         return False
-    silent = core.now >= core.included + core.parameters.bootstrap_timeout
+    silent = core.now >= core.follower.last_contact + core.parameters.bootstrap_timeout
     return silent or core.configuration.find(core.me) is None
 
 
-def _founded_without_us(core: Core) -> bool:
-    """Whether our attempt was founded, and this founder was given up before it heard of that."""
+def _has_missed_bootstrap(core: Core) -> bool:
+    """Return True if this replica's proposal has succeeded without its knowledge."""
     return any(
-        neighbour.cluster_id == core.cluster_id
-        and neighbour.status is not None
-        and neighbour.status.bootstrapped
-        for neighbour in core.neighbours.values()
+        peer.cluster_id == core.cluster_id and peer.status is not None and peer.status.bootstrapped
+        for peer in core.peers.values()
     )
 
 
-def _ask_around(core: Core) -> None:
-    """Asks everybody who they are, now and then: a status is said when something changes, and may have
-    been lost."""
-    if core.now >= core.asked_around + core.parameters.bootstrap_timeout:
-        core.asked_around = core.now
-        for peer in core.neighbours:
-            core.send_peer(peer, status_of(core, asks=1))
+def _poll_peers(core: Core) -> None:
+    """Request every peer's status periodically. Peers send it only on a change, and it may be lost."""
+    if core.now >= core.join.polled_at + core.parameters.bootstrap_timeout:
+        core.join.polled_at = core.now
+        for peer in core.peers:
+            core.send_to_peer(peer, core.status(nonce=ANY_STATUS))
 
 
-def _choose(core: Core) -> None:
-    """Binds to the founded history in sight; with client commands before without, then lowest id.
-
-    One that was asked in vain has its next turn after all others: what is left of a group whose majority is
-    gone for good answers for ever, and lets nobody in.
-    """
-    histories: dict[bytes, bool] = {}
-    for neighbour in core.neighbours.values():
-        status = neighbour.status
+def _visible_clusters(core: Core) -> dict[bytes, bool]:
+    """Return the clusters that can be joined, and whether each has committed commands."""
+    clusters: dict[bytes, bool] = {}
+    for peer in core.peers.values():
+        status = peer.status
         if status is None or not status.bootstrapped or not status.member or status.lost:
             continue
-        if neighbour.cluster_id in core.abandoned or not neighbour.cluster_id:
+        if peer.cluster_id in core.abandoned or not peer.cluster_id:
             continue
-        histories[neighbour.cluster_id] = (
-            histories.get(neighbour.cluster_id, False) or status.has_commands
-        )
-    if not histories:
+        clusters[peer.cluster_id] = clusters.get(peer.cluster_id, False) or status.has_commands
+    return clusters
+
+
+def _choose_cluster(core: Core) -> None:
+    """Bind to the best visible cluster: one with commands if there is one, or else the lowest id.
+
+    A cluster that could not be joined is tried again only after all others. The survivors of a cluster that
+    permanently lost its quorum keep advertising it, but can never add a member.
+    """
+    clusters = _visible_clusters(core)
+    if not clusters:
         return
-    living = sorted(cluster_id for cluster_id, has_client in histories.items() if has_client)
-    if len(living) > 1:
-        names = frozenset(living)
-        if names != core.divergent:
-            core.divergent = names
-            shown = " and ".join(cluster_id[:5].hex() for cluster_id in living)
-            core.report(EventKind.DIVERGENT_CLUSTER, f"{shown} both hold commands; joining neither")
+    with_commands = sorted(each for each, has_commands in clusters.items() if has_commands)
+    if len(with_commands) > 1:
+        merge.report_unjoinable(core, with_commands)
         return
-    # One with commands may merely be without a leader for a while, and whoever gives commands elsewhere then
-    # parts the two for good.
-    patience = core.parameters.dead_voter_timeout
-    core.vain = {each: since for each, since in core.vain.items() if each in histories}
-    given_up = {
+    state = core.join
+    state.failed_since = {each: at for each, at in state.failed_since.items() if each in clusters}
+    skipped = {
         each
-        for each, since in core.vain.items()
-        if not histories[each] or core.now >= since + patience
+        for each in state.failed_since
+        if not clusters[each] or _has_failed_for_long(core, each)
     }
-    if len(given_up) == len(histories):
-        core.vain = {}
-        given_up.clear()
-    _bind(core, min(histories.keys() - given_up, key=lambda each: (not histories[each], each)))
+    if len(skipped) == len(clusters):
+        state.failed_since = {}
+        skipped.clear()
+    _bind(core, min(clusters.keys() - skipped, key=lambda each: (not clusters[each], each)))
+
+
+def _has_failed_for_long(core: Core, cluster_id: bytes) -> bool:
+    """Return True if a cluster with commands may be skipped.
+
+    It may only be between leaders. Commands sent to another cluster in that time would split the group
+    permanently, so the replica keeps trying for ``dead_voter_timeout``.
+    """
+    return core.now >= core.join.failed_since[cluster_id] + core.parameters.dead_voter_timeout
 
 
 def _bind(core: Core, cluster_id: bytes) -> None:
-    core.cluster_id = cluster_id
-    core.attempt = None
-    core.term = 0
-    core.voted_for = None
-    core.join_since = core.now
-    core.join_asked = float("-inf")
-    core.heard_append = False
-    core.mark_dirty()
-    core.announce()
-    core.report(EventKind.JOINED, f"asking to join history {cluster_id[:5].hex()}")
+    core.bind_to_cluster(cluster_id)
+    core.join.started_at = core.now
+    core.join.requested_at = -inf
+    core.join.replication_started = False
+    core.report(EventKind.JOINED, f"asking to join cluster {cluster_id[:5].hex()}")
 
 
-def _ask(core: Core) -> None:
-    p = core.parameters
-    if _gave_nothing(core) and core.now >= core.join_since + p.bootstrap_timeout:
-        core.vain.setdefault(core.cluster_id, core.now)
-        incarnations.end_incarnation(core)
+def _request_join(core: Core) -> None:
+    state, timeout = core.join, core.parameters.bootstrap_timeout
+    if _can_give_up(core) and core.now >= state.started_at + timeout:
+        state.failed_since.setdefault(core.cluster_id, core.now)
+        incarnation.end_incarnation(core)
         return
-    if core.now < core.join_asked + p.heartbeat_interval:
+    if core.now < state.requested_at + core.parameters.heartbeat_interval:
         return
-    core.join_asked = core.now
-    target = leader_of(core)
-    if target is not None:
-        core.send(target, JoinRequest(core.member(Role.LEARNER)))
-    elif core.now >= core.included + 4 * p.bootstrap_timeout:
-        # A replica that was restored from a backup, for one, is in no configuration of its own log.
-        core.lose_quorum(
-            f"no leader of {core.cluster_id[:5].hex()} can be reached, who could let this replica in; if there "
-            "is none any more, see `mosaik recover`, or `mosaik log restore --new-cluster`"
+    state.requested_at = core.now
+    leader = find_leader(core)
+    if leader is not None:
+        _send_request(core, leader)
+    elif core.now >= core.follower.last_contact + 4 * timeout:
+        # This happens, for example, to a replica restored from a backup: its own log does not list it.
+        core.report_quorum_lost(
+            f"no leader of {core.cluster_id[:5].hex()} is reachable to add this replica; if the cluster is "
+            "permanently lost, see `mosaik recover` or `mosaik log restore --new-cluster`"
         )
 
 
-def _gave_nothing(core: Core) -> bool:
-    """Whether this life joined and never acknowledged anything, so that it may be ended."""
+def _send_request(core: Core, leader: Replica) -> None:
+    core.send(leader, JoinRequest(core.as_member(Role.LEARNER)))
+
+
+def _can_give_up(core: Core) -> bool:
+    """Return True if this incarnation only chose a cluster, and cannot have acknowledged anything."""
     empty = core.log.last_index == 0 and not core.suspect
-    return core.attempt is None and empty and not core.heard_append
+    return core.bootstrap_proposal is None and empty and not core.join.replication_started
 
 
-def leader_of(core: Core) -> Replica | None:
-    """The bonded leader of our history: whoever is named for the highest term, and is still that replica."""
-    ours = [n.status for n in core.neighbours.values() if n.cluster_id == core.cluster_id]
-    named = [(core.term, core.leader), *((s.term, s.leader) for s in ours if s is not None)]
-    chosen: Replica | None = None
-    highest = -1
-    for term, leader in named:
-        if leader is None or leader == core.me or term <= highest:
+def find_leader(core: Core) -> Replica | None:
+    """Return the bonded leader with the highest term that this replica or a peer in its cluster knows."""
+    statuses = [peer.status for peer in core.peers.values() if peer.cluster_id == core.cluster_id]
+    claims = [(core.term, core.leader_id), *((s.term, s.leader) for s in statuses if s is not None)]
+    best: Replica | None = None
+    best_term = -1
+    for term, leader in claims:
+        if leader is None or leader == core.me or term <= best_term:
             continue
-        there = core.neighbours.get(leader.peer)
-        if there is not None and there.replica in (None, leader):
-            highest, chosen = term, leader
-    return chosen
+        peer = core.peers.get(leader.peer)
+        if peer is not None and peer.replica in (None, leader):
+            best_term, best = term, leader
+    return best
 
 
 def on_join_reply(core: Core, sender: Replica, reply: JoinReply) -> None:
-    """The leader let us in, or says who leads."""
+    """Handle an admission, a notice of removal, or a redirection to the leader."""
+    hint = reply.leader
     if reply.index:
-        core.join_since = core.now
-        core.vain = {}
-        return
-    if reply.reason == NOT_A_MEMBER:
-        if not (core.pristine or core.lost or core.left or core.leave_tokens):
-            core.send(sender, JoinRequest(core.member(Role.LEARNER)))
-        return
-    leader = reply.leader
-    elsewhere = leader is not None and leader not in (sender, core.me) and core.bonded(leader)
-    if leader is not None and elsewhere and _wants_in(core):
-        core.send(leader, JoinRequest(core.member(Role.LEARNER)))
+        core.join.started_at = core.now
+        core.join.failed_since = {}
+    elif reply.reason == NOT_A_MEMBER:
+        if _can_rejoin(core):
+            _send_request(core, sender)
+    elif hint and hint not in (sender, core.me) and core.is_bonded(hint) and _wants_to_join(core):
+        _send_request(core, hint)
+
+
+def _can_rejoin(core: Core) -> bool:
+    leaving = core.leave.has_left or bool(core.leave.tokens)
+    return not (core.is_uninitialized or core.state_loss.cluster_lost or leaving)

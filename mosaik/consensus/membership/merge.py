@@ -1,140 +1,192 @@
-"""Two histories of one group meet: one dissolves into the other, or both say that they cannot.
+"""Two clusters of the same group meet: one is abandoned in favour of the other, or both report a conflict.
 
 Theory of operation
 -------------------
-With ``bootstrap_expect`` = 1, nodes that cannot see each other found histories of their own. When they
-meet, leaders tell each other what their histories hold. A history that never took a client command may
-be given up: its leader appends ``ABANDON(into)``, which is also a fence, since no leader appends a
-command after it. Once that entry is *committed* nothing was ever acknowledged there and nothing ever
-will be, so each member erases its life and joins the other history. If both hold committed commands,
-nothing can be merged without losing some: both go on for their own members, and say so.
+With ``bootstrap_expect`` = 1, nodes that cannot reach each other bootstrap separate clusters. When they meet,
+the leaders exchange `ClusterInfo`. A cluster that has never accepted a command can be abandoned: its leader
+appends ``ABANDON`` with the other cluster's id. That entry is also a fence, because no leader appends a
+command after it. Once it is *committed*, no command was or ever will be acknowledged in that cluster. Each
+member then ends its incarnation and joins the other cluster.
 
-Only leaders decide, and only on the word of a leader that a quorum has just confirmed.
+If both clusters have committed commands, a merge would lose some. Both continue and report the divergence.
+
+Only leaders decide, and only on information from a leader that a quorum has just confirmed.
 """
 
 from __future__ import annotations
 
 from mosaik.consensus.effects import EventKind
-from mosaik.consensus.membership import incarnation as incarnations
+from mosaik.consensus.inputs import Fetched
+from mosaik.consensus.membership import incarnation
 from mosaik.consensus.messages import AbandonedNotice, ClusterInfo, CommandStatus, Phase
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Replica
 
 __all__ = [
-    "apply_dissolve",
-    "heartbeat",
-    "must_yield",
-    "on_abandoned",
+    "apply_abandon",
+    "notify_if_abandoned",
+    "on_abandoned_notice",
     "on_cluster_info",
+    "on_fetched",
+    "on_heartbeat",
+    "report_unjoinable",
+    "should_abandon",
 ]
 
 
-def heartbeat(core: Core) -> None:
-    """Tells the neighbours of other histories what ours holds."""
-    if not core.bootstrapped:
+def on_heartbeat(core: Core) -> None:
+    """At the leader, describe this cluster to all peers that belong to another one."""
+    if not core.is_bootstrapped:
         return
     info = ClusterInfo(
         cluster_id=core.cluster_id,
         term=core.term,
-        bootstrapped=core.established,
-        confirmed=core.quorum_confirmed >= core.now - 2 * core.parameters.heartbeat_interval,
-        commands=core.client_class,
+        bootstrapped=core.is_bootstrap_committed,
+        confirmed=_is_recently_confirmed(core),
+        commands=core.command_status,
         volatile=core.configuration.volatile,
     )
-    for peer, neighbour in core.neighbours.items():
-        status = neighbour.status
-        # One that knows of no commit may be what is left of a history: it wants to hear of ours.
-        elsewhere = status is not None and status.phase is Phase.MEMBER
-        if elsewhere and neighbour.cluster_id != core.cluster_id:
-            core.send_peer(peer, info)
+    for peer_id, peer in core.peers.items():
+        # This includes peers that know of no commit. They may be survivors of a leaderless cluster.
+        is_member = peer.status is not None and peer.status.phase is Phase.MEMBER
+        if is_member and peer.cluster_id != core.cluster_id:
+            core.send_to_peer(peer_id, info)
+
+
+def _is_recently_confirmed(core: Core) -> bool:
+    return core.leader.quorum_confirmed_at >= core.now - 2 * core.parameters.heartbeat_interval
 
 
 def on_cluster_info(core: Core, sender: Replica, info: ClusterInfo) -> None:
-    """A leader of another history spoke, directly or through a member of ours."""
-    if core.pristine or info.cluster_id == core.cluster_id:
+    """Handle another cluster's description, sent by its leader or relayed by a member of this cluster."""
+    if core.is_uninitialized or info.cluster_id == core.cluster_id:
         return
     if not core.is_leader:
-        neighbour = core.neighbours.get(sender.peer)
-        direct = neighbour is None or neighbour.cluster_id != core.cluster_id
-        if direct and core.leader is not None and core.bonded(core.leader):
-            core.send(core.leader, info)
-        elif direct and core.leader is None:
-            _left_behind(core, info)
+        peer = core.peers.get(sender.peer)
+        direct = peer is None or peer.cluster_id != core.cluster_id
+        if direct and core.leader_id is not None and core.is_bonded(core.leader_id):
+            core.send(core.leader_id, info)
+        elif direct and core.leader_id is None:
+            _report_if_superseded(core, info)
         return
-    if not (info.bootstrapped and info.confirmed and core.bootstrapped):
+    if not (_is_authoritative(info) and core.is_bootstrapped):
         return
-    if core.client_class is CommandStatus.COMMITTED and info.commands is CommandStatus.COMMITTED:
-        if info.cluster_id not in core.divergent:
-            core.divergent = core.divergent | {info.cluster_id}
-            core.report(
-                EventKind.DIVERGENT_CLUSTER,
-                f"{core.cluster_id[:5].hex()} and {info.cluster_id[:5].hex()} both hold commands; "
-                "to give one up, stop its nodes, and run `mosaik log reset` on each",
-            )
-    elif must_yield(core, info):
+    if _have_diverged(core, info):
+        _report_divergence(
+            core,
+            info,
+            f"{core.cluster_id[:5].hex()} and {info.cluster_id[:5].hex()} both hold commands; to discard "
+            "one of them, stop its nodes and run `mosaik log reset` on each",
+        )
+    elif should_abandon(core, info):
         core.append(EntryKind.ABANDON, [info.cluster_id])
 
 
-def _left_behind(core: Core, info: ClusterInfo) -> None:
-    """Nobody leads here, and another history has a majority: this may be one that `recover` gave up."""
-    # Without a leader nobody knows how much of the own log is committed.
-    both = core.client_class is not CommandStatus.NONE and info.commands is CommandStatus.COMMITTED
-    if both and info.bootstrapped and info.confirmed and info.cluster_id not in core.divergent:
-        core.divergent = core.divergent | {info.cluster_id}
-        core.report(
-            EventKind.DIVERGENT_CLUSTER,
-            f"nobody leads {core.cluster_id[:5].hex()} here, and {info.cluster_id[:5].hex()} has a leader and "
-            "holds other commands; if `mosaik recover` gave this replica up, let its node join that history: "
-            "`mosaik log reset`. If it chose this one, do that with the others, and not here",
+def _is_authoritative(info: ClusterInfo) -> bool:
+    """Return True if the sender leads a bootstrapped cluster and a quorum has just confirmed it."""
+    return info.bootstrapped and info.confirmed
+
+
+def _have_diverged(core: Core, info: ClusterInfo) -> bool:
+    return core.command_status is info.commands is CommandStatus.COMMITTED
+
+
+def _report_if_superseded(core: Core, info: ClusterInfo) -> None:
+    """Report that this cluster has no leader and another one has. `mosaik recover` may have replaced it."""
+    # Without a leader, it is unknown which of the local commands are committed.
+    both = (
+        core.command_status is not CommandStatus.NONE and info.commands is CommandStatus.COMMITTED
+    )
+    if both and _is_authoritative(info):
+        _report_divergence(
+            core,
+            info,
+            f"{core.cluster_id[:5].hex()} has no leader, and {info.cluster_id[:5].hex()} has a leader and "
+            "different commands. If `mosaik recover` discarded this replica, run `mosaik log reset` here so "
+            "that this node joins the other cluster. If it chose this replica, reset the other nodes instead",
         )
 
 
-def must_yield(core: Core, info: ClusterInfo) -> bool:
-    """Whether our history, having no client entry at all, has to give way to the other."""
-    if core.fenced or core.client_class is not CommandStatus.NONE:
+def _report_divergence(core: Core, info: ClusterInfo, detail: str) -> None:
+    if info.cluster_id not in core.merge.divergent:
+        core.merge.divergent |= {info.cluster_id}
+        core.report(EventKind.DIVERGENT_CLUSTER, detail)
+
+
+def report_unjoinable(core: Core, cluster_ids: list[bytes]) -> None:
+    """Report, once for each set, that an uninitialized replica sees several clusters with commands."""
+    if frozenset(cluster_ids) != core.merge.divergent:
+        core.merge.divergent = frozenset(cluster_ids)
+        names = " and ".join(cluster_id[:5].hex() for cluster_id in cluster_ids)
+        core.report(EventKind.DIVERGENT_CLUSTER, f"{names} both hold commands; joining neither")
+
+
+def should_abandon(core: Core, info: ClusterInfo) -> bool:
+    """Return True if this cluster has no commands at all, and the other cluster takes precedence."""
+    if core.is_fenced or core.command_status is not CommandStatus.NONE:
         return False
-    # Of two empty groups the durable one remains; of two of one kind, the one with the lower id.
-    ours = (core.configuration.volatile, core.cluster_id)
-    return info.commands is CommandStatus.COMMITTED or (info.volatile, info.cluster_id) < ours
+    return info.commands is CommandStatus.COMMITTED or _loses_tie_break(core, info)
 
 
-def apply_dissolve(core: Core) -> None:
-    """A committed ``ABANDON`` ends this life; the leader first tells everybody."""
-    if not core.fenced or core.summary.abandon > core.commit or not core.cluster_id:
+def _loses_tie_break(core: Core, info: ClusterInfo) -> bool:
+    """Compare two empty clusters: a durable one beats a volatile one, and then the lower id wins."""
+    return (info.volatile, info.cluster_id) < (core.configuration.volatile, core.cluster_id)
+
+
+# -- abandoning -------------------------------------------------------------------------------------
+
+
+def apply_abandon(core: Core) -> None:
+    """Leave the cluster once its ``ABANDON`` entry is committed and durable here."""
+    index = core.summary.abandon
+    if not core.is_fenced or not core.cluster_id or not _is_committed_and_stable(core, index):
         return
-    if core.summary.abandon > core.log.stable:
-        return
-    entry = core.log.entry(core.summary.abandon)
-    if entry is None:
-        if core.dissolve_fetch != core.summary.abandon:
-            core.dissolve_fetch = core.summary.abandon
-            core.want(core.summary.abandon)
-        return
-    end(core, entry.payload)
+    entry = core.log.entry(index)
+    if entry is not None:
+        _abandon(core, entry.payload)
+    elif core.merge.fetch_index != index:
+        core.merge.fetch_index = index
+        core.fetch(index, index)
 
 
-def end(core: Core, into: bytes) -> None:
-    """Leaves a dissolved history for good."""
-    cluster_id = core.cluster_id
-    core.report(
-        EventKind.ABANDONED,
-        f"{cluster_id[:5].hex()} into {into[:5].hex()}"
-        if into
-        else f"{cluster_id[:5].hex()} given up",
-    )
-    notice = AbandonedNotice(cluster_id, into)
+def _is_committed_and_stable(core: Core, index: int) -> bool:
+    return index <= min(core.commit_index, core.log.stable)
+
+
+def on_fetched(core: Core, fetched: Fetched) -> None:
+    """Apply an ``ABANDON`` entry that had to be fetched from the store."""
+    if not core.merge.fetch_index or fetched.first != core.merge.fetch_index:
+        return
+    core.merge.fetch_index = 0
+    for entry in fetched.entries:
+        committed = entry.index == core.summary.abandon <= core.commit_index
+        if committed and entry.kind is EntryKind.ABANDON:
+            _abandon(core, entry.payload)
+
+
+def _abandon(core: Core, successor: bytes) -> None:
+    """End this incarnation. The leader first notifies all peers."""
+    outcome = f"merged into {successor[:5].hex()}" if successor else "has no successor"
+    core.report(EventKind.ABANDONED, f"{core.cluster_id[:5].hex()} {outcome}")
     if core.is_leader:
-        for peer in core.neighbours:
-            core.send_peer(peer, notice)
-    incarnations.end_incarnation(core, into)
+        for peer in core.peers:
+            core.send_to_peer(peer, AbandonedNotice(core.cluster_id, successor))
+    incarnation.end_incarnation(core, successor)
 
 
-def on_abandoned(core: Core, sender: Replica, notice: AbandonedNotice) -> None:
-    """Somebody knows that a history was dissolved; if it is ours, we follow."""
+def notify_if_abandoned(core: Core, peer: bytes, cluster_id: bytes) -> None:
+    """Tell a peer that its cluster was abandoned, if this replica knows that."""
+    successor = core.abandoned.get(cluster_id)
+    if successor is not None:
+        core.send_to_peer(peer, AbandonedNotice(cluster_id, successor))
+
+
+def on_abandoned_notice(core: Core, sender: Replica, notice: AbandonedNotice) -> None:
+    """Leave this cluster if a peer knows that it was abandoned."""
     if not core.cluster_id or notice.cluster_id != core.cluster_id:
         return
-    if core.client_class is CommandStatus.COMMITTED:
-        core.report(EventKind.BUG, f"{sender} says that a history with commands was dissolved")
+    if core.command_status is CommandStatus.COMMITTED:
+        core.report(EventKind.BUG, f"{sender} says that a cluster with commands was abandoned")
     else:
-        end(core, notice.successor)
+        _abandon(core, notice.successor)

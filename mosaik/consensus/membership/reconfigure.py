@@ -1,37 +1,37 @@
-"""Changing who counts: joins, promotions, replacements and removals, at the leader (thesis §4).
+"""Configuration changes at the leader: adding, promoting, replacing and removing members (thesis §4).
 
 Theory of operation
 -------------------
-One replica changes at a time, and a change may begin only when
+Each change adds, promotes or removes a single replica. A change may start only when
 
-* this leader has committed an entry of its own term (the correction of 2015 to thesis §4.1),
+* the leader has committed an entry of its own term (the 2015 correction to thesis §4.1),
 * the newest configuration in its log is committed, and
-* the history is founded and not fenced.
+* the cluster is bootstrapped and is not being abandoned.
 
-Wishes (joiners, leavers, the dead) therefore wait in the core and `next_change` takes the most urgent
-one whenever the way is free. A new configuration counts from the moment it is appended; truncation
-brings the one before it back. A member is removed only while a majority of those who are left answers, so
-that a leader cut off from the others cannot shrink its quorum. `durability` says which learners the
-kind of the group allows to vote.
+Requests wait in `ReconfigureState`, and `next_change` takes the most urgent one whenever a change is allowed.
+A configuration takes effect when it is appended, and truncating it restores the previous one. A member is
+removed only while a majority of the remaining voters is responding, so that an isolated leader cannot shrink
+its quorum. `durability` says which learners may become voters in each kind of group.
 
-A voter that said goodbye is replaced as soon as a learner has caught up, in two changes: the leader removes
-the voter, then promotes the learner. In this order the quorum never needs the newcomer. A goodbye only
-shortens a wait; the removal passes the same checks as any other, so a stale one cannot affect safety.
+A voter that said goodbye is replaced as soon as a learner has caught up. This takes two changes: the leader
+removes the voter, then promotes the learner. In this order the quorum never depends on the new member. A
+goodbye only shortens a wait. The removal passes the same checks as any other, so a stale goodbye is safe.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from msgspec.structs import replace
 
 from mosaik.consensus.effects import LAST_VOTER, Done, Refused
 from mosaik.consensus.membership import durability
 from mosaik.consensus.messages import JoinReply, JoinRequest, LeaveReply, LeaveRequest
-from mosaik.consensus.raft import leader as replication
-from mosaik.consensus.raft import read_index as reads
+from mosaik.consensus.raft import leader
 from mosaik.consensus.state.core import Core
-from mosaik.consensus.state.progress import Removal
+from mosaik.consensus.state.membership import Removal
+from mosaik.consensus.state.quorum import has_majority
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import (
     Configuration,
@@ -42,12 +42,17 @@ from mosaik.primitives.membership import (
 )
 
 __all__ = [
-    "heartbeat",
-    "keeps_up",
-    "may_change",
+    "can_change",
+    "can_promote",
+    "cancel_removals",
+    "cancel_replacement",
+    "has_quorum_without",
+    "is_caught_up",
     "next_change",
     "next_voter",
     "on_commit",
+    "on_elected",
+    "on_heartbeat",
     "on_join_request",
     "on_leave_request",
     "promote",
@@ -55,92 +60,112 @@ __all__ = [
     "request_removal",
 ]
 
-#: A learner keeps up when it did so at so many heartbeats in a row.
-CAUGHT_UP_HEARTBEATS = 10
-#: The same for the successor of a voter that said goodbye. The group is one voter short until it is promoted.
-SUCCESSOR_HEARTBEATS = 2
+#: The number of consecutive heartbeats at which a learner must be caught up before it is promoted.
+CAUGHT_UP_HEARTBEATS: Final = 10
+#: The same for the successor of a voter that said goodbye. The cluster is one voter short until then.
+SUCCESSOR_HEARTBEATS: Final = 2
 
 
-def may_change(core: Core) -> bool:
-    """Whether a configuration change may be appended now."""
+def can_change(core: Core) -> bool:
+    """Return True if a configuration change may be appended now."""
     return (
         core.is_leader
-        and core.established
-        and not core.fenced
-        and core.transfer_target is None
-        and reads.term_is_committed(core)
-        and core.config_index <= core.commit
+        and core.is_bootstrap_committed
+        and not core.is_fenced
+        and core.transfer.target is None
+        and leader.has_committed_in_term(core)
+        and _is_configuration_committed(core)
     )
 
 
+def _is_configuration_committed(core: Core) -> bool:
+    return core.config_index <= core.commit_index
+
+
 def propose(core: Core, configuration: Configuration) -> None:
-    """Appends a configuration; it is in force from here on."""
+    """Append a configuration, which takes effect at once."""
     configuration = replace(configuration, settings=core.settings)
     core.append(EntryKind.CONFIG, [configuration_codec.encode(configuration)])
-    replication.refresh_members(core)
+    leader.track_members(core)
 
 
 def next_change(core: Core) -> None:
-    """Makes the most urgent change that is wanted, if one may be made."""
-    if not may_change(core):
+    """Make the most urgent pending removal or addition, if a change is allowed."""
+    if not can_change(core):
         return
-    _ask_for_proof(core)
-    _ = any(_let_go(core, replica) for replica in _to_go(core)) or _admit(core)
+    _append_barrier(core)
+    if not any(_remove(core, each, _barrier_of(core, each)) for each in _due_for_removal(core)):
+        _add_learner(core)
 
 
-def heartbeat(core: Core) -> None:
-    """Once a heartbeat: notes who keeps up, promotes, and gives up on the silent."""
+def on_elected(core: Core) -> None:
+    """Reset the state of an earlier leadership. Pending removals are kept, because callers wait for them."""
+    core.reconfigure.joiners = {}
+    core.reconfigure.heartbeat_index = core.log.last_index + 1
+
+
+def on_heartbeat(core: Core) -> None:
+    """Track which members are caught up, and make the changes that depend on time."""
     since = core.now - 2 * core.parameters.heartbeat_interval
-    for progress in core.progress.values():
-        keeps_up = progress.match >= core.log_end_before and progress.heard >= since
-        progress.caught_up = progress.caught_up + 1 if keeps_up else 0
+    for progress in core.leader.progress.values():
+        current = progress.match_index >= core.reconfigure.heartbeat_index
+        caught_up = current and progress.last_heard >= since
+        progress.catch_up.heartbeats = progress.catch_up.heartbeats + 1 if caught_up else 0
     next_change(core)
-    if may_change(core):
-        dead = any(_remove(core, replica) for replica in _dead(core))
-        _ = dead or _replace_departed(core) or _promote(core, next_voter(core))
+    if can_change(core):
+        removed = any(_remove(core, each) for each in _dead_members(core)) or _replace_departed(
+            core
+        )
+        if not removed and (learner := next_voter(core)) is not None:
+            promote(core, learner)
+    core.reconfigure.heartbeat_index = core.log.last_index
 
 
 def on_commit(core: Core) -> None:
-    """A commit may complete a removal, and lets the next change begin."""
-    if core.config_index <= core.commit:
+    """Confirm the removals that are now committed, and start the next change."""
+    if _is_configuration_committed(core):
         members = {member.replica for member in core.configuration.members}
-        for replica, removal in list(core.removing.items()):
-            if replica not in members and 0 < removal.proof <= core.commit:
-                del core.removing[replica]
+        for replica, removal in list(core.reconfigure.removals.items()):
+            if replica not in members and _is_barrier_committed(core, removal):
+                del core.reconfigure.removals[replica]
                 for waiter in removal.waiters:
                     _confirm_removal(core, replica, waiter)
     next_change(core)
 
 
-# -- joining ----------------------------------------------------------------------------------------
+# -- adding -----------------------------------------------------------------------------------------
 
 
 def on_join_request(core: Core, sender: Replica, request: JoinRequest) -> None:
-    """A replica that bound itself to this history asks to be a learner."""
+    """Queue a replica that wants to become a learner."""
     member = request.member
     if member.replica != sender:
-        core.send(sender, JoinReply(0, core.leader, "a replica can only ask for itself"))
+        core.send(sender, JoinReply(0, core.leader_id, "a replica can only ask for itself"))
     elif not core.is_leader:
-        core.send(sender, JoinReply(0, core.leader, "not the leader"))
-    elif not core.bootstrapped or core.fenced:
-        core.send(sender, JoinReply(0, core.me, "this history takes no members now"))
+        core.send(sender, JoinReply(0, core.leader_id, "not the leader"))
+    elif not _accepts_members(core):
+        core.send(sender, JoinReply(0, core.me, "this cluster does not accept members now"))
     elif core.configuration.find(sender) is not None:
         core.send(sender, JoinReply(core.config_index, core.me))
     else:
-        core.joiners[sender.peer] = member
+        core.reconfigure.joiners[sender.peer] = member
         next_change(core)
 
 
-def _admit(core: Core) -> bool:
-    """Adds the first joiner as a learner. Learners never count."""
-    for peer, member in list(core.joiners.items()):
+def _accepts_members(core: Core) -> bool:
+    return core.is_bootstrapped and not core.is_fenced
+
+
+def _add_learner(core: Core) -> None:
+    """Add the first joiner that can be added. This never changes the quorum."""
+    for peer, member in list(core.reconfigure.joiners.items()):
         old = core.configuration.of_peer(peer)
         if old is not None and old.replica == member.replica:
-            del core.joiners[peer]
+            del core.reconfigure.joiners[peer]
             continue
         if old is not None and old.role is Role.VOTER:
-            continue
-        del core.joiners[peer]
+            continue  # The peer's previous replica must be removed first.
+        del core.reconfigure.joiners[peer]
         learner = Member(
             replica=member.replica,
             role=Role.LEARNER,
@@ -151,80 +176,88 @@ def _admit(core: Core) -> bool:
         )
         propose(core, core.configuration.with_member(learner))
         core.send(member.replica, JoinReply(core.config_index, core.me))
-        return True
-    return False
+        return
 
 
 # -- promoting --------------------------------------------------------------------------------------
 
 
-def keeps_up(core: Core, learner: Member, *, proof: int = 0, successor: bool = False) -> bool:
-    """Whether a learner has had nearly all of the log for a while.
+def is_caught_up(core: Core, learner: Member, *, as_successor: bool = False) -> bool:
+    """Return True if a learner has kept up with the log for long enough (thesis §4.2.1).
 
     Args:
-        proof: it is enough to hold this entry. A new leader has not known anybody for a while.
-        successor: it would replace a voter that said goodbye.
+        as_successor: It would replace a voter that said goodbye, so a shorter time is enough.
     """
-    progress = core.progress.get(learner.replica)
+    progress = core.leader.progress.get(learner.replica)
     if progress is None:
         return False
-    if proof:
-        return progress.match >= proof
-    needed = SUCCESSOR_HEARTBEATS if successor or progress.successor else CAUGHT_UP_HEARTBEATS
-    # In an idle group nobody notices that a disk is full before it has to store the last change.
-    return progress.caught_up >= needed and progress.match >= core.config_index
+    is_successor = as_successor or progress.catch_up.is_successor
+    required = SUCCESSOR_HEARTBEATS if is_successor else CAUGHT_UP_HEARTBEATS
+    # In an idle cluster, a full disk shows only when the learner has to store the last change.
+    return progress.catch_up.heartbeats >= required and progress.match_index >= core.config_index
 
 
-def may_vote(core: Core, learner: Member) -> bool:
-    """Whether a learner could be a voter now. Not if it died a moment ago, or its peer came back as somebody
-    new: it would be needed. Nor if it joined as an observer: `mosaik recover` relies on that.
+def can_promote(core: Core, learner: Member) -> bool:
+    """Return True if a learner is eligible to vote.
+
+    It must be reachable, because the quorum may need it at once. An observer is never promoted;
+    `mosaik recover` relies on that.
     """
-    if learner.observer or not replication.is_there(core, learner.replica):
+    if learner.observer or not core.is_reachable(learner.replica):
         return False
-    return durability.may_vote(core.configuration, learner)
+    return durability.can_vote(core.configuration, learner)
 
 
-def _stays(core: Core, replica: Replica) -> bool:
+def _is_staying(core: Core, replica: Replica) -> bool:
     """Return True unless this leader was asked to remove the replica."""
-    return replica not in core.removing and not (replica == core.me and core.leave_tokens)
+    return replica not in core.reconfigure.removals and not (
+        replica == core.me and core.leave.tokens
+    )
 
 
-def _best_learner(core: Core, *, successor: bool = False) -> Member | None:
-    """Return the caught-up learner that is first in line for a vote, if there is one."""
+def _best_learner(core: Core, *, as_successor: bool = False) -> Member | None:
+    """Return the caught-up learner that is first in line for promotion, if there is one."""
     ready = [
         member
         for member in core.configuration.members
         if member.role is Role.LEARNER
-        and _stays(core, member.replica)
-        and keeps_up(core, member, successor=successor)
-        and may_vote(core, member)
+        and _is_staying(core, member.replica)
+        and is_caught_up(core, member, as_successor=as_successor)
+        and can_promote(core, member)
     ]
     return min(ready, key=lambda member: (member.reluctance > 1, member.joined), default=None)
 
 
 def next_voter(core: Core) -> Member | None:
-    """The learner that is to get a vote now, if one may."""
-    voters = core.configuration.voters
-    if len(voters) >= core.settings.max_voters:
+    """Return the learner to promote now, if there is one."""
+    if _has_max_voters(core) or _would_depend_on_new_voter(core):
         return None
-    if not any(_stays(core, voter) for voter in voters):
-        return None  # the last one chooses its heir
-    since = core.now - core.parameters.election_timeout
-    others = [voter for voter in voters if voter != core.me]
-    silent = sum(1 for each in others if each in core.departed or core.progress[each].heard < since)
-    if silent and len(voters) - silent <= (len(voters) + 1) // 2:
-        return None  # nobody could do without the newcomer then; the silent one is to go first
+    if not any(_is_staying(core, voter) for voter in core.configuration.voters):
+        return None  # The last voter to leave chooses its own successor.
     return _best_learner(core)
 
 
-def _promote(core: Core, learner: Member | None) -> bool:
-    if learner is not None:
-        promote(core, learner)
-    return learner is not None
+def _has_max_voters(core: Core) -> bool:
+    return len(core.configuration.voters) >= core.settings.max_voters
+
+
+def _would_depend_on_new_voter(core: Core) -> bool:
+    """Return True if a voter is silent, and every quorum would need one more voter if it were promoted.
+
+    The silent voter should be removed first.
+    """
+    voters = core.configuration.voters
+    since = core.now - core.parameters.election_timeout
+    silent = sum(
+        voter in core.departures.departed or core.leader.progress[voter].last_heard < since
+        for voter in voters
+        if voter != core.me
+    )
+    return silent > 0 and len(voters) - silent <= (len(voters) + 1) // 2
 
 
 def promote(core: Core, member: Member) -> None:
-    """Makes a learner a voter."""
+    """Make a learner a voter."""
     voter = Member(
         replica=member.replica,
         role=Role.VOTER,
@@ -235,130 +268,191 @@ def promote(core: Core, member: Member) -> None:
     propose(core, core.configuration.with_member(voter))
 
 
-# -- removing ---------------------------------------------------------------------------------------
+# -- choosing members to remove ---------------------------------------------------------------------
 
 
-def _to_go(core: Core) -> Iterator[Replica]:
-    """Who is to be removed, as the next leader would know at once, too; the most urgent first."""
-    yield from _reborn(core)
+def _due_for_removal(core: Core) -> Iterator[Replica]:
+    """Yield the members to remove without waiting for a timeout, most urgent first."""
+    yield from _superseded_voters(core)
     yield from durability.misplaced_voters(core.configuration)
-    # The dead first: without them fewer are needed, and one of these may be the next to die.
-    for replica in sorted(core.removing, key=lambda each: replication.is_there(core, each)):
-        known = core.configuration.find(replica) is not None
-        if known and replica != core.me and core.configuration.voters != (replica,):
+    # Unreachable members go first. That lowers the quorum before a live member leaves.
+    for replica in sorted(core.reconfigure.removals, key=core.is_reachable):
+        is_member = core.configuration.find(replica) is not None
+        if is_member and replica != core.me and core.configuration.voters != (replica,):
             yield replica
 
 
-def _reborn(core: Core) -> list[Replica]:
-    """Voters whose peers are here as somebody new: they will never answer again."""
+def _superseded_voters(core: Core) -> list[Replica]:
+    """Return the voters whose peers now run a newer replica. They will never reply again."""
     return [
         voter
         for voter in core.configuration.voters
         if voter != core.me
-        and (neighbour := core.neighbours.get(voter.peer)) is not None
-        and neighbour.replaces(voter)
+        and (peer := core.peers.get(voter.peer)) is not None
+        and peer.supersedes(voter)
     ]
 
 
-def _dead(core: Core) -> Iterator[Replica]:
-    """Voters that fell silent and whose place a learner can take; and silent learners in memory."""
-    limit = core.now - core.parameters.dead_voter_timeout
+def _dead_members(core: Core) -> Iterator[Replica]:
+    """Yield the volatile learners and replaceable voters that were silent for ``dead_voter_timeout``."""
+    since = core.now - core.parameters.dead_voter_timeout
     for member in core.configuration.members:
-        progress = core.progress.get(member.replica)
-        if progress is None or progress.heard >= limit:
+        progress = core.leader.progress.get(member.replica)
+        if progress is None or progress.last_heard >= since:
             continue
-        if member.role is Role.LEARNER:
-            if member.volatile:
-                yield member.replica
-        # 3 voters without a substitute would become 2: the same tolerance of failures, a copy less.
-        elif len(core.configuration.voters) >= 4 or _best_learner(core):
+        removable = member.volatile if member.role is Role.LEARNER else _can_spare_voter(core)
+        if removable:
             yield member.replica
 
 
-def _replace_departed(core: Core) -> bool:
-    """Begin to remove a voter that said goodbye, if the group then tolerates more failures.
+def _can_spare_voter(core: Core) -> bool:
+    """Return True if removing a dead voter is useful.
 
-    That is so when a learner can take its place. It is also so among four, six or more voters of an even
-    number, where one less lowers the quorum: a successor that started first has usually been promoted
-    already. Otherwise the voter keeps its place, since it may only be restarting.
+    Three voters without a replacement would become two. That tolerates no more failures and has fewer copies.
+    """
+    return len(core.configuration.voters) >= 4 or _best_learner(core) is not None
+
+
+def _replace_departed(core: Core) -> bool:
+    """Start to remove a voter that said goodbye, if the cluster then tolerates more failures.
+
+    That is so when a learner can take its place. It is also so for an even number of at least four voters,
+    where one fewer lowers the quorum: a successor that started first has usually been promoted already.
+    Otherwise the voter keeps its place, because it may only be restarting.
 
     Returns:
-        True if a removal was begun.
+        True if a removal was started.
     """
     voters = core.configuration.voters
-    departed = [voter for voter in voters if voter in core.departed]
-    if not departed or any(voter in core.removing for voter in departed):
+    departed = [voter for voter in voters if voter in core.departures.departed]
+    if not departed or any(voter in core.reconfigure.removals for voter in departed):
         return False
-    learner = _best_learner(core, successor=True)
+    learner = _best_learner(core, as_successor=True)
     if learner is not None:
-        progress = core.progress[learner.replica]
-        if progress.successor and next_voter(core) is not None:
-            return False  # a voter was already removed for this learner
-        progress.successor = True
-    elif len(voters) < 4 or len(voters) % 2:
+        progress = core.leader.progress[learner.replica]
+        if progress.catch_up.is_successor and next_voter(core) is not None:
+            return False  # A voter was already removed for this learner.
+        progress.catch_up.is_successor = True
+    elif not _has_surplus_voter(len(voters)):
         return False
-    # Nodes often stop together, so the remaining voters must prove that they still run.
-    core.removing[departed[0]] = Removal([])
+    # Nodes often stop together, so the remaining voters must pass a barrier to prove that they still run.
+    core.reconfigure.removals[departed[0]] = Removal([])
     next_change(core)
     return True
 
 
-def _let_go(core: Core, replica: Replica) -> bool:
-    """Remove a member once a quorum of the others has stored the no-op of its `Removal`, if it has one."""
-    wish = core.removing.get(replica)
-    proof = wish.proof if wish else 0
-    return _remove(core, replica, proof=proof)
+def _has_surplus_voter(voters: int) -> bool:
+    return voters >= 4 and voters % 2 == 0
 
 
-def _remove(core: Core, replica: Replica, *, proof: int = 0) -> bool:
-    # Of two of three where the third is dead none may go: if that one never comes back, neither does the
-    # group. And whoever is missed may return, or get its own disk back, when another one has just died.
-    if not replication.quorum_heard(core, without=replica, proof=proof):
-        return False
-    propose(core, core.configuration.without(replica))
-    return True
+def cancel_replacement(core: Core, replica: Replica) -> None:
+    """Cancel the removal of a voter that has returned after its goodbye, unless a caller requested it."""
+    removal = core.reconfigure.removals.get(replica)
+    if removal is not None and not removal.waiters:
+        del core.reconfigure.removals[replica]
 
 
-def request_removal(core: Core, replica: Replica, waiter: int | Replica) -> None:
-    """Wants a replica removed; ``waiter`` (a token of ours, or another replica) hears when it is."""
-    if core.configuration.voters == (replica,):
-        _refuse_removal(core, replica, waiter, LAST_VOTER)
-        return
-    core.joiners = {peer: each for peer, each in core.joiners.items() if each.replica != replica}
-    removal = core.removing.setdefault(replica, Removal([]))
-    if waiter not in removal.waiters:
-        removal.waiters.append(waiter)
-    next_change(core)
-
-
-def _ask_for_proof(core: Core) -> None:
-    """Appends a no-op for the removals that are new: `Removal` says why."""
-    new = [removal for removal in core.removing.values() if not removal.proof]
-    if new:
-        core.append(EntryKind.NOOP, [b""])
-        for removal in new:
-            removal.proof = core.log.last_index
+# -- removing ---------------------------------------------------------------------------------------
 
 
 def on_leave_request(core: Core, sender: Replica, request: LeaveRequest) -> None:
-    """Another member asks for a removal, its own or a third one's."""
+    """Queue a removal that another member has forwarded."""
     if not core.is_leader:
-        core.send(sender, LeaveReply(request.replica, 0, core.leader, "not the leader"))
+        core.send(sender, LeaveReply(request.replica, 0, core.leader_id, "not the leader"))
     elif request.replica == core.me:
         core.send(sender, LeaveReply(request.replica, 0, core.me, "the leader has to leave itself"))
     else:
         request_removal(core, request.replica, sender)
 
 
+def request_removal(core: Core, replica: Replica, waiter: int | Replica) -> None:
+    """Queue a removal. The result goes to ``waiter``: a local caller's token, or another member."""
+    if core.configuration.voters == (replica,):
+        _refuse_removal(core, replica, waiter, LAST_VOTER)
+        return
+    _cancel_join(core, replica)
+    removal = core.reconfigure.removals.setdefault(replica, Removal([]))
+    if waiter not in removal.waiters:
+        removal.waiters.append(waiter)
+    next_change(core)
+
+
+def _cancel_join(core: Core, replica: Replica) -> None:
+    state = core.reconfigure
+    state.joiners = {peer: each for peer, each in state.joiners.items() if each.replica != replica}
+
+
+def cancel_removals(core: Core) -> list[tuple[Replica, int]]:
+    """Drop all pending removals after stepping down. Return those of local callers, with their tokens."""
+    removals, core.reconfigure.removals = core.reconfigure.removals, {}
+    return [
+        (replica, waiter)
+        for replica, removal in removals.items()
+        for waiter in removal.waiters
+        if isinstance(waiter, int)
+    ]
+
+
+def _append_barrier(core: Core) -> None:
+    """Append one no-op as the barrier of all new removals; see `Removal`."""
+    new = [removal for removal in core.reconfigure.removals.values() if not removal.barrier]
+    if new:
+        index = leader.append_noop(core)
+        for removal in new:
+            removal.barrier = index
+
+
+def _barrier_of(core: Core, replica: Replica) -> int:
+    removal = core.reconfigure.removals.get(replica)
+    return removal.barrier if removal is not None else 0
+
+
+def _is_barrier_committed(core: Core, removal: Removal) -> bool:
+    return 0 < removal.barrier <= core.commit_index
+
+
+def _remove(core: Core, replica: Replica, barrier: int = 0) -> bool:
+    """Remove a member if the remaining voters have a working quorum. Return True if it was removed.
+
+    If one of three voters is dead, neither of the others may go: the cluster would be lost unless the dead
+    one came back. And a missing voter may return, or get its old disk back, just after another has died.
+    """
+    if not has_quorum_without(core, replica, barrier):
+        return False
+    propose(core, core.configuration.without(replica))
+    return True
+
+
+def has_quorum_without(core: Core, replica: Replica, barrier: int = 0) -> bool:
+    """Return True if a majority of the voters other than ``replica`` is alive and has stored ``barrier``.
+
+    This is stricter than check-quorum. A voter must have replied to this leader, because a new leader starts
+    all timers without having heard anything. It must also be reachable, because a process that has just died
+    has been silent no longer than a live one.
+    """
+    since = core.now - core.parameters.election_timeout
+    alive = {
+        member
+        for member, progress in core.leader.progress.items()
+        if progress.last_heard >= since
+        and progress.acked_round > 0
+        and progress.match_index >= barrier
+        and core.is_reachable(member)
+    }
+    if core.log.stable >= barrier:
+        alive.add(core.me)
+    return has_majority([voter for voter in core.configuration.voters if voter != replica], alive)
+
+
 def _confirm_removal(core: Core, replica: Replica, waiter: int | Replica) -> None:
     if isinstance(waiter, int):
-        core.answer(Done(waiter))
+        core.respond(Done(waiter))
     else:
         core.send(waiter, LeaveReply(replica, core.config_index, core.me))
 
 
 def _refuse_removal(core: Core, replica: Replica, waiter: int | Replica, reason: str) -> None:
     if isinstance(waiter, int):
-        core.answer(Refused(waiter, core.me, reason))
+        core.respond(Refused(waiter, core.me, reason))
     else:
         core.send(waiter, LeaveReply(replica, 0, core.me, reason))

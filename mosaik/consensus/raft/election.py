@@ -1,273 +1,314 @@
-"""Elections: who stands, who votes for whom, and when (thesis §3.4, §4.2.3, §9.6).
+"""Leader election (thesis §3.4), with pre-vote (§9.6) and leader stickiness (§4.2.3).
 
 Theory of operation
 -------------------
-A voter whose election timer runs out first asks whether it *could* win (a pre-vote, which changes
-nobody's term) and only then enters a new term. A voter that heard from a leader within the shortest
-election timeout refuses both, without even looking at the term: a replica that merely cannot hear the
-leader disturbs nobody.
+When a voter's election timer expires, it first runs a pre-vote, which changes no replica's term. It starts
+a real election only if a majority would vote for it. A voter that has heard from a leader within the minimum
+election timeout rejects both kinds of request without reading their term. So a replica that merely cannot
+reach the leader does not disrupt the cluster.
 
-A leader's process that dies closes its sockets, and that is evidence, not silence. A voter that sees
-it stops shielding that leader and stands after a rank-dependent moment instead of a full timeout; when
-the vote splits, it tries again after a short random one. Those who still hear the leader go on
-refusing, so that one broken link changes nothing.
+When the leader's process dies, the operating system closes its sockets. A voter that sees this drops its
+stickiness and campaigns after a short delay that depends on its rank, instead of a full timeout. It retries a
+split vote after a short random delay. Voters that still hear the leader keep rejecting it, so a single broken
+link changes nothing.
+
+This module stops at counting votes. `step` checks `has_won` and makes the winner the leader.
 """
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
-from mosaik.consensus.faults import corrupt_tail as suspect
-from mosaik.consensus.faults import rollback as acked_positions
-from mosaik.consensus.membership import bootstrap as genesis
 from mosaik.consensus.messages import RequestVote, RequestVoteReply, TimeoutNow, Vote
-from mosaik.consensus.raft import leader as replication
-from mosaik.consensus.state.core import Core, Standing, status_of
-from mosaik.consensus.state.quorum import Outcome, vote_outcome
+from mosaik.consensus.raft import leader
+from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.quorum import VoteResult, vote_result
+from mosaik.consensus.state.roles import RaftRole
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 
 __all__ = [
     "become_candidate",
-    "leader_died",
-    "may_grant",
+    "campaign_in_first_term",
+    "can_campaign",
+    "can_grant",
+    "count_vote",
+    "has_won",
+    "is_in_lease",
+    "is_up_to_date",
+    "on_leader_died",
+    "on_leader_known",
+    "on_request_vote",
+    "on_request_vote_reply",
     "on_timeout_now",
-    "on_vote_reply",
-    "on_vote_request",
-    "renew",
-    "shields_leader",
+    "reject_in_lease",
+    "renew_term",
     "start_pre_vote",
     "tick",
 ]
 
-#: A voter that saw the leader die waits its rank times this before it stands, in seconds.
+#: Seconds per rank that a voter waits before it campaigns, after the leader's process died.
 RANK_DELAY: Final = 0.015
-#: After a split, such a voter tries again after a random time in this range, in seconds.
-HURRY_RETRY: Final = (0.020, 0.080)
+#: The range, in seconds, of the random delay after which such a voter retries.
+FAST_RETRY: Final = (0.020, 0.080)
 
 
-def may_stand(core: Core) -> bool:
-    """Only whose vote may count stands, and only with a store it can vouch for."""
-    return core.able and _may_count(core) and not (core.lost or core.left or core.pristine)
+# -- campaigning ------------------------------------------------------------------------------------
 
 
-def _may_count(core: Core) -> bool:
-    """Whether this replica has a vote, or had one before a configuration that is perhaps not committed.
+def can_campaign(core: Core) -> bool:
+    """Return True if this replica may become a candidate."""
+    inactive = core.state_loss.cluster_lost or core.leave.has_left or core.is_uninitialized
+    return core.is_store_intact and _is_possibly_voter(core) and not inactive
 
-    Nobody else who is left may hold what it helped to commit (thesis §4.2.2).
+
+def _is_possibly_voter(core: Core) -> bool:
+    """Return True if this replica is a voter, or was one before a change that may be uncommitted.
+
+    In the second case it may be the only remaining replica with entries that it helped to commit
+    (thesis §4.2.2).
     """
-    if core.config_index <= core.commit:
+    if core.config_index <= core.commit_index:
         return core.is_voter
     return core.is_voter or core.me in core.summary.previous_configuration.voters
 
 
 def tick(core: Core) -> None:
-    """Stands when the election timer has run out."""
-    if core.is_leader or core.now < core.election_due:
+    """Start the election timer if it should run, and campaign when it expires."""
+    if core.is_leader:
         return
-    if not may_stand(core):
-        if core.leader is not None:
-            core.become_follower(None)  # it fell silent, and whoever waits here has to hear of it
-        core.election_due = float("inf")
-        return
-    start_pre_vote(core)
-
-
-def arm(core: Core) -> None:
-    """Starts the election timer of a voter that has none running."""
-    if core.election_due == float("inf") and not core.is_leader and may_stand(core):
+    if core.election_deadline == inf and can_campaign(core):
         core.reset_election_timer()
+    if core.now < core.election_deadline:
+        return
+    if can_campaign(core):
+        start_pre_vote(core)
+        return
+    if core.leader_id is not None:
+        core.become_follower(None)  # Local callers must learn that the leader is silent.
+    core.stop_election_timer()
 
 
 def start_pre_vote(core: Core) -> None:
-    """Asks every voter whether it would vote for this one in the next term."""
+    """Ask all voters whether they would vote for this replica in the next term."""
     core.become_follower(None)
-    p = core.parameters
-    if core.now > core.leaderless_since + 2 * (p.election_timeout + p.election_timeout_jitter):
-        away = [str(v) for v in core.configuration.voters if v != core.me and not core.bonded(v)]
-        without = f" without {', '.join(away)}"
-        if not core.divergent:  # then it is not this history that should go on
-            without += "; if they are gone for good, see `mosaik recover`"
-        core.lose_quorum(f"no leader could be elected{without if away else ''}")
-    core.standing = Standing.PRE_CANDIDATE
-    core.votes = {core.me: True}
-    _schedule_retry(core)
-    _ask(
-        core,
-        RequestVote(core.term + 1, core.log.last_cursor, pre_vote=True, last_led_term=core.led),
-    )
-    _count(core)
+    _report_prolonged_election(core)
+    _campaign(core, RaftRole.PRE_CANDIDATE, core.term + 1)
 
 
 def become_candidate(core: Core, *, forced: bool = False) -> None:
-    """Enters a new term and votes for itself (thesis §3.4)."""
-    core.adopt_term(core.term + 1)
-    core.standing = Standing.CANDIDATE
-    core.voted_for = core.me
-    core.votes = {core.me: True}
-    _schedule_retry(core)
-    _ask(core, RequestVote(core.term, core.log.last_cursor, forced=forced, last_led_term=core.led))
-    _count(core)
+    """Enter a new term, vote for this replica, and request votes (thesis §3.4).
 
-
-def renew(core: Core) -> None:
-    """A leader enters a new term where a member cannot count in the present one, so that it can again.
-
-    Else the group would go on with a copy less until somebody else dies, and would stand still then.
+    Args:
+        forced: Voters ignore leader stickiness, because the leader itself wants this election.
     """
-    if not core.is_leader or core.now < core.heartbeat_due or not replication.quorum_heard(core):
-        return
-    if any(progress.uncounted for progress in core.progress.values()):
-        become_candidate(core, forced=True)
+    core.advance_term(core.term + 1)
+    core.vote_for(core.me)
+    _campaign(core, RaftRole.CANDIDATE, core.term, forced=forced)
 
 
-def _schedule_retry(core: Core) -> None:
-    if core.now < core.hurry_until:
-        low, high = HURRY_RETRY
-        core.election_due = core.now + low + (high - low) * core.rng.random()
+def _campaign(core: Core, role: RaftRole, term: int, *, forced: bool = False) -> None:
+    core.assume_role(role)
+    core.candidate.votes = {}
+    if core.now < core.candidate.fast_retry_until:
+        low, high = FAST_RETRY
+        core.set_election_timer(core.now + low + (high - low) * core.rng.random())
     else:
         core.reset_election_timer()
-
-
-def _ask(core: Core, request: RequestVote) -> None:
+    request = RequestVote(
+        term,
+        core.log.last_cursor,
+        pre_vote=role is RaftRole.PRE_CANDIDATE,
+        forced=forced,
+        last_led_term=core.leader.last_led_term,
+    )
     for voter in core.configuration.voters:
         if voter != core.me:
             core.send(voter, request)
+    count_vote(core, core.me, granted=True)
 
 
-def shields_leader(core: Core) -> bool:
-    """Whether this replica has heard from a living leader too recently to help replace it."""
-    if core.is_leader:
-        return True
-    return core.leader is not None and (
-        core.now < core.leader_heard + core.parameters.election_timeout
-    )
+def campaign_in_first_term(core: Core) -> None:
+    """Become the candidate of term 1. Bootstrap requests take the place of RequestVote."""
+    core.assume_role(RaftRole.CANDIDATE)
+    core.candidate.votes = {core.me: True}
+    core.reset_election_timer()
 
 
-def may_grant(core: Core, candidate: Replica, request: RequestVote) -> bool:
-    """Whether the rules of thesis §3.4 and §3.6.1 let this replica vote for the candidate."""
-    free = request.pre_vote or core.voted_for in (None, candidate)
-    return free and suspect.lacks_nothing(core, candidate, request)
+def renew_term(core: Core) -> None:
+    """At the leader, start a new term if a member with a suspect tail cannot count in the current one.
 
-
-def on_vote_request(core: Core, sender: Replica, request: RequestVote) -> None:
-    """Answers a candidate or pre-candidate."""
-    if not request.forced and shields_leader(core):
-        _reply(core, sender, request, Vote.DENIED, "hears a leader")
-        if core.configuration.find(sender) is None:
-            # Nobody else speaks to one that was removed: it learns from this whom to ask.
-            core.send_peer(sender.peer, status_of(core))
+    Otherwise the cluster would run with one copy fewer, and stall at the next failure.
+    """
+    due = core.is_leader and core.now >= core.leader.heartbeat_deadline
+    if not due or not leader.has_quorum(core):
         return
-    suspect.hear_candidate(core, sender, request)
+    if any(progress.needs_new_term for progress in core.leader.progress.values()):
+        become_candidate(core, forced=True)
+
+
+def _report_prolonged_election(core: Core) -> None:
+    longest_timeout = core.parameters.election_timeout + core.parameters.election_timeout_jitter
+    if core.now <= core.leaderless_since + 2 * longest_timeout:
+        return
+    detail = "no leader could be elected"
+    absent = [str(v) for v in core.configuration.voters if v != core.me and not core.is_bonded(v)]
+    if absent:
+        detail += f" without {', '.join(absent)}"
+        if not core.merge.divergent:  # Otherwise the other cluster should probably continue.
+            detail += "; if they are permanently lost, see `mosaik recover`"
+    core.report_quorum_lost(detail)
+
+
+def on_timeout_now(core: Core, sender: Replica, message: TimeoutNow) -> None:
+    """Campaign at once, at the leader's request (thesis §3.10).
+
+    A replica that has just restarted may receive this before it knows that the sender is the leader.
+    """
+    if message.term == core.term and core.leader_id in (None, sender) and can_campaign(core):
+        become_candidate(core, forced=True)
+
+
+def on_leader_died(core: Core) -> None:
+    """Shorten the election timer, because the leader's process has died."""
+    core.candidate.fast_retry_until = core.now + core.parameters.election_timeout
+    if can_campaign(core):
+        rank = sum(
+            voter < core.me for voter in core.configuration.voters if voter != core.leader_id
+        )
+        core.set_election_timer(core.now + rank * RANK_DELAY * core.parameters.reluctance)
+
+
+def on_leader_known(core: Core) -> None:
+    """Return to normal election timeouts, because there is a leader again."""
+    core.candidate.fast_retry_until = -inf
+
+
+# -- counting votes ---------------------------------------------------------------------------------
+
+
+def on_request_vote_reply(core: Core, sender: Replica, reply: RequestVoteReply) -> None:
+    """Count a reply to this replica's current campaign."""
+    granted = reply.vote is Vote.GRANTED
+    # A granted pre-vote carries the term that was asked about, which no replica has entered.
+    future_term = reply.pre_vote and granted
+    if reply.term > core.term and not future_term:
+        core.advance_term(reply.term)
+        return
+    role = RaftRole.PRE_CANDIDATE if reply.pre_vote else RaftRole.CANDIDATE
+    term = core.term + 1 if future_term else core.term
+    if core.role is not role or reply.term != term:
+        return
+    core.clock.record_wall_clock(sender, reply.wall_ms)
+    if granted and not reply.pre_vote:
+        core.record_position(sender, Cursor(reply.term, 0))
+    count_vote(core, sender, granted=granted)
+
+
+def count_vote(core: Core, voter: Replica, *, granted: bool) -> None:
+    """Record a vote, and start the real election if it decides the pre-vote.
+
+    A candidate that has lost simply waits for its timer. Stepping down earlier would gain nothing.
+    """
+    if core.candidate.votes.get(voter) is not True:
+        core.candidate.votes[voter] = granted
+    if core.role is RaftRole.PRE_CANDIDATE and _has_majority(core):
+        become_candidate(core)
+
+
+def has_won(core: Core) -> bool:
+    """Return True if this replica is a candidate with votes from a majority."""
+    return core.role is RaftRole.CANDIDATE and _has_majority(core)
+
+
+def _has_majority(core: Core) -> bool:
+    return vote_result(core.configuration.voters, core.candidate.votes) is VoteResult.WON
+
+
+# -- voting -----------------------------------------------------------------------------------------
+
+
+def is_in_lease(core: Core) -> bool:
+    """Return True if this replica is the leader or has heard from it within an election timeout."""
+    return core.is_leader or (core.leader_id is not None and not _has_lease_expired(core))
+
+
+def _has_lease_expired(core: Core) -> bool:
+    return core.now >= core.follower.lease_start + core.parameters.election_timeout
+
+
+def reject_in_lease(core: Core, sender: Replica, request: RequestVote) -> bool:
+    """Apply leader stickiness (thesis §4.2.3). Return True if the request was rejected."""
+    if request.forced or not is_in_lease(core):
+        return False
+    _reply(core, sender, request, Vote.DENIED, "the leader is alive")
+    if core.configuration.find(sender) is None:
+        # A removed replica receives no other messages. The status tells it who the leader is.
+        core.send_to_peer(sender.peer, core.status())
+    return True
+
+
+def is_up_to_date(core: Core, request: RequestVote) -> bool:
+    """Return True if the candidate's log is at least as up-to-date as required (thesis §3.6.1)."""
+    return not request.last.is_behind(_last_counted_position(core))
+
+
+def _last_counted_position(core: Core) -> Cursor:
+    """Return the last position that this replica's copy can have helped to commit.
+
+    For a non-voter, that is the entry before the newest configuration. A candidate that asks a non-voter has
+    a different configuration. Any majority of that configuration includes a voter that knows what was
+    committed since, and that voter will reject the candidate if necessary. If a learner compared its whole
+    log, an entry that no voter has any more could block all elections.
+    """
+    if core.is_voter:
+        return core.log.last_cursor
+    index = max(core.config_index - 1, core.log.last_pruned.index)
+    return Cursor(core.log.term_at(index) or 0, index)
+
+
+def can_grant(core: Core, candidate: Replica, request: RequestVote, log_ok: bool) -> bool:
+    """Return True if the candidate's log is acceptable and this replica's vote is available."""
+    return log_ok and (request.pre_vote or core.voted_for in (None, candidate))
+
+
+def on_request_vote(core: Core, sender: Replica, request: RequestVote, *, log_ok: bool) -> None:
+    """Handle a RequestVote or pre-vote that `reject_in_lease` has let through.
+
+    Args:
+        log_ok: The candidate's log is acceptable. This is `is_up_to_date`, unless the local log has a
+            suspect tail.
+    """
     if request.pre_vote:
         if request.term <= core.term:
-            _reply(core, sender, request, Vote.DENIED, "term has passed")
-        elif may_grant(core, sender, request) or suspect.wants_proof(core, sender):
+            _reply(core, sender, request, Vote.DENIED, "stale term")
+        elif can_grant(core, sender, request, log_ok):
             _reply(core, sender, request, Vote.GRANTED)
         else:
-            _refuse(core, sender, request, "log is behind")
+            _reject(core, sender, request, "log is behind")
         return
     if request.term > core.term:
-        core.adopt_term(request.term)
+        core.advance_term(request.term)
     if request.term < core.term:
-        _reply(core, sender, request, Vote.DENIED, "term has passed")
-    elif core.standing is Standing.FOLLOWER and may_grant(core, sender, request):
-        _grant(core, sender)
+        _reply(core, sender, request, Vote.DENIED, "stale term")
+    elif core.role is RaftRole.FOLLOWER and can_grant(core, sender, request, log_ok):
+        core.vote_for(sender)
+        core.record_position(sender, Cursor(core.term, 0))
+        core.reset_election_timer()
         _reply(core, sender, request, Vote.GRANTED)
     else:
-        _refuse(core, sender, request, "voted, or log is behind")
+        _reject(core, sender, request, "already voted, or log is behind")
 
 
-def _refuse(core: Core, sender: Replica, request: RequestVote, reason: str) -> None:
-    """A replica that misses a tail cannot say how its log compares; whoever asks may want to know."""
+def _reject(core: Core, sender: Replica, request: RequestVote, reason: str) -> None:
+    """Deny the vote, or abstain if a suspect tail makes the logs impossible to compare."""
     if core.suspect:
         _reply(core, sender, request, Vote.ABSTAINED, "store is suspect")
     else:
         _reply(core, sender, request, Vote.DENIED, reason)
 
 
-def _grant(core: Core, candidate: Replica) -> None:
-    if core.voted_for != candidate:
-        core.voted_for = candidate
-        core.mark_dirty()
-    core.raise_floor(candidate, Cursor(core.term, 0))
-    core.reset_election_timer()
-
-
 def _reply(core: Core, sender: Replica, request: RequestVote, vote: Vote, reason: str = "") -> None:
-    # A granted pre-vote speaks of the term it was asked about; everything else of our own.
     term = request.term if request.pre_vote and vote is Vote.GRANTED else core.term
     core.send(sender, RequestVoteReply(term, vote, request.pre_vote, reason, core.wall_ms))
-
-
-def on_vote_reply(core: Core, sender: Replica, reply: RequestVoteReply) -> None:
-    """Counts an answer to our own candidacy."""
-    granted_pre = reply.pre_vote and reply.vote is Vote.GRANTED
-    if reply.term > core.term and not granted_pre:
-        core.adopt_term(reply.term)
-        return
-    if granted_pre:
-        expected = core.standing is Standing.PRE_CANDIDATE and reply.term == core.term + 1
-    else:
-        standing = Standing.PRE_CANDIDATE if reply.pre_vote else Standing.CANDIDATE
-        expected = core.standing is standing and reply.term == core.term
-    if not expected:
-        return
-    core.clock.note_wall_clock(sender, reply.wall_ms)
-    if reply.vote is Vote.GRANTED and not reply.pre_vote:
-        core.raise_floor(sender, Cursor(reply.term, 0))
-    count_vote(core, sender, reply.vote is Vote.GRANTED)
-
-
-def count_vote(core: Core, voter: Replica, granted: bool) -> None:
-    """Records one vote and acts on the outcome.
-
-    Not that of a store that was rolled back: it may have voted for, or held, what it forgot.
-    """
-    if acked_positions.doubtful(core, voter):
-        acked_positions.object_to(
-            core, voter
-        )  # it is wrong if an old status came late; then it says so
-        return
-    if core.votes.get(voter) is not True:
-        core.votes[voter] = granted
-    _count(core)
-
-
-def _count(core: Core) -> None:
-    voters = core.configuration.voters
-    if vote_outcome(voters, core.votes) is not Outcome.WON:
-        # A lost or split vote waits for its retry: standing down at once would gain nothing.
-        return
-    if core.standing is Standing.PRE_CANDIDATE:
-        become_candidate(core)
-    elif core.standing is Standing.CANDIDATE:
-        replication.become_leader(core)
-
-
-def on_timeout_now(core: Core, sender: Replica, message: TimeoutNow) -> None:
-    """The leader asks this replica to stand at once (thesis §3.10).
-
-    One that has just started may hear this from him before anything else, and so not know yet that he leads.
-    """
-    if message.term == core.term and core.leader in (None, sender) and may_stand(core):
-        become_candidate(core, forced=True)
-
-
-def leader_died(core: Core) -> None:
-    """The leader's process was seen to die: stand after a moment that depends on our rank."""
-    dead, core.leader_heard = core.leader, float("-inf")
-    core.hurry_until = core.now + core.parameters.election_timeout
-    core.online = False
-    if may_stand(core):
-        rank = sum(voter < core.me for voter in core.configuration.voters if voter != dead)
-        core.election_due = core.now + rank * RANK_DELAY * core.parameters.reluctance
-
-
-def stand_for_genesis(core: Core) -> None:
-    """The proposer of an attempt is a candidate of term 1, in which every acceptance is a vote."""
-    core.standing = Standing.CANDIDATE
-    core.votes = {core.me: True}
-    core.reset_election_timer()
-    genesis.propose_to_all(core)
-    _count(core)

@@ -1,228 +1,249 @@
-"""The follower's work: accept what the leader sends, say what is durable, follow its commits (§3.5).
+"""The follower's side of AppendEntries (thesis §3.5).
 
 Theory of operation
 -------------------
-A message joins our log at the entry before its own. If we hold that very entry (index, term and chain
-value), what follows is appended; an entry of ours that differs is removed with all after it, and
-nothing is removed that does not differ. Otherwise the answer is a refusal that says where our log ends
-or where the disagreeing term begins.
+Each message identifies the entry before its own by index, term and checksum. If the follower has that entry
+(the consistency check), it appends the new ones. An existing entry that conflicts with a new one is removed,
+with all that follow it; nothing else is ever removed. If the check fails, the rejection includes a hint:
+where the log ends, or where the conflicting term begins.
 
-``matched`` is how far our log is known to agree with this leader's. An acknowledgement names
-``min(matched, stable)``: never more than the disk holds. It is given once a round, and whenever more
-became durable.
+An acknowledgement carries ``min(match_index, log.stable)``, so it never covers more than is durable. The
+follower sends one for each round, and one whenever more entries become durable.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from math import inf
+from typing import Any, NamedTuple
 
 from mosaik.consensus.effects import EventKind
-from mosaik.consensus.faults import corrupt_tail as suspect
-from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
-from mosaik.consensus.state.core import Core, Standing
+from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.roles import RaftRole
 from mosaik.errors import CodecError
 from mosaik.primitives.entry import Corruption, Entry, EntryKind, split_sealed
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.primitives.position import Cursor
 
-__all__ = ["accept_entries", "acknowledge", "on_append_entries", "on_busy"]
+__all__ = [
+    "AppendResult",
+    "acknowledge",
+    "acknowledge_persisted",
+    "append_entries",
+    "durable_match_index",
+    "on_append_entries",
+    "on_in_transit",
+    "on_leader_lost",
+]
 
 
-def on_append_entries(core: Core, sender: Replica, message: AppendEntries) -> None:
-    """Handles entries or a heartbeat from a leader."""
+class AppendResult(NamedTuple):
+    """The outcome of `on_append_entries`.
+
+    Attributes:
+        from_leader: The sender was recognized as the leader of the current term.
+        accepted: The message was applied to the log. The caller must call `acknowledge`.
+        last_index: The index of the last accepted entry; 0 for a heartbeat.
+        violation: How the message contradicts Raft's safety properties, if it does.
+    """
+
+    from_leader: bool = False
+    accepted: bool = False
+    last_index: int = 0
+    violation: str = ""
+
+
+def on_append_entries(core: Core, sender: Replica, message: AppendEntries) -> AppendResult:
+    """Handle entries or a heartbeat. Rejections are sent here; acknowledgements are left to the caller."""
     if message.term < core.term:
-        # Of its round nothing: rounds begin anew with the leader's process, and it may lead this term, too.
+        # Do not echo the round. Rounds restart with the sender's process, and it may lead this term too.
         core.send(sender, AppendEntriesReply(core.term, False, 0, 0, core.log.last_cursor))
-        return
+        return AppendResult()
     try:
         entries = split_sealed(message.entries, first=message.prev_log.index + 1)
-        _require_sound(core, message, entries)
+        _validate_entries(core, message, entries)
     except CodecError as error:
-        core.report(EventKind.BUG, f"{sender} sent what no leader sends: {error}")
-        return
+        core.report(EventKind.BUG, f"{sender} sent invalid entries: {error}")
+        return AppendResult()
     if message.term > core.term:
-        core.adopt_term(message.term, sender)
+        core.advance_term(message.term, sender)
     elif core.is_leader:
-        _contradict(core, f"{sender} leads term {message.term} too")
-        return
-    elif core.leader != sender or core.standing is not Standing.FOLLOWER:
+        return AppendResult(violation=f"{sender} also leads term {message.term}")
+    elif core.leader_id != sender or core.role is not RaftRole.FOLLOWER:
         core.become_follower(sender)
-    _hear(core, message)
-    if not _joins(core, message.prev_log):
-        core.online = False
-        _refuse(core, sender, message)
-        return
-    if entries and not accept_entries(core, message.prev_log, entries):
-        _contradict(core, f"{sender} would replace committed entries")
-        return
-    agreed = message.prev_log.index + len(entries)
-    _follow(core, message, agreed)
-    if _is_news(core, message.round, agreed if entries else 0):
-        _say(core, sender, message.round)
+    _record_contact(core, message)
+
+    if not _has_matching_entry(core, message.prev_log):
+        core.follower.online = False
+        hint = _conflict_hint(core, message.prev_log.index)
+        core.send(sender, AppendEntriesReply(core.term, False, 0, message.round, hint))
+        return AppendResult(from_leader=True)
+    if entries and not append_entries(core, message.prev_log, entries):
+        return AppendResult(from_leader=True, violation=f"{sender} would replace committed entries")
+    match_index = message.prev_log.index + len(entries)
+    _advance_commit(core, message.leader_commit, match_index)
+    return AppendResult(from_leader=True, accepted=True, last_index=match_index if entries else 0)
 
 
-def _contradict(core: Core, how: str) -> None:
-    """Another leader denies what is certain here, which no leader does.
-
-    Unless this store takes itself for the only voter: then nobody is elected without it, so it must have gone
-    back to a time before it let others in.
-    """
-    if core.configuration.voters == (core.me,):
-        acked_positions.quarantine(
-            core, f"{how}, but this store knows of no other voter: it was rolled back"
-        )
-    else:
-        core.report(EventKind.BUG, how)
-
-
-def _require_sound(core: Core, message: AppendEntries, entries: list[Entry[Any]]) -> None:
-    """What no leader makes must not reach the log: it could not be read, or not be followed, ever after.
+def _validate_entries(core: Core, message: AppendEntries, entries: list[Entry[Any]]) -> None:
+    """Reject entries that no correct leader creates. Once stored, they would make the log unusable.
 
     Raises:
-        CodecError: says what is wrong.
+        CodecError: An entry is invalid.
     """
     if not entries:
         return
-    first = entries[0]
-    before = core.log.entry(message.prev_log.index)
-    if first.term < message.prev_log.term or entries[-1].term > message.term:
-        raise Corruption(
-            first.index, f"its term is not between {message.prev_log.term} and {message.term}"
-        )
-    if first.previous != message.prev_log.checksum:
-        raise Corruption(first.index, "it does not continue the entry that the message names")
-    if before is not None and before.checksum == first.previous and first.time_ms < before.time_ms:
-        raise Corruption(first.index, "its time goes back")
+    first, prev_log = entries[0], message.prev_log
+    prev = core.log.entry(prev_log.index)
+    if first.term < prev_log.term or entries[-1].term > message.term:
+        raise Corruption(first.index, f"its term is not between {prev_log.term} and {message.term}")
+    if first.previous != prev_log.checksum:
+        raise Corruption(first.index, "its checksum chain does not continue the previous entry")
+    if prev is not None and prev.checksum == first.previous and first.time_ms < prev.time_ms:
+        raise Corruption(first.index, "its time is earlier than the previous entry's")
     for entry in entries:
         if entry.kind is EntryKind.CONFIG and not configuration_codec.decode(entry.payload).voters:
             raise Corruption(entry.index, "it is a configuration without a voter")
 
 
-def _is_news(core: Core, round_: int, repeated: int) -> bool:
-    """Whether a leader learns something from an answer now.
-
-    It does when a round begins, when more is durable than it was told, and when what it sent was durable
-    already (a leader that compares logs waits for that). Entries that are still to be written are
-    acknowledged when they are durable, and an answer before that would only cost.
-    """
-    durable = min(core.matched, core.log.stable)
-    return (
-        round_ > core.answered_round
-        or durable > core.acknowledged
-        or 0 < repeated <= core.log.stable
-    )
-
-
-def _hear(core: Core, message: AppendEntries) -> None:
-    core.leader_heard = core.included = core.now
-    core.lost = False  # whoever was elected has a majority, so it cannot be gone
-    core.hurry_until = float("-inf")
-    core.heard_append = True
-    core.clock.follow(message.time_ms, first=core.first_leader_commit is None)
-    if core.first_leader_commit is None:
-        core.first_leader_commit = message.leader_commit
-    core.regain_quorum()
-    core.leader_round = max(core.leader_round, message.round)
+def _record_contact(core: Core, message: AppendEntries) -> None:
+    """Record a message from the current leader, whether or not it passes the consistency check."""
+    state = core.follower
+    state.lease_start = state.last_contact = core.now
+    core.clock.follow(message.time_ms, first=state.first_leader_commit is None)
+    if state.first_leader_commit is None:
+        state.first_leader_commit = message.leader_commit
+    core.report_quorum_restored()
+    state.leader_round = max(state.leader_round, message.round)
     core.reset_election_timer()
-    for replica, seen in message.acked_positions:
+    for replica, position in message.acked_positions:
         if replica != core.me and core.configuration.find(replica) is not None:
-            core.raise_floor(replica, seen)
+            core.record_position(replica, position)
 
 
-def on_busy(core: Core, peer: bytes) -> None:
-    """What the leader says takes long to arrive."""
-    if core.standing is Standing.FOLLOWER and core.leader is not None and core.leader.peer == peer:
-        core.leader_heard = core.now
+def on_in_transit(core: Core, peer: bytes) -> None:
+    """Treat part of a large message from the leader like a heartbeat."""
+    leader = core.leader_id
+    if core.role is RaftRole.FOLLOWER and leader is not None and leader.peer == peer:
+        core.follower.lease_start = core.now
         core.reset_election_timer()
 
 
-def _joins(core: Core, previous: LogId) -> bool:
-    """Whether our log holds the very entry that the message continues."""
-    if previous.index < core.log.last_pruned.index:
-        return False
-    if previous.index <= core.commit and previous.index <= core.log.last_index:
-        return core.log.term_at(previous.index) == previous.term
-    if core.log.term_at(previous.index) != previous.term:
-        return False
-    checksum = core.log.checksum_at(previous.index)
-    return checksum is None or checksum == previous.checksum
+def on_leader_lost(core: Core) -> None:
+    """End leader stickiness at once: the leader's process died, or this replica stepped down."""
+    core.follower.lease_start = -inf
+    core.follower.online = False
 
 
-def _refuse(core: Core, sender: Replica, message: AppendEntries) -> None:
-    """Tells the leader where to look: our end, or the last entry before the disagreeing term."""
-    index = message.prev_log.index
-    if index > core.log.last_index:
-        hint = core.log.last_cursor
-    elif index < core.log.last_pruned.index:
-        hint = Cursor(core.log.term_at(core.commit) or 0, core.commit)
+# -- the log ----------------------------------------------------------------------------------------
+
+
+def _has_matching_entry(core: Core, prev_log: LogId) -> bool:
+    """Return True if the log contains the entry that precedes the message (the consistency check)."""
+    if prev_log.index < core.log.last_pruned.index:
+        return False
+    if core.log.term_at(prev_log.index) != prev_log.term:
+        return False
+    if prev_log.index <= core.commit_index and prev_log.index <= core.log.last_index:
+        return True
+    return _has_checksum(core, prev_log.index, prev_log.checksum)
+
+
+def _has_checksum(core: Core, index: int, checksum: int) -> bool:
+    """Return True if the entry at ``index`` has this checksum, or is no longer in memory."""
+    return core.log.checksum_at(index) in (None, checksum)
+
+
+def _conflict_hint(core: Core, prev_index: int) -> Cursor:
+    """Return where the leader should retry: the end of the log, or the entry before the conflicting term."""
+    log = core.log
+    if prev_index > log.last_index:
+        return log.last_cursor
+    if prev_index < log.last_pruned.index:
+        index = core.commit_index
     else:
-        before = max(core.log.first_of_term_at(index) - 1, core.commit, core.log.last_pruned.index)
-        before = min(before, index - 1)
-        hint = Cursor(core.log.term_at(before) or 0, before)
-    core.send(sender, AppendEntriesReply(core.term, False, 0, message.round, hint))
+        index = max(log.term_start(prev_index) - 1, core.commit_index, log.last_pruned.index)
+        index = min(index, prev_index - 1)
+    return Cursor(log.term_at(index) or 0, index)
 
 
-def accept_entries(core: Core, previous: LogId, entries: list[Entry[Any]]) -> bool:
-    """Appends what is new; removes what differs. False if that would undo a commit."""
-    if previous.index == core.log.last_index:
+def append_entries(core: Core, prev_log: LogId, entries: list[Entry[Any]]) -> bool:
+    """Append new entries and replace conflicting ones. Return False if that would undo a commit."""
+    if prev_log.index == core.log.last_index:
         if entries[0].previous != core.log.last.checksum:
             return False
         core.extend(entries)
         return True
-    before = previous
-    for at, entry in enumerate(entries):
+    for offset, entry in enumerate(entries):
         if entry.index > core.log.last_index:
-            core.extend(entries[at:])
+            core.extend(entries[offset:])
             return True
-        if not _holds(core, entry):
-            if entry.index <= core.commit:
+        if not _has_entry(core, entry):
+            if entry.index <= core.commit_index:
                 return False
-            core.truncate(entry.index, before)
-            core.extend(entries[at:])
+            core.truncate(entry.index, prev_log)
+            core.extend(entries[offset:])
             return True
-        before = LogId(entry.term, entry.index, entry.checksum)
+        prev_log = LogId(entry.term, entry.index, entry.checksum)
     return True
 
 
-def _holds(core: Core, entry: Entry[Any]) -> bool:
+def _has_entry(core: Core, entry: Entry[Any]) -> bool:
     if entry.index <= core.log.last_pruned.index:
         return True
-    if core.log.term_at(entry.index) != entry.term:
-        return False
-    checksum = core.log.checksum_at(entry.index)
-    return checksum is None or checksum == entry.checksum
+    same_term = core.log.term_at(entry.index) == entry.term
+    return same_term and _has_checksum(core, entry.index, entry.checksum)
 
 
-def _follow(core: Core, message: AppendEntries, agreed: int) -> None:
-    """Our log agrees with the leader's up to ``agreed``: follow its commits up to there."""
-    core.matched = max(core.matched, agreed)
-    commit = min(message.leader_commit, core.matched)
-    if commit > core.commit:
-        core.commit_to(commit)
-    if not core.online:
-        core.online = True
+def _advance_commit(core: Core, leader_commit: int, match_index: int) -> None:
+    """Follow the leader's commit index, as far as the two logs are known to match."""
+    state = core.follower
+    state.match_index = max(state.match_index, match_index)
+    commit_index = min(leader_commit, state.match_index)
+    if commit_index > core.commit_index:
+        core.commit_to(commit_index)
+    if not state.online:
+        state.online = True
         core.announce()
-    suspect.regain(core)
 
 
-def acknowledge(core: Core) -> None:
-    """Entries became durable: tells the leader, if that is news to it."""
-    if core.leader is None or core.is_leader or core.leader_round == 0:
+# -- acknowledging ----------------------------------------------------------------------------------
+
+
+def durable_match_index(core: Core) -> int:
+    """Return the highest index that is durable here and known to match the leader's log."""
+    return min(core.follower.match_index, core.log.stable)
+
+
+def acknowledge(core: Core, leader: Replica, round_: int, last_index: int) -> None:
+    """Acknowledge an accepted message, if the reply tells the leader something new.
+
+    That is so for a new round, for newly durable entries, and for entries that were durable already (a
+    probing leader waits for that reply). Entries that are still being written are acknowledged later, by
+    `acknowledge_persisted`.
+    """
+    if (
+        round_ > core.follower.acked_round
+        or durable_match_index(core) > core.follower.acked_index
+        or 0 < last_index <= core.log.stable
+    ):
+        _send_ack(core, leader, round_)
+
+
+def acknowledge_persisted(core: Core) -> None:
+    """Acknowledge entries that have just become durable."""
+    if core.leader_id is None or core.is_leader or core.follower.leader_round == 0:
         return
-    suspect.regain(core)
-    if min(core.matched, core.log.stable) > core.acknowledged:
-        _say(core, core.leader, core.leader_round)
+    if durable_match_index(core) > core.follower.acked_index:
+        _send_ack(core, core.leader_id, core.follower.leader_round)
 
 
-def _say(core: Core, leader: Replica, round_: int) -> None:
-    match = min(core.matched, core.log.stable)
-    core.acknowledged = max(core.acknowledged, match)
-    core.answered_round = max(core.answered_round, round_)
-    core.send(
-        leader,
-        AppendEntriesReply(
-            core.term, True, match, round_, counted=not core.suspect, wall_ms=core.wall_ms
-        ),
+def _send_ack(core: Core, leader: Replica, round_: int) -> None:
+    state, index = core.follower, durable_match_index(core)
+    state.acked_index = max(state.acked_index, index)
+    state.acked_round = max(state.acked_round, round_)
+    reply = AppendEntriesReply(
+        core.term, True, index, round_, counted=not core.suspect, wall_ms=core.wall_ms
     )
+    core.send(leader, reply)

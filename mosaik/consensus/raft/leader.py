@@ -1,35 +1,32 @@
-"""The leader's work: send entries, count acknowledgements, commit (thesis §3.5, §3.6, §6.2).
+"""The leader's side of AppendEntries: replication, commitment and heartbeats (thesis §3.5, §3.6, §6.2).
 
 Theory of operation
 -------------------
-After each step that changed something, `broadcast` sends every member what it lacks: new entries in
-the order of the log, a window of messages ahead of their acknowledgements, and the commit index when
-it rose. A message names the entry before its own by term, index *and* checksum. Entries that have left
-memory are fetched from the store; until they arrive, that member waits.
+At the end of a step, `broadcast` sends each member the entries that it lacks, up to a window of
+unacknowledged messages, and the commit index if that has advanced. Each message identifies the preceding
+entry by term, index and checksum. Entries that are no longer in memory are fetched from the store, and the
+member waits until they arrive.
 
-An entry is committed once a majority of the voters of the newest configuration *in the log* holds it
-and it is of the leader's own term; older ones commit with it and never by counting (thesis §3.6.2).
-The leader counts itself only as far as its own disk is.
+An entry of the leader's own term is committed once a majority of the voters in the newest configuration has
+stored it. Older entries are committed with it, never by counting their replicas (thesis §3.6.2). The leader
+counts itself only for entries that are durable in its own store.
 
-Every message carries the number of a *round*, which the reply echoes. A round that a majority has
-answered proves that no other leader existed when the round began; check-quorum and reads use that.
+Every message carries a *round* number, which the reply echoes. A round that a majority has acknowledged
+proves that no other leader existed when the round began. Linearizable reads rely on that.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from mosaik.consensus.effects import EventKind, Fetch
-from mosaik.consensus.faults import rollback as acked_positions
+from mosaik.consensus.effects import EventKind
 from mosaik.consensus.inputs import Fetched
-from mosaik.consensus.membership import bootstrap as genesis
-from mosaik.consensus.membership import merge as histories
-from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
-from mosaik.consensus.raft import read_index as reads
-from mosaik.consensus.state.core import GREETING, Core, Standing, status_of
+from mosaik.consensus.raft import follower
+from mosaik.consensus.state.core import ANY_STATUS, Core
 from mosaik.consensus.state.progress import Progress
 from mosaik.consensus.state.quorum import committed_index, has_majority
+from mosaik.consensus.state.roles import RaftRole
 from mosaik.primitives.entry import Entry, EntryKind, join_sealed
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica
@@ -37,144 +34,168 @@ from mosaik.primitives.position import Cursor
 
 __all__ = [
     "advance_commit",
+    "append_noop",
     "become_leader",
     "broadcast",
+    "has_committed_in_term",
+    "has_quorum",
     "heartbeat",
-    "holders",
-    "is_there",
-    "on_append_reply",
-    "on_busy",
+    "match_indices",
+    "on_append_entries_reply",
+    "on_bonded",
     "on_fetched",
-    "quorum_heard",
+    "on_in_transit",
     "start_round",
+    "track_members",
 ]
 
 
 def become_leader(core: Core) -> None:
-    """Takes office: nothing is known of the others yet, and the term starts with an entry of its own."""
-    core.standing = Standing.LEADER
-    core.leader = core.me
-    core.led = core.term
-    core.clock.take_office(core.me, core.configuration.voters, core.log.last_time_ms)
-    core.led_since = core.quorum_confirmed = core.now
-    core.election_due = float("inf")
-    core.heartbeat_due = core.now + core.parameters.heartbeat_interval
-    core.hurry_until = float("-inf")
-    core.regain_quorum()
-    core.round_times = {}
-    core.log_end_before = core.log.last_index + 1
-    core.joiners = {}
-    core.failed_heirs = {}
-    core.progress = {}
-    refresh_members(core)
+    """Take office. The caller then appends the term's first entry and starts a round."""
+    core.assume_role(RaftRole.LEADER)
+    core.stop_election_timer()
+    core.clock.on_elected(core.me, core.configuration.voters, core.log.last_time_ms)
+    core.report_quorum_restored()
+    state = core.leader
+    state.last_led_term = core.term
+    state.elected_at = state.quorum_confirmed_at = core.now
+    state.heartbeat_deadline = core.now + core.parameters.heartbeat_interval
+    state.round_started_at = {}
+    state.progress = {}
+    track_members(core)
     core.announce()
-    if core.log.last_index == 1 and not core.bootstrapped:
-        # A history of one entry is an attempt, and gets Founded or Dissolve instead of a no-op.
-        genesis.lead(core)
-    else:
-        core.append(EntryKind.NOOP, [b""])
-    start_round(core)
 
 
-def refresh_members(core: Core) -> None:
-    """Keeps a `Progress` for every other member of the newest configuration, and for nobody else."""
+def append_noop(core: Core) -> int:
+    """Append an empty entry of the current term, and return its index."""
+    return core.append(EntryKind.NOOP, [b""])
+
+
+def track_members(core: Core) -> None:
+    """Keep exactly one `Progress` for every other member of the newest configuration."""
     members = [member.replica for member in core.configuration.members]
     for replica in members:
-        if replica != core.me and replica not in core.progress:
-            core.progress[replica] = Progress(next=core.log.last_index + 1, heard=core.now)
-    for replica in [known for known in core.progress if known not in members]:
-        del core.progress[replica]
+        if replica != core.me and replica not in core.leader.progress:
+            core.leader.progress[replica] = Progress(core.log.last_index + 1, last_heard=core.now)
+    for replica in [tracked for tracked in core.leader.progress if tracked not in members]:
+        del core.leader.progress[replica]
+
+
+def on_bonded(core: Core, peer: bytes) -> None:
+    """Probe a member that has reconnected, because the messages in flight to it were lost.
+
+    If its match index is unknown, start at the last entry. Such a member usually lacks little.
+    """
+    for replica, progress in core.leader.progress.items():
+        if replica.peer == peer:
+            match_index = progress.match_index
+            progress.become_probe(match_index + 1 if match_index else core.log.last_index)
+            progress.fetch_index = 0
+            core.leader.needs_broadcast = True
 
 
 # -- sending ----------------------------------------------------------------------------------------
 
 
 def start_round(core: Core) -> int:
-    """Begins a round: speaks to every member, and remembers when."""
-    core.round += 1
-    core.round_times[core.round] = core.now
-    for replica, progress in core.progress.items():
-        if core.bonded(replica):
-            _send_next(core, replica, progress, even_empty=True)
-    _confirm(core)
-    return core.round
+    """Start a round by sending AppendEntries to every bonded member. Return the round's number."""
+    state = core.leader
+    state.round += 1
+    state.round_started_at[state.round] = core.now
+    for replica, progress in state.progress.items():
+        if core.is_bonded(replica):
+            _send_next(core, replica, progress, send_if_empty=True)
+    _update_confirmed_round(core)
+    return state.round
 
 
 def broadcast(core: Core) -> None:
-    """Sends every member the entries it lacks, and the commit index if it rose."""
-    core.broadcast_due = False
-    for replica, progress in core.progress.items():
-        if not core.bonded(replica):
+    """Send every member the entries that it lacks, and the commit index if that has advanced."""
+    if not core.leader.needs_broadcast:
+        return
+    core.leader.needs_broadcast = False
+    for replica, progress in core.leader.progress.items():
+        if not core.is_bonded(replica):
             continue
-        while _send_next(core, replica, progress, even_empty=False):
+        while _send_next(core, replica, progress, send_if_empty=False):
             pass
-        if progress.streaming and progress.sent_commit < min(core.commit, progress.next - 1):
-            _send_next(core, replica, progress, even_empty=True)
+        commit_index = min(core.commit_index, progress.next_index - 1)
+        if progress.replicating and progress.sent_commit < commit_index:
+            _send_next(core, replica, progress, send_if_empty=True)
 
 
-def _send_next(core: Core, replica: Replica, progress: Progress, *, even_empty: bool) -> bool:
-    """Sends one message; tells whether it carried entries and more may follow at once."""
-    previous = _anchor_before(core, progress)
-    if previous is None:
-        # The place where the logs join has left memory. A heartbeat still has to go out, so it names
-        # our last entry instead: the answer then says where the other log ends.
+def _send_next(core: Core, replica: Replica, progress: Progress, *, send_if_empty: bool) -> bool:
+    """Send at most one message. Return True if it carried entries and another may follow at once."""
+    prev_log = _prev_log(core, progress)
+    if prev_log is None:
+        # The preceding entry is no longer in memory. A heartbeat must still go out, so it refers to the
+        # leader's last entry instead. The reply then says where the member's log ends.
         _fetch(core, progress)
-        if even_empty:
-            _send(core, replica, progress, core.log.last, [])
+        if send_if_empty:
+            _send_append(core, replica, progress, core.log.last, [])
         return False
     entries = _next_entries(core, progress)
-    if not entries and not even_empty:
+    if not entries and not send_if_empty:
         return False
-    size = _send(core, replica, progress, previous, entries)
-    return bool(entries) and progress.sent(entries[-1].index, size)
+    size = _send_append(core, replica, progress, prev_log, entries)
+    return bool(entries) and progress.record_sent(entries[-1].index, size)
 
 
 def _next_entries(core: Core, progress: Progress) -> list[Entry[Any]]:
-    """What may be sent to a member now; asks the store when it has left memory."""
-    if progress.probing or progress.fetching or _window_is_full(core, progress):
+    """Return the entries that may be sent now. Fetch them from the store if they are not in memory."""
+    if progress.probe_sent or progress.fetch_index or _is_window_full(core, progress):
         return []
-    if progress.next > core.log.last_index:
+    if progress.next_index > core.log.last_index:
         return []
-    run = core.log.run(progress.next, core.parameters.message_bytes)
-    if run is None:
+    entries = core.log.entries_from(progress.next_index, core.parameters.message_bytes)
+    if entries is None:
         _fetch(core, progress)
         return []
-    return run
+    return entries
 
 
-def _window_is_full(core: Core, progress: Progress) -> bool:
-    """Whether a member has to answer first. Of long entries fewer are under way: else it is cut off for what
-    waits for it here, and all of that goes out again."""
+def _is_window_full(core: Core, progress: Progress) -> bool:
+    """Return True if too many messages or bytes are in flight to a member.
+
+    Without the byte limit, large entries would overflow the bond's send queue. The bond would be closed, and
+    all of them would be sent again.
+    """
     window, size = core.parameters.window, core.parameters.message_bytes
-    return len(progress.outstanding) >= window or progress.under_way >= window * size
+    return len(progress.inflights) >= window or progress.inflight_bytes >= window * size
 
 
-def _send(
-    core: Core, replica: Replica, progress: Progress, previous: LogId, entries: list[Entry[Any]]
+def _send_append(
+    core: Core, replica: Replica, progress: Progress, prev_log: LogId, entries: list[Entry[Any]]
 ) -> int:
-    """Sends one message; answers its bytes of entries."""
-    progress.sent_commit = min(core.commit, entries[-1].index if entries else previous.index)
+    """Send one AppendEntries, and return the size of its entries in bytes."""
+    progress.sent_commit = min(core.commit_index, entries[-1].index if entries else prev_log.index)
     sealed = join_sealed(entries)
     core.send(
         replica,
         AppendEntries(
             term=core.term,
-            prev_log=previous,
+            prev_log=prev_log,
             entries=sealed,
-            leader_commit=core.commit,
-            round=core.round,
-            acked_positions=acked_positions.told(core) if not entries else (),
+            leader_commit=core.commit_index,
+            round=core.leader.round,
+            acked_positions=() if entries else _known_positions(core),
             time_ms=core.clock.read(core.log.last_time_ms),
         ),
     )
     return len(sealed)
 
 
-def _anchor_before(core: Core, progress: Progress) -> LogId | None:
-    """The entry before the next one to send, as far as memory knows its checksum."""
-    index = progress.next - 1
-    if progress.joint is not None and progress.joint.index == index:
-        return progress.joint
+def _known_positions(core: Core) -> tuple[tuple[Replica, Cursor], ...]:
+    """Return the acknowledged positions of all members and the leader, for detecting rollbacks."""
+    own = Cursor(core.term, core.log.stable)
+    return tuple(sorted({**core.acked_positions, core.me: own}.items()))
+
+
+def _prev_log(core: Core, progress: Progress) -> LogId | None:
+    """Return the id of the entry before ``next_index``; None if its checksum is not in memory."""
+    index = progress.next_index - 1
+    if progress.fetched_prev is not None and progress.fetched_prev.index == index:
+        return progress.fetched_prev
     term = core.log.term_at(index)
     checksum = core.log.checksum_at(index) if index else 0
     if term is None or checksum is None:
@@ -183,174 +204,180 @@ def _anchor_before(core: Core, progress: Progress) -> LogId | None:
 
 
 def _fetch(core: Core, progress: Progress) -> None:
-    """Asks the store for entries that have left memory, or first for the one before them."""
-    if progress.fetching:
+    """Fetch a member's next entries from the store, with the preceding entry if that is needed too."""
+    if progress.fetch_index:
         return
-    first = progress.next
-    if _anchor_before(core, progress) is None:
+    first = progress.next_index
+    if _prev_log(core, progress) is None:
         first -= 1
-    progress.fetching = first
-    limit = core.parameters.message_bytes
-    core.effects.fetch.append(Fetch(first, core.log.stable, limit))
+    progress.fetch_index = first
+    core.fetch(first, core.log.stable)
 
 
 def on_fetched(core: Core, fetched: Fetched) -> None:
-    """Sends what the store returned to every member that waited for it."""
-    for replica, progress in core.progress.items():
-        if progress.fetching != fetched.first:
+    """Send fetched entries to every member that was waiting for them."""
+    for replica, progress in core.leader.progress.items():
+        if progress.fetch_index != fetched.first:
             continue
-        progress.fetching = 0
-        core.broadcast_due = True
-        run = [entry for entry in fetched.entries if core.log.term_at(entry.index) == entry.term]
-        if run and run[0].index == progress.next - 1:
-            before = run.pop(0)
-            progress.joint = LogId(before.term, before.index, before.checksum)
-        previous = _anchor_before(core, progress)
-        if not run or previous is None or run[0].index != progress.next or not core.bonded(replica):
+        progress.fetch_index = 0
+        core.leader.needs_broadcast = True
+        entries = [each for each in fetched.entries if core.log.term_at(each.index) == each.term]
+        if entries and entries[0].index == progress.next_index - 1:
+            prev = entries.pop(0)
+            progress.fetched_prev = LogId(prev.term, prev.index, prev.checksum)
+        prev_log = _prev_log(core, progress)
+        if not entries or prev_log is None or entries[0].index != progress.next_index:
             continue
-        end = run[-1]
-        if progress.sent(end.index, _send(core, replica, progress, previous, run)):
-            progress.joint = LogId(end.term, end.index, end.checksum)
+        if not core.is_bonded(replica):
+            continue
+        last = entries[-1]
+        size = _send_append(core, replica, progress, prev_log, entries)
+        if progress.record_sent(last.index, size):
+            progress.fetched_prev = LogId(last.term, last.index, last.checksum)
 
 
-# -- hearing ----------------------------------------------------------------------------------------
+# -- replies ----------------------------------------------------------------------------------------
 
 
-def on_busy(core: Core, peer: bytes) -> None:
-    """What a member says takes long to arrive, or what it is told; its answers wait for that."""
-    for replica, progress in core.progress.items():
+def on_in_transit(core: Core, peer: bytes) -> None:
+    """Count a member as alive while a large message to or from it delays its replies."""
+    for replica, progress in core.leader.progress.items():
         if replica.peer == peer:
-            progress.heard = core.now
+            progress.last_heard = core.now
 
 
-def on_append_reply(core: Core, sender: Replica, reply: AppendEntriesReply) -> None:
-    """A member answered one of our messages."""
+def on_append_entries_reply(core: Core, sender: Replica, reply: AppendEntriesReply) -> None:
+    """Update a member's progress from its reply."""
     if reply.term > core.term:
-        core.adopt_term(reply.term)
+        core.advance_term(reply.term)
         return
     if reply.term < core.term or not core.is_leader:
         return
-    progress = core.progress.get(sender)
+    progress = core.leader.progress.get(sender)
     if progress is None:
         return
-    progress.heard = core.now
-    progress.confirmed = max(progress.confirmed, reply.round)
+    progress.last_heard = core.now
+    progress.acked_round = max(progress.acked_round, reply.round)
     if reply.success:
-        core.clock.note_wall_clock(sender, reply.wall_ms)
-        match = min(reply.match_index, core.log.last_index)
-        progress.uncounted = not reply.counted and core.log.term_at(match) == core.term
+        core.clock.record_wall_clock(sender, reply.wall_ms)
+        match_index = min(reply.match_index, core.log.last_index)
+        progress.needs_new_term = not reply.counted and core.log.term_at(match_index) == core.term
         if reply.counted:
-            core.raise_floor(sender, Cursor(reply.term, reply.match_index))
-        news = progress.acknowledge(match, counted=reply.counted)
-        if news or progress.next <= core.log.last_index:
-            core.broadcast_due = True
-    elif not progress.streaming or reply.hint.index < progress.next - 1:
-        progress.match = min(progress.match, reply.hint.index)
-        following = _join_point(core, reply.hint)
-        # Of many messages behind one that was lost each is refused; what they lack is under way by then.
-        if not progress.probing or progress.next != following:
-            progress.probe(following)
-            core.broadcast_due = True
-    _confirm(core)
+            core.record_position(sender, Cursor(reply.term, reply.match_index))
+        advanced = progress.acknowledge(match_index, counted=reply.counted)
+        if advanced or progress.next_index <= core.log.last_index:
+            core.leader.needs_broadcast = True
+    elif not progress.replicating or reply.hint.index < progress.next_index - 1:
+        progress.match_index = min(progress.match_index, reply.hint.index)
+        next_index = _next_index_after_rejection(core, reply.hint)
+        if not _is_probing_at(progress, next_index):
+            progress.become_probe(next_index)
+            core.leader.needs_broadcast = True
+    _update_confirmed_round(core)
 
 
-def _join_point(core: Core, hint: Cursor) -> int:
-    """Where the other log may join ours: after its hint, or after our last entry of no later term.
+def _is_probing_at(progress: Progress, next_index: int) -> bool:
+    """Return True if a probe at ``next_index`` is in flight.
 
-    Skips a whole term a message instead of an entry a message (thesis §3.5, "the optimization").
+    When one message is lost, the member rejects all that follow it. Only the first rejection needs a probe.
+    """
+    return progress.probe_sent and progress.next_index == next_index
+
+
+def _next_index_after_rejection(core: Core, hint: Cursor) -> int:
+    """Return the index after the hint, or after the leader's last entry of no later term than the hint's.
+
+    This skips a whole term per round trip instead of one entry (the optimization in thesis §3.5).
     """
     index = min(hint.index, core.log.last_index)
     term = core.log.term_at(index)
     if term is not None and term > hint.term:
-        index = min(index, core.log.last_of_terms_up_to(hint.term))
+        index = min(index, core.log.last_index_up_to_term(hint.term))
     return max(index, core.log.last_pruned.index) + 1
 
 
-def _confirm(core: Core) -> None:
-    """Finds the newest round that a majority has answered."""
-    voters = core.configuration.voters
-    confirmed = {replica: progress.confirmed for replica, progress in core.progress.items()}
-    confirmed[core.me] = core.round
-    round_ = committed_index(voters, confirmed)
-    when = core.round_times.get(round_)
-    if when is not None:
-        core.quorum_confirmed = max(core.quorum_confirmed, when)
-        core.round_times = {n: t for n, t in core.round_times.items() if n >= round_}
-    reads.on_round(core, round_)
+def _update_confirmed_round(core: Core) -> None:
+    """Find the newest round that a majority has acknowledged."""
+    state = core.leader
+    rounds = {replica: progress.acked_round for replica, progress in state.progress.items()}
+    rounds[core.me] = state.round
+    state.confirmed_round = confirmed = committed_index(core.configuration.voters, rounds)
+    started_at = state.round_started_at.get(confirmed)
+    if started_at is not None:
+        state.quorum_confirmed_at = max(state.quorum_confirmed_at, started_at)
+        state.round_started_at = {n: t for n, t in state.round_started_at.items() if n >= confirmed}
 
 
 # -- committing -------------------------------------------------------------------------------------
 
 
-def holders(core: Core) -> dict[Replica, int]:
-    """Up to which index each member durably holds this leader's log."""
-    match = {replica: progress.match for replica, progress in core.progress.items()}
-    match[core.me] = core.log.stable if core.able else 0
-    return match
+def match_indices(core: Core) -> dict[Replica, int]:
+    """Return the index up to which each member, including the leader, durably stores the leader's log."""
+    indices = {replica: progress.match_index for replica, progress in core.leader.progress.items()}
+    indices[core.me] = core.log.stable if core.is_store_intact else 0
+    return indices
 
 
-def advance_commit(core: Core) -> None:
-    """Commits what a majority holds, if it is of this term (thesis §3.6.2)."""
-    index = committed_index(core.configuration.voters, holders(core))
-    if index < core.config_index:
-        # Raft asks for the new majority only (§4.1). But a replica that never got the new configuration, and
-        # whose copy is damaged, has the old one to judge by whether a majority can have held it (`suspect`).
-        old = core.summary.previous_configuration.voters
-        index = committed_index(core.configuration.voters, holders(core), old)
-    if index > core.commit and core.log.term_at(index) == core.term:
-        core.commit_to(index)
-        core.broadcast_due = True
-        reads.on_commit(core)
-        changes.on_commit(core)
-
-
-# -- time -------------------------------------------------------------------------------------------
-
-
-def quorum_heard(core: Core, *, without: Replica | None = None, proof: int = 0) -> bool:
-    """Check-quorum: whether a majority answered within an election timeout (thesis §6.2).
-
-    Args:
-        without: this replica, as if it had been removed. Then only those count who have answered this
-            leader and can be spoken to: a new leader has heard nobody yet, and a process that just died is
-            silent for no longer than one that lives.
-        proof: an entry that these have stored.
-    """
-    limit = core.now - core.parameters.election_timeout
-    heard = {replica for replica, progress in core.progress.items() if progress.heard >= limit}
-    if without is not None:
-        answered = {r for r, progress in core.progress.items() if progress.confirmed}
-        holding = {r for r, progress in core.progress.items() if progress.match >= proof}
-        heard = {replica for replica in heard & answered & holding if is_there(core, replica)}
-    voters = [voter for voter in core.configuration.voters if voter != without]
-    return has_majority(voters, heard | ({core.me} if core.log.stable >= proof else set()))
-
-
-def is_there(core: Core, replica: Replica) -> bool:
-    """Whether it can be spoken to, and its peer has said that it has not come back as somebody new."""
-    neighbour = core.neighbours.get(replica.peer)
-    if neighbour is None or neighbour.replica is None:
+def advance_commit(core: Core) -> bool:
+    """Apply the commit rule (thesis §3.6.2). Return True if the commit index advanced."""
+    index = _quorum_index(core)
+    if index <= core.commit_index or not _is_of_current_term(core, index):
         return False
-    return not neighbour.replaces(replica)
+    core.commit_to(index)
+    core.leader.needs_broadcast = True
+    return True
 
 
-def heartbeat(core: Core) -> None:
-    """What a leader does once a heartbeat interval."""
-    if not core.is_leader or core.now < core.heartbeat_due:
-        return
-    core.heartbeat_due = core.now + core.parameters.heartbeat_interval
-    if not quorum_heard(core):
-        core.lose_quorum(f"the leader of term {core.term} steps down")
+def _quorum_index(core: Core) -> int:
+    """Return the highest index that a quorum has stored."""
+    voters, indices = core.configuration.voters, match_indices(core)
+    index = committed_index(voters, indices)
+    if index < core.config_index:
+        # Raft requires only the new majority (§4.1). But a replica with a suspect tail may never have seen
+        # the new configuration. It uses the old one to decide whether its tail can have been committed
+        # (`faults.corrupt_tail`), so entries before the change need the old majority as well.
+        index = committed_index(voters, indices, core.summary.previous_configuration.voters)
+    return index
+
+
+def _is_of_current_term(core: Core, index: int) -> bool:
+    return core.log.term_at(index) == core.term
+
+
+def has_committed_in_term(core: Core) -> bool:
+    """Return True if this leader has committed an entry of its term, and so knows all earlier commits."""
+    return core.is_leader and core.log.term_at(core.commit_index) == core.term
+
+
+# -- heartbeats -------------------------------------------------------------------------------------
+
+
+def has_quorum(core: Core) -> bool:
+    """Return True if a majority has replied within an election timeout (check-quorum, thesis §6.2)."""
+    since = core.now - core.parameters.election_timeout
+    active = {replica for replica, each in core.leader.progress.items() if each.last_heard >= since}
+    return has_majority(core.configuration.voters, active | {core.me})
+
+
+def heartbeat(core: Core) -> bool:
+    """Send a heartbeat if one is due, or step down without a quorum. Return True if one was sent."""
+    if not core.is_leader or core.now < core.leader.heartbeat_deadline:
+        return False
+    core.leader.heartbeat_deadline = core.now + core.parameters.heartbeat_interval
+    if not has_quorum(core):
+        core.report_quorum_lost(f"the leader of term {core.term} steps down")
         core.become_follower(None)
-        core.leader_heard = float("-inf")
-        return
-    for peer, neighbour in core.neighbours.items():
-        if neighbour.status is None:
-            # What was said when the bond was made is lost, and without it nobody counts on a replica.
-            core.send_peer(peer, status_of(core, asks=GREETING))
-    if stepped := core.clock.step_forward(core.me, core.configuration.voters):
-        core.report(EventKind.CLOCK_JUMP, stepped)
+        follower.on_leader_lost(core)
+        return False
+    _request_missing_statuses(core)
+    if message := core.clock.step_forward(core.me, core.configuration.voters):
+        core.report(EventKind.CLOCK_JUMP, message)
     start_round(core)
-    changes.heartbeat(core)
-    histories.heartbeat(core)
-    core.log_end_before = core.log.last_index
+    return True
+
+
+def _request_missing_statuses(core: Core) -> None:
+    """Ask again for statuses that were lost. A peer without one never counts as reachable."""
+    for peer_id, peer in core.peers.items():
+        if peer.status is None:
+            core.send_to_peer(peer_id, core.status(nonce=ANY_STATUS))

@@ -2,10 +2,11 @@
 
 Theory of operation
 -------------------
-A leader that has committed an entry of its own term knows every commit that was ever acknowledged. It
-notes its commit index and starts a round; once a majority has answered that round, no newer leader can
-have existed when the read was asked, and whoever has applied that index may answer. Reads that arrive
-together share a round. A follower asks its leader for the index and answers from its own machine.
+A leader that has committed an entry of its own term knows every commit that was ever acknowledged. For a
+read, it records its commit index and starts a round. Once a majority has acknowledged that round, no newer
+leader can have existed when the read arrived. Any replica that has applied the recorded index may then serve
+the read. Reads that arrive together share a round. A follower asks the leader for the index, and serves the
+read from its own state machine.
 """
 
 from __future__ import annotations
@@ -14,125 +15,119 @@ from typing import Final
 
 from mosaik.consensus.effects import ReadReady, Refused
 from mosaik.consensus.messages import ReadIndex, ReadIndexReply
-from mosaik.consensus.raft import leader as replication
+from mosaik.consensus.raft import leader
 from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.requests import ForwardedRead, PendingRead, QueuedRead
 from mosaik.primitives.membership import Replica
 
 __all__ = [
-    "fail_all",
-    "on_commit",
+    "MAX_WAITING_READS",
     "on_read",
     "on_read_index",
     "on_read_index_reply",
-    "on_round",
-    "start",
-    "term_is_committed",
+    "refuse_all",
+    "refuse_stale_forwarded",
+    "release_confirmed",
+    "start_queued",
 ]
 
-#: Reads that a leader was asked to confirm, and has not; and those that he cannot begin to confirm. A full
-#: disk may hold them back for hours; the oldest make room there, too (`mosaik.consensus.state.outbox`).
-MOST_ASKED: Final = 4096
+#: The limit on forwarded reads, and on reads that are queued at the leader. A full disk can block them for
+#: hours, so the oldest are refused to make room.
+MAX_WAITING_READS: Final = 4096
 
-
-def term_is_committed(core: Core) -> bool:
-    """Whether this leader has committed an entry of its own term, and so knows all earlier commits."""
-    return core.is_leader and core.log.term_at(core.commit) == core.term
+_OVERFLOW: Final = "too many reads are waiting"
 
 
 def on_read(core: Core, token: int) -> None:
-    """A caller on this node wants to read."""
+    """Queue a local caller's read, or forward it to the leader."""
     if core.is_leader:
-        _wait(core, token, None)
-    elif core.leader is not None and core.bonded(core.leader):
-        if len(core.reads_remote) == MOST_ASKED:
-            oldest, _ = core.reads_remote.pop(next(iter(core.reads_remote)))
-            core.answer(Refused(oldest, core.leader, "too many were asked after it"))
-        # Not the token: an answer to the same one of an earlier process would confirm this read.
+        _enqueue(core, QueuedRead(token, None))
+    elif core.leader_id is not None and core.is_bonded(core.leader_id):
+        if len(core.reads.forwarded) == MAX_WAITING_READS:
+            oldest = core.reads.forwarded.pop(next(iter(core.reads.forwarded)))
+            core.respond(Refused(oldest.token, core.leader_id, _OVERFLOW))
+        # Tokens repeat after a restart. With the token as the nonce, a reply to the previous process could
+        # confirm this read.
         nonce = core.rng.getrandbits(62)
-        core.reads_remote[nonce] = (token, core.leader)
-        core.send(core.leader, ReadIndex(nonce))
+        core.reads.forwarded[nonce] = ForwardedRead(token, core.leader_id)
+        core.send(core.leader_id, ReadIndex(nonce))
     else:
-        core.answer(Refused(token, core.leader, "no leader is known"))
+        core.respond(Refused(token, core.leader_id, "no leader is known"))
 
 
 def on_read_index(core: Core, sender: Replica, message: ReadIndex) -> None:
-    """Another member wants to read."""
+    """Queue a read that another member has forwarded."""
     if core.is_leader:
-        _wait(core, message.nonce, sender)
+        _enqueue(core, QueuedRead(message.nonce, sender))
     else:
-        core.send(sender, ReadIndexReply(message.nonce, 0, core.leader))
-
-
-def _wait(core: Core, token: int, origin: Replica | None) -> None:
-    if len(core.reads_waiting) == MOST_ASKED:
-        _refuse(core, *core.reads_waiting.pop(0), "too many were asked after it")
-    core.reads_waiting.append((token, origin))
-
-
-def _refuse(core: Core, token: int, origin: Replica | None, reason: str) -> None:
-    if origin is None:
-        core.answer(Refused(token, core.leader, reason))
-    else:
-        core.send(origin, ReadIndexReply(token, 0, core.leader))
+        core.send(sender, ReadIndexReply(message.nonce, 0, core.leader_id))
 
 
 def on_read_index_reply(core: Core, sender: Replica, reply: ReadIndexReply) -> None:
-    """The leader answered a read of ours."""
-    token, asked = core.reads_remote.get(reply.nonce, (0, None))
-    if asked != sender:
+    """Complete a forwarded read."""
+    read = core.reads.forwarded.get(reply.nonce)
+    if read is None or read.leader != sender:
         return
-    del core.reads_remote[reply.nonce]
+    del core.reads.forwarded[reply.nonce]
     if reply.index:
-        core.answer(ReadReady(token, reply.index))
+        core.respond(ReadReady(read.token, reply.index))
     else:
-        core.answer(Refused(token, reply.leader, "the peer that was asked does not lead"))
+        core.respond(Refused(read.token, reply.leader, "the peer that was asked is not the leader"))
 
 
-def start(core: Core) -> None:
-    """Begins one round for all reads that wait, once this term has committed something."""
-    if not core.reads_waiting or not core.established or not term_is_committed(core):
+def _enqueue(core: Core, read: QueuedRead) -> None:
+    if len(core.reads.queued) == MAX_WAITING_READS:
+        _refuse(core, core.reads.queued.pop(0), _OVERFLOW)
+    core.reads.queued.append(read)
+
+
+def _refuse(core: Core, read: QueuedRead, reason: str) -> None:
+    if read.origin is None:
+        core.respond(Refused(read.token, core.leader_id, reason))
+    else:
+        core.send(read.origin, ReadIndexReply(read.token, 0, core.leader_id))
+
+
+def start_queued(core: Core) -> None:
+    """Start one round for all queued reads, once the leader has committed an entry of its term."""
+    state = core.reads
+    if not (state.queued and core.is_bootstrap_committed and leader.has_committed_in_term(core)):
         return
-    round_ = replication.start_round(core)
-    index = core.commit
-    for token, origin in core.reads_waiting:
-        core.reads_confirming.append((round_, index, token, origin))
-    core.reads_waiting = []
-    if core.configuration.voters == (core.me,):
-        on_round(core, round_)
+    round_ = leader.start_round(core)
+    state.pending += [PendingRead(read, round_, core.commit_index) for read in state.queued]
+    state.queued = []
+    release_confirmed(core)  # A sole voter confirms its own round.
 
 
-def on_commit(core: Core) -> None:
-    """The first commit of a term lets waiting reads begin."""
-    start(core)
-
-
-def on_round(core: Core, confirmed: int) -> None:
-    """A majority has answered this round: its reads, and those of earlier ones, may be answered."""
-    if not core.reads_confirming or core.reads_confirming[0][0] > confirmed:
+def release_confirmed(core: Core) -> None:
+    """Complete the reads whose round a majority has acknowledged."""
+    confirmed = core.leader.confirmed_round
+    if not core.reads.pending or core.reads.pending[0].round > confirmed:
         return
-    still: list[tuple[int, int, int, Replica | None]] = []
-    for round_, index, token, origin in core.reads_confirming:
-        if round_ > confirmed:
-            still.append((round_, index, token, origin))
+    remaining: list[PendingRead] = []
+    for pending in core.reads.pending:
+        token, origin = pending.read
+        if pending.round > confirmed:
+            remaining.append(pending)
         elif origin is None:
-            core.answer(ReadReady(token, index))
+            core.respond(ReadReady(token, pending.read_index))
         else:
-            core.send(origin, ReadIndexReply(token, index))
-    core.reads_confirming = still
+            core.send(origin, ReadIndexReply(token, pending.read_index))
+    core.reads.pending = remaining
 
 
-def fail_all(core: Core, reason: str) -> None:
-    """Leadership or the leader is gone: nobody can confirm these reads any more."""
-    waiting = [(token, origin) for token, origin in core.reads_waiting]
-    waiting += [(token, origin) for _, _, token, origin in core.reads_confirming]
-    core.reads_waiting, core.reads_confirming = [], []
-    for token, origin in waiting:
-        _refuse(core, token, origin, reason)
+def refuse_all(core: Core) -> None:
+    """Refuse the reads that this replica accepted while it was the leader."""
+    reads = [*core.reads.queued, *(pending.read for pending in core.reads.pending)]
+    core.reads.queued, core.reads.pending = [], []
+    for read in reads:
+        _refuse(core, read, "leadership was lost before the read could be confirmed")
 
 
-def fail_remote(core: Core, reason: str) -> None:
-    """The leader that was asked is not the leader any more, or cannot be reached."""
-    for nonce, (token, asked) in list(core.reads_remote.items()):
-        if asked != core.leader or not core.bonded(asked):
-            del core.reads_remote[nonce]
-            core.answer(Refused(token, core.leader, reason))
+def refuse_stale_forwarded(core: Core) -> None:
+    """Refuse the reads that were forwarded to a replica that is no longer a reachable leader."""
+    for nonce, read in list(core.reads.forwarded.items()):
+        if read.leader != core.leader_id or not core.is_bonded(read.leader):
+            del core.reads.forwarded[nonce]
+            reason = "the leader changed before the read was confirmed"
+            core.respond(Refused(read.token, core.leader_id, reason))

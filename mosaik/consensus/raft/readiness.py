@@ -2,34 +2,35 @@
 
 Theory of operation
 -------------------
-A replica is ready once it has applied what was committed when it met the leader. The commit index in the
-leader's first message is not enough: a new leader does not know what earlier leaders committed until it has
-committed an entry of its own term (thesis §6.4), and after a restart of all nodes it begins with zero. So the
-target is the replica's first commit index that reaches that of the first message and is of the leader's term.
+A replica is ready once it has applied everything that was committed when it first heard from the leader. The
+commit index in the leader's first message is not enough. A new leader does not know what earlier leaders
+committed until it has committed an entry of its own term (thesis §6.4), and after a restart of all nodes it
+starts at zero. So the target is the replica's first commit index that both reaches the one in the first
+message and belongs to the leader's term.
 
-The target is fixed once for each meeting. A target that followed the commit index might never be reached
-under steady writes.
+The target is fixed once per leader. Under steady writes, a moving target might never be reached.
 """
 
 from __future__ import annotations
 
 from mosaik.consensus.state.core import Core
 
-__all__ = ["fix_target", "is_committed_voter"]
+__all__ = ["is_committed_voter", "update_catch_up_index"]
 
 
-def fix_target(core: Core) -> None:
-    """Sets ``core.catch_up_index`` as soon as it is known."""
-    if core.catch_up_index:
+def update_catch_up_index(core: Core) -> None:
+    """Set the catch-up index as soon as it is known."""
+    if core.readiness.catch_up_index:
         return
-    met = 0 if core.is_leader else core.first_leader_commit
-    if met is not None and core.commit >= met and core.log.term_at(core.commit) == core.term:
-        core.catch_up_index = core.commit
+    first = 0 if core.is_leader else core.follower.first_leader_commit
+    index = core.commit_index
+    if first is not None and index >= first and core.log.term_at(index) == core.term:
+        core.readiness.catch_up_index = index
 
 
 def is_committed_voter(core: Core) -> bool:
-    """Whether the newest configuration that is known to be committed lists this replica as a voter."""
+    """Return True if this replica is a voter in the newest configuration known to be committed."""
     for index, configuration in reversed(core.summary.configs):
-        if index <= core.commit:
-            return core.established and core.me in configuration.voters
+        if index <= core.commit_index:
+            return core.is_bootstrap_committed and core.me in configuration.voters
     return False

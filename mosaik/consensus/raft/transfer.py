@@ -1,49 +1,142 @@
-"""To whom a leader may hand over."""
+"""Leadership transfer (thesis §3.10).
+
+The leader stops accepting commands, waits until the target's log matches its own, and sends TimeoutNow. If
+the target has not taken over within an election timeout, the leader resumes normal operation.
+"""
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
-from mosaik.consensus.raft import leader as replication
+from mosaik.consensus.effects import Done, Refused
+from mosaik.consensus.inputs import TransferLeadership
+from mosaik.consensus.messages import TimeoutNow
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica, Role
 
-__all__ = ["choose", "rested"]
+__all__ = [
+    "choose_target",
+    "has_failed_recently",
+    "on_bonded",
+    "on_elected",
+    "on_transfer",
+    "start",
+    "tick",
+]
 
-#: A leader that nobody could succeed serves for so many election timeouts before it tries again: while it
-#: hands over it takes no commands.
-_REST: Final = 10
+#: The number of election timeouts before a leaving leader retries a target that failed. It accepts no
+#: commands during a transfer, so it must not retry continuously.
+_BACKOFF_TIMEOUTS: Final = 10
 
 
-def rested(core: Core, heir: Replica) -> bool:
-    """Whether it may be asked again, if it did not take office before."""
-    failed = core.failed_heirs.get(heir, float("-inf"))
-    return core.now >= failed + _REST * core.parameters.election_timeout
+def on_transfer(core: Core, request: TransferLeadership) -> None:
+    """Start a transfer at a caller's request."""
+    if not core.is_leader:
+        core.respond(Refused(request.token, core.leader_id, "this replica is not the leader"))
+        return
+    target = choose_target(core, request.peer)
+    if target is None:
+        core.respond(Refused(request.token, core.me, "no other voter can be reached"))
+        return
+    if core.transfer.token is not None:
+        core.respond(Refused(core.transfer.token, core.me, "another transfer was requested"))
+    core.transfer.token, core.transfer.requested_peer = request.token, request.peer
+    start(core, target)
 
 
-def choose(core: Core, peer: bytes | None = None) -> Replica | None:
-    """The named voter, or the most advanced one: whoever failed at it last comes last, and the willing
-    before the reluctant.
+def choose_target(core: Core, peer: bytes | None = None) -> Replica | None:
+    """Return the voter of ``peer``, or else the best target. Return None if no target is reachable.
 
-    Returns:
-        None if nobody can be reached.
+    Voters are ranked by how long ago a transfer to them failed, then by reluctance, then by match index.
     """
     best: tuple[float, bool, int] | None = None
-    chosen: Replica | None = None
+    target: Replica | None = None
     since = core.now - core.parameters.election_timeout
     for member in core.configuration.members:
         replica = member.replica
-        progress = core.progress.get(replica)
-        if member.role is not Role.VOTER or progress is None:
+        progress = core.leader.progress.get(replica)
+        if member.role is not Role.VOTER or progress is None or not core.is_reachable(replica):
             continue
-        if not replication.is_there(core, replica):
+        if progress.last_heard < since or (peer is not None and replica.peer != peer):
             continue
-        if progress.heard < since or (peer is not None and replica.peer != peer):
+        # A voter that is leaving would have to transfer again at once. A leader without a vote may have no
+        # other choice, though.
+        if peer is None and _is_leaving(core, replica) and core.is_voter:
             continue
-        if peer is None and replica in core.removing and core.is_voter:
-            continue  # it would have to hand over at once; but perhaps nobody else has a vote
-        failed = core.failed_heirs.get(replica, float("-inf"))
-        key = (-failed, member.reluctance <= 1, progress.match)
-        if best is None or key > best:
-            best, chosen = key, replica
-    return chosen
+        rank = (-_last_failure(core, replica), member.reluctance <= 1, progress.match_index)
+        if best is None or rank > best:
+            best, target = rank, replica
+    return target
+
+
+def _is_leaving(core: Core, replica: Replica) -> bool:
+    return replica in core.reconfigure.removals
+
+
+def _last_failure(core: Core, target: Replica) -> float:
+    return core.transfer.failed_at.get(target, -inf)
+
+
+def has_failed_recently(core: Core, target: Replica) -> bool:
+    """Return True if a transfer to ``target`` failed too recently to try again."""
+    backoff = _BACKOFF_TIMEOUTS * core.parameters.election_timeout
+    return core.now < _last_failure(core, target) + backoff
+
+
+def on_elected(core: Core) -> None:
+    """Forget the failed transfers of earlier terms."""
+    core.transfer.failed_at = {}
+
+
+def on_bonded(core: Core, peer: bytes) -> None:
+    """Forget a failed transfer to a member that has reconnected. It may only have been restarting."""
+    for replica in core.leader.progress:
+        if replica.peer == peer:
+            core.transfer.failed_at.pop(replica, None)
+
+
+def start(core: Core, target: Replica) -> None:
+    """Start a transfer to ``target``."""
+    core.transfer.target = target
+    core.transfer.timeout_now_sent = False
+    core.transfer.deadline = core.now + core.parameters.election_timeout
+
+
+def tick(core: Core) -> None:
+    """Advance the transfer in progress, if there is one."""
+    state, target = core.transfer, core.transfer.target
+    if target is None:
+        return
+    if not core.is_leader:
+        # Until the deadline the target may still win, even if another replica leads at the moment.
+        succeeded = _has_succeeded(core)
+        if succeeded or core.now >= state.deadline:
+            _finish(core, succeeded=succeeded)
+        return
+    progress = core.leader.progress.get(target)
+    if not core.is_bonded(target) and state.token is None:
+        # This does not count as a failure. The target may be chosen again as soon as it is back.
+        _finish(core, succeeded=False)
+    elif progress is None or core.now >= state.deadline:
+        state.failed_at[target] = core.now
+        _finish(core, succeeded=False)
+    elif not state.timeout_now_sent and progress.match_index >= core.log.last_index:
+        state.timeout_now_sent = True
+        core.send(target, TimeoutNow(core.term))
+
+
+def _has_succeeded(core: Core) -> bool:
+    """Return True if there is a new leader, and it is the requested peer if one was requested."""
+    return core.leader_id is not None and core.transfer.requested_peer in (
+        None,
+        core.leader_id.peer,
+    )
+
+
+def _finish(core: Core, *, succeeded: bool) -> None:
+    state = core.transfer
+    token, state.token, state.target, state.deadline = state.token, None, None, inf
+    if token is not None:
+        timed_out = Refused(token, core.leader_id, "the transfer timed out")
+        core.respond(Done(token) if succeeded else timed_out)

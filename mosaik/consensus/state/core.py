@@ -1,28 +1,28 @@
-"""The state of one replica, and the few ways in which it may change.
+"""The state of one replica.
 
 Theory of operation
 -------------------
-`Core` is plain data plus the helpers that keep it honest. What to do about an input is decided in the
-modules beside this one (`election`, `replication`, `following`, `reads`, `genesis`, …); each is a set
-of functions over a `Core`. They reach the world through two doors only:
+`Core` holds the state that all roles share: the hard state, the log, the commit index and the current role.
+Only its own methods change that state. Everything else is in *parts*, one for each role or concern, such as
+``core.leader`` and ``core.bootstrap``. A part is changed by the one module that owns it. When a transition
+here invalidates a part (a new term, stepping down, a reset), `Core` calls the part's ``on_...`` method.
 
-* ``core.send`` queues a message;
-* ``core.mark_dirty`` / ``core.log`` change what is durable, and the end of the step turns all such
-  changes into one `Persist`.
+The protocol modules are functions over a `Core`. They affect the outside world in two ways:
 
-**No message leaves before the hard state it rests on is durable** (see `outbox`). Entries need no such
-wait: a leader may replicate what its own disk still writes (thesis §10.2.1), because it counts itself
-only up to ``log.stable``, and a follower acknowledges only up to there.
+* `Core.send`, `Core.respond`, `Core.report` and `Core.fetch` add to the effects of the current step.
+* Changes to the hard state and the log are collected, and `Core.finish` turns them into one `Persist`.
 
-At most one write is in flight. What changes meanwhile gathers for the next: group commit by structure.
+**No message is sent before the hard state it depends on is durable** (see `outbox`). Entries need no such
+wait. A leader may replicate entries while it is still writing them (thesis §10.2.1), because it counts
+itself only up to ``log.stable``, and a follower acknowledges only up to there.
 
-What a replica says of itself.
+At most one write is in flight. Changes made in the meantime go into the next write, which gives group commit.
 """
 
 from __future__ import annotations
 
 import random
-from enum import StrEnum
+from math import inf
 from typing import Any, Final
 
 from mosaik.consensus.effects import (
@@ -37,19 +37,31 @@ from mosaik.consensus.effects import (
     ReadReady,
     Refused,
 )
-from mosaik.consensus.inputs import BootstrapGate, RecoveredState, Submit
+from mosaik.consensus.inputs import RecoveredState
 from mosaik.consensus.messages import AnyBody, CommandStatus, Envelope, Phase, Status, Target
 from mosaik.consensus.parameters import Parameters
+from mosaik.consensus.state.faults import RecoveryState, StateLossState
 from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.consensus.state.log_time import LogClock
-from mosaik.consensus.state.outbox import Context, Outbox
-from mosaik.consensus.state.peers import Loss, Neighbour
-from mosaik.consensus.state.progress import Progress, Removal
+from mosaik.consensus.state.membership import (
+    BootstrapState,
+    DepartureState,
+    DurabilityState,
+    JoinState,
+    LeaveState,
+    MergeState,
+    ReconfigureState,
+)
+from mosaik.consensus.state.outbox import Outbox, SendContext
+from mosaik.consensus.state.peers import PeerState
+from mosaik.consensus.state.requests import ProposalState, ReadinessState, ReadState, TransferState
+from mosaik.consensus.state.roles import CandidateState, FollowerState, LeaderState, RaftRole
 from mosaik.errors import InternalError
-from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
+from mosaik.primitives.entry import Entry, EntryKind, seal, unseal
+from mosaik.primitives.hard_state import ABANDONED_KEPT, HardState, LogId, WriteBatch
 from mosaik.primitives.membership import (
+    BootstrapProposal,
     Configuration,
     GroupSettings,
     Member,
@@ -58,50 +70,60 @@ from mosaik.primitives.membership import (
 )
 from mosaik.primitives.position import Cursor
 
-__all__ = ["GREETING", "Core", "Standing", "status_of"]
+__all__ = ["ANY_STATUS", "Core"]
 
-
-Answer = Accepted | Refused | ReadReady | Done
-
-
-class Standing(StrEnum):
-    """What a replica is doing about leadership (thesis §3.4; the pre-candidate is §9.6)."""
-
-    FOLLOWER = "follower"
-    PRE_CANDIDATE = "pre-candidate"
-    CANDIDATE = "candidate"
-    LEADER = "leader"
+#: The nonce of a status request whose reply need not be newer than the request.
+ANY_STATUS: Final = 1
 
 
 class Core:
-    """One replica's state. Use `mosaik.consensus.Consensus`, which steps it."""
+    """The state of one replica. Use `mosaik.consensus.Consensus` to drive it.
+
+    Attributes:
+        me: This replica's id.
+        term: The current term.
+        voted_for: The candidate that received this replica's vote in the current term.
+        cluster_id: The cluster that this incarnation is bound to; empty while it is uninitialized.
+        bootstrap_proposal: The proposal that this incarnation accepted; None if it joined later.
+        abandoned: The successor of each abandoned cluster that this store belonged to; empty for none.
+        quarantined: This store was rolled back and no longer takes part.
+        acked_positions: The highest (term, match index) seen from each replica; see `faults.rollback`.
+        suspect: The last index of a suspect tail, or 0. A suspect tail is a run of unreadable entries after
+            the end of the log that this replica may have acknowledged; see `faults.corrupt_tail`.
+        leader_id: The leader of the current term, if known.
+        election_deadline: When the election timer expires; infinite while it is stopped.
+        leaderless_since: When this replica last stopped knowing a leader.
+        peers: The bonded peers, by peer id.
+    """
 
     def __init__(
         self, parameters: Parameters, recovered: RecoveredState, rng: random.Random, now: float
     ) -> None:
+        hard, last_index = recovered.hard_state, recovered.last_id.index
+        if not hard.store:
+            raise InternalError("a replica cannot start from a log that has no store id")
+        if last_index > recovered.last_pruned.index and not recovered.recent_entries:
+            raise InternalError("the recovered state lacks the last entry, which sets the log time")
+
         self.parameters = parameters
         self.rng = rng
         self.now = now
         self.wall_ms = 0
         self.clock = LogClock(now, report_lifetime=2 * parameters.election_timeout)
         self.effects = Effects()
+        self.outbox = Outbox()
 
-        hard = recovered.hard_state
-        if not hard.store:
-            raise InternalError("a replica cannot start from a log that has no store id")
-        if recovered.last_id.index > recovered.last_pruned.index and not recovered.recent_entries:
-            raise InternalError("the newest entry is missing, whose time the next may not precede")
-        # Durable: every change goes with mark_dirty().
+        # Persistent state.
         self.me = Replica(recovered.peer, hard.store, hard.incarnation)
         self.term = hard.term
         self.voted_for = hard.voted_for
         self.cluster_id = hard.cluster_id
-        self.attempt = hard.bootstrap_proposal
-        end = recovered.last_id.index
-        self.summary = LogSummary.recover(hard, recovered.configurations, end)
+        self.bootstrap_proposal = hard.bootstrap_proposal
         self.abandoned = dict(hard.abandoned)
-        self.quarantine = hard.quarantine
+        self.quarantined = hard.quarantine
         self.acked_positions = dict(hard.acked_positions)
+        self.summary = LogSummary.recover(hard, recovered.configurations, last_index)
+        self.suspect = recovered.suspect
         self.log = Log(
             recovered.last_pruned,
             recovered.last_id,
@@ -110,117 +132,46 @@ class Core:
             keep_entries=parameters.tail_entries,
             keep_bytes=parameters.tail_bytes,
         )
-        #: The last index of a damaged tail, and the highest term that an entry of it may have had; while
-        #: set this replica does not lead, and neither counts nor votes as one whose log ends earlier.
-        self.suspect = recovered.suspect
-        self.suspect_cursor = Cursor(recovered.suspect_term, recovered.suspect)
-        #: Whatever the damaged tail held was acknowledged in this term or earlier.
-        self.suspect_term = hard.term
-        #: Who decided about all of it, if that is known; and how far the logs of candidates reached since.
-        self.suspect_voters: tuple[Replica, ...] = ()
-        self.reached: dict[Replica, Cursor] = {}
 
-        self.commit = recovered.last_pruned.index
-        self._follow_afresh(now)
-        self._lead_afresh(now)
-        self._ask_afresh()
-        self._belong_afresh(now, heard_append=recovered.last_id.index > 0)
-        self.outbox = Outbox()
-        self._dirty = self._floors_dirty = self._status_due = False
-        self._floors_due = now
-
-    # What a restart forgets, by what it is for. Timers are points in time that `step` compares with now.
-
-    def _follow_afresh(self, now: float) -> None:
-        self.standing = Standing.FOLLOWER
-        self.leader: Replica | None = None
-        self.online = False
-        self.votes: dict[Replica, bool] = {}
-        self.neighbours: dict[bytes, Neighbour] = {}
-        #: Members that said goodbye and have not connected since; see `departures`.
-        self.departed: set[Replica] = set()
-        self.progress: dict[Replica, Progress] = {}
-        self.election_due = float("inf")
-        self.heartbeat_due = float("inf")
-        self.leader_heard = float("-inf")
-        #: When this replica last led, or heard from whoever does.
-        self.included = now
-        #: Since when no leader is known; for reporting that the quorum is lost.
+        # Volatile state of all roles.
+        self.commit_index = recovered.last_pruned.index
+        self.role = RaftRole.FOLLOWER
+        self.leader_id: Replica | None = None
+        self.election_deadline = inf
         self.leaderless_since = now
-        self.quorum_lost = False
-        #: Until when a vote is asked again quickly, after the leader's process was seen to die.
-        self.hurry_until = float("-inf")
-        #: Highest index known to agree with this term's leader.
-        self.matched = 0
-        self.leader_round = 0  #: The newest round of the leader to echo.
-        self.acknowledged = 0
-        self.answered_round = 0
-        #: The commit index in this leader's first message, and what to apply to be ready; see `readiness`.
-        self.first_leader_commit: int | None = None
-        self.catch_up_index = 0
+        self.peers: dict[bytes, PeerState] = {}
+        self._quorum_lost = self._dirty = self._positions_dirty = self._status_changed = False
+        self._positions_deadline = now
 
-    def _lead_afresh(self, now: float) -> None:
-        self.round = 0
-        self.round_times: dict[int, float] = {}
-        self.broadcast_due = False
-        self.led_since = now
-        self.led = 0  #: The last term that was led since this process has opened its store.
-        self.quorum_confirmed = float("-inf")
-        self.log_end_before = 0
-        self.joiners: dict[bytes, Member] = {}
-        self.removing: dict[Replica, Removal] = {}
-        #: To whom leadership could not be handed, and when that was given up.
-        self.failed_heirs: dict[Replica, float] = {}
+        # The parts that `raft` owns.
+        self.follower = FollowerState(last_contact=now)
+        self.candidate = CandidateState()
+        self.leader = LeaderState(elected_at=now)
+        self.proposals = ProposalState()
+        self.reads = ReadState()
+        self.transfer = TransferState()
+        self.readiness = ReadinessState()
 
-    def _ask_afresh(self) -> None:
-        #: Commands that arrived before the history was founded.
-        self.submitted_early: list[Submit] = []
-        self.reads_waiting: list[tuple[int, Replica | None]] = []
-        self.reads_confirming: list[tuple[int, int, int, Replica | None]] = []
-        #: Reads that a leader was asked to confirm: the nonce, the caller's token, and who was asked.
-        self.reads_remote: dict[int, tuple[int, Replica]] = {}
-        self.transfer_token: int | None = None
-        self.transfer_to: bytes | None = None  #: Whom the caller named.
-        self.transfer_target: Replica | None = None
-        self.transfer_deadline = float("inf")
-        self.transfer_sent = False
-        #: Who wants this replica to leave, and whether the history may end with it.
-        self.leave_tokens: dict[int, bool] = {}
-        self.leave_asked = float("-inf")
-        #: Removals to be asked of the leader, by the tokens of those who want them; and when it was asked.
-        self.remote_removals: dict[Replica, list[int]] = {}
-        self.removals_asked = float("-inf")
+        # The parts that `membership` owns. Making a bootstrap proposal implies accepting it.
+        proposal = hard.bootstrap_proposal
+        self.bootstrap = BootstrapState(
+            not_before=now + parameters.own_bootstrap_delay,
+            accepted_at=now,
+            resend_at=now,
+            acceptors={self.me, proposal.proposer} if proposal else set(),
+        )
+        self.join = JoinState(started_at=now, polled_at=now, replication_started=last_index > 0)
+        self.leave = LeaveState()
+        self.reconfigure = ReconfigureState()
+        self.departures = DepartureState()
+        self.merge = MergeState()
+        self.durability = DurabilityState()
 
-    def _belong_afresh(self, now: float, *, heard_append: bool) -> None:
-        self.quiet_until = now + self.parameters.own_bootstrap_delay
-        self.gate = BootstrapGate()
-        #: The ``bootstrap_expect`` of each peer that was met without a log. It outlasts the bond.
-        self.expectations: dict[bytes, int] = {}
-        self.eligible_since: float | None = None
-        self.seen_attempts: dict[bytes, float] = {}
-        #: Founders known to have accepted our attempt; making a proposal is accepting it.
-        self.accepts: set[Replica] = {self.me, self.attempt.proposer} if self.attempt else set()
-        self.attempt_since = now
-        self.propose_due = now
-        self.join_since = now
-        self.join_asked = float("-inf")
-        #: Histories in sight that were asked in vain, and since when.
-        self.vain: dict[bytes, float] = {}
-        #: When a pristine replica last asked everybody for a status.
-        self.asked_around = now
-        self.heard_append = heard_append
-        #: Histories with commands that this one, or this pristine replica, cannot be merged with.
-        self.divergent: frozenset[bytes] = frozenset()
-        self.lost = False
-        #: A majority seems to be gone, and others are asked what they hold.
-        self.loss: Loss | None = None
-        #: This replica was removed at its own request.
-        self.left = False
-        #: The kind of this replica was compared with that of its group; see `durability`.
-        self.kind_checked = False
-        self.dissolve_fetch = 0  #: Index of a dissolve entry that is being fetched from the store.
+        # The parts that `faults` owns.
+        self.recovery = RecoveryState(Cursor(recovered.suspect_term, recovered.suspect), hard.term)
+        self.state_loss = StateLossState()
 
-    # -- who and what -------------------------------------------------------------------------------
+    # -- queries ------------------------------------------------------------------------------------
 
     @property
     def configuration(self) -> Configuration:
@@ -228,178 +179,263 @@ class Core:
         return self.summary.configuration
 
     @property
-    def settings(self) -> GroupSettings:
-        """The settings in the log; this replica's own while the log holds none."""
-        p = self.parameters
-        return self.configuration.settings or GroupSettings(p.max_voters, p.reset_on_state_loss)
-
-    @property
     def config_index(self) -> int:
-        """Where it stands."""
+        """The index of the newest configuration."""
         return self.summary.config_index
 
     @property
+    def settings(self) -> GroupSettings:
+        """The group settings in the log, or this replica's own if the log has none."""
+        own = self.parameters
+        return self.configuration.settings or GroupSettings(own.max_voters, own.reset_on_state_loss)
+
+    @property
     def is_leader(self) -> bool:
-        return self.standing is Standing.LEADER
-
-    @property
-    def pristine(self) -> bool:
-        """This life is bound to no history."""
-        return not self.cluster_id
-
-    @property
-    def bootstrapped(self) -> bool:
-        """The log holds ``BOOTSTRAPPED``; in force from the moment it is appended."""
-        return self.summary.bootstrapped > 0
-
-    @property
-    def established(self) -> bool:
-        """``BOOTSTRAPPED`` is committed: from here on the history takes commands, reads and changes."""
-        return 0 < self.summary.bootstrapped <= self.commit
-
-    @property
-    def fenced(self) -> bool:
-        """The log holds ``ABANDON``; nothing but no-ops may follow."""
-        return self.summary.abandon > 0
-
-    @property
-    def able(self) -> bool:
-        """Whether this store may lead, and stand for it."""
-        return not self.quarantine and not self.suspect
+        return self.role is RaftRole.LEADER
 
     @property
     def is_voter(self) -> bool:
         return self.me in self.configuration.voters
 
     @property
-    def client_class(self) -> CommandStatus:
+    def is_sole_voter(self) -> bool:
+        return self.configuration.voters == (self.me,)
+
+    @property
+    def is_uninitialized(self) -> bool:
+        """Whether this incarnation is bound to no cluster."""
+        return not self.cluster_id
+
+    @property
+    def is_bootstrapped(self) -> bool:
+        """Whether the log contains ``BOOTSTRAPPED``, committed or not."""
+        return self.summary.bootstrapped > 0
+
+    @property
+    def is_bootstrap_committed(self) -> bool:
+        """Whether ``BOOTSTRAPPED`` is committed. Only then are commands, reads and changes allowed."""
+        return 0 < self.summary.bootstrapped <= self.commit_index
+
+    @property
+    def is_fenced(self) -> bool:
+        """Whether the log contains ``ABANDON``, after which only no-ops may be appended."""
+        return self.summary.abandon > 0
+
+    @property
+    def is_store_intact(self) -> bool:
+        """Whether the store is neither quarantined nor suspect, so that this replica may lead."""
+        return not self.quarantined and not self.suspect
+
+    @property
+    def command_status(self) -> CommandStatus:
+        """Whether the log contains client commands, and whether any is committed."""
         first = self.summary.first_command
         if not first:
             return CommandStatus.NONE
-        return CommandStatus.COMMITTED if first <= self.commit else CommandStatus.UNCOMMITTED
+        return CommandStatus.COMMITTED if first <= self.commit_index else CommandStatus.UNCOMMITTED
 
-    def bonded(self, replica: Replica) -> bool:
-        return replica.peer in self.neighbours
+    def is_bonded(self, replica: Replica) -> bool:
+        """Return True if there is a bond with the replica's peer."""
+        return replica.peer in self.peers
 
-    def member(self, role: Role) -> Member:
-        """This replica, as a configuration would list it."""
-        p = self.parameters
+    def is_reachable(self, replica: Replica) -> bool:
+        """Return True if the replica's peer is bonded and has confirmed that it is still that replica."""
+        peer = self.peers.get(replica.peer)
+        if peer is None or peer.replica is None:
+            return False
+        return not peer.supersedes(replica)
+
+    def as_member(self, role: Role) -> Member:
+        """Return this replica as a configuration would list it."""
+        own = self.parameters
         return Member(
             replica=self.me,
             role=role,
-            observer=p.observer,
-            volatile=p.volatile,
-            reluctance=p.reluctance,
+            observer=own.observer,
+            volatile=own.volatile,
+            reluctance=own.reluctance,
         )
 
-    # -- speaking -----------------------------------------------------------------------------------
+    def status(self, *, nonce: int = 0, echo: int = 0) -> Status:
+        """Return this replica's current status.
+
+        Args:
+            nonce: If not 0, the receiver replies with its own status and echoes this value.
+            echo: The nonce of the request that this status replies to.
+        """
+        last = self.log.last_cursor
+        if self.suspect:
+            # The suspect tail may have been acknowledged. Claiming less would look like a rollback.
+            last = Cursor(last.term, self.suspect)
+        return Status(
+            phase=self._phase(),
+            term=self.term,
+            last=last,
+            bootstrapped=self.is_bootstrap_committed,
+            has_commands=self.command_status is CommandStatus.COMMITTED,
+            leader=self.leader_id,
+            observer=self.parameters.observer,
+            volatile=self.parameters.volatile,
+            reluctance=self.parameters.reluctance,
+            member=self.configuration.find(self.me) is not None,
+            abandoned=tuple(self.abandoned.items()),
+            lost=self.state_loss.cluster_lost,
+            nonce=nonce,
+            echo=echo,
+            quarantined=self.quarantined,
+            first_corrupt=self.log.last_index + 1 if self.suspect else 0,
+            bootstrap_expect=self.parameters.bootstrap_expect,
+            departed=tuple(sorted(self.departures.departed)),
+        )
+
+    def _phase(self) -> Phase:
+        if self.is_uninitialized:
+            return Phase.UNINITIALIZED
+        # An unreadable BOOTSTRAPPED entry counts too. Otherwise a new node would take the cluster for a
+        # stalled proposal and bootstrap a second one.
+        bootstrapped = self.is_bootstrapped or self.summary.corrupt.bootstrapped
+        if self.bootstrap_proposal is not None and not bootstrapped:
+            return Phase.BOOTSTRAPPING
+        return Phase.MEMBER
+
+    # -- peers --------------------------------------------------------------------------------------
+
+    def add_peer(self, peer: bytes) -> None:
+        """Record a new bond. Nothing is known about the peer until its status arrives."""
+        self.peers[peer] = PeerState(status_at=self.now)
+
+    def remove_peer(self, peer: bytes) -> None:
+        """Forget a peer whose bond has ended."""
+        self.peers.pop(peer, None)
+
+    def record_status(self, sender: Replica, cluster_id: bytes, status: Status) -> None:
+        """Store the status of a bonded peer."""
+        peer = self.peers[sender.peer]
+        peer.status, peer.status_at = status, self.now
+        peer.replica, peer.cluster_id = sender, cluster_id
+        peer.echo = status.echo or peer.echo
+
+    def record_position(self, replica: Replica, position: Cursor) -> None:
+        """Remember the highest (term, match index) seen from a replica.
+
+        This is best effort. Positions are persisted with other writes, at most once per heartbeat interval,
+        so that an ordinary append need not write the hard state.
+        """
+        if position > self.acked_positions.get(replica, Cursor(-1, 0)):
+            self.acked_positions[replica] = position
+            self._positions_dirty = True
+
+    # -- effects ------------------------------------------------------------------------------------
 
     def send(self, to: Replica, body: AnyBody) -> None:
-        """Says something to a replica, once the hard state it rests on is durable."""
+        """Send a message to a replica, once the current hard state is durable."""
         self._post(to.peer, Target(to.store, to.incarnation), body)
 
-    def send_peer(self, peer: bytes, body: AnyBody) -> None:
-        """Says something to whoever this peer is now."""
+    def send_to_peer(self, peer: bytes, body: AnyBody) -> None:
+        """Send a message to a peer, whichever replica it currently runs."""
         self._post(peer, Target(b"", 0), body)
 
     def _post(self, peer: bytes, target: Target, body: AnyBody) -> None:
-        if peer not in self.neighbours:
+        if peer not in self.peers:
             return
         outgoing = Outgoing(peer, Envelope(self.cluster_id, self.me, target, body))
         self.outbox.post(outgoing, self._context(), self.effects.send)
 
-    def _context(self) -> Context:
-        return Context(self.term, self.cluster_id, self.me.incarnation)
+    def _context(self) -> SendContext:
+        return SendContext(self.term, self.cluster_id, self.me.incarnation)
 
     def announce(self) -> None:
-        """Tells every bonded peer our status at the end of this step."""
-        self._status_due = True
+        """Send this replica's status to all bonded peers at the end of the step."""
+        self._status_changed = True
 
-    def want(self, index: int) -> None:
-        """Asks the store for one entry that has left memory."""
-        self.effects.fetch.append(Fetch(index, index, self.parameters.message_bytes))
+    def fetch(self, first: int, last: int) -> None:
+        """Ask the store for entries that are no longer in memory."""
+        self.effects.fetch.append(Fetch(first, last, self.parameters.message_bytes))
 
-    def answer(self, answer: Answer) -> None:
-        self.effects.results.append(answer)
+    def respond(self, result: Accepted | Refused | ReadReady | Done) -> None:
+        """Return the result of a local caller's request."""
+        self.effects.results.append(result)
 
-    def report(self, notice: EventKind, detail: str = "") -> None:
-        self.effects.events.append(Event(notice, detail))
+    def report(self, kind: EventKind, detail: str = "") -> None:
+        """Emit an event for the operator or the application."""
+        self.effects.events.append(Event(kind, detail))
 
-    # -- what is durable ----------------------------------------------------------------------------
+    def report_quorum_lost(self, detail: str) -> None:
+        """Report that no quorum is reachable, unless that has been reported already."""
+        if not self._quorum_lost:
+            self._quorum_lost = True
+            self.report(EventKind.QUORUM_LOST, detail)
 
-    def mark_dirty(self) -> None:
-        """The hard state changed: the next write carries it, and what is said from now on waits."""
-        self._dirty = True
-        self.outbox.mark()
+    def report_quorum_restored(self) -> None:
+        """Report that there is a leader again, if the quorum was reported as lost."""
+        if self._quorum_lost:
+            self._quorum_lost = False
+            self.report(EventKind.QUORUM_RESTORED)
 
-    def raise_floor(self, replica: Replica, seen: Cursor) -> None:
-        """Remembers the highest (term, match) of a replica.
+    # -- terms and roles ----------------------------------------------------------------------------
 
-        Written along with something else, at most once a heartbeat: it is a best effort, and must not
-        make every append carry the hard state.
-        """
-        if seen > self.acked_positions.get(replica, Cursor(-1, 0)):
-            self.acked_positions[replica] = seen
-            self._floors_dirty = True
-
-    def adopt_term(self, term: int, leader: Replica | None = None) -> None:
-        """Enters a higher term as a follower that has not voted in it."""
+    def advance_term(self, term: int, leader: Replica | None = None) -> None:
+        """Enter a higher term as a follower that has not voted yet."""
         if term <= self.term:
-            raise InternalError(f"term {term} does not follow {self.term}")
+            raise InternalError(f"cannot advance from term {self.term} to term {term}")
         self.term = term
         self.voted_for = None
         self.mark_dirty()
         self.become_follower(leader)
-        # Even the same leader, elected again, may have had its log changed in between.
-        self._forget_agreement()
+        # Even if the same leader was elected again, its log may have changed in between.
+        self._forget_leader_match()
+
+    def vote_for(self, candidate: Replica) -> None:
+        """Record this replica's vote in the current term."""
+        if self.voted_for != candidate:
+            self.voted_for = candidate
+            self.mark_dirty()
 
     def become_follower(self, leader: Replica | None) -> None:
-        """Follows ``leader``, or nobody known."""
-        was = self.standing
-        if leader != self.leader or was is not Standing.FOLLOWER:
-            self._forget_agreement()
-            self._status_due = True
-        if leader is None and (self.leader is not None or was is Standing.LEADER):
+        """Follow ``leader``; None means that the leader is unknown."""
+        if leader != self.leader_id or self.role is not RaftRole.FOLLOWER:
+            self._forget_leader_match()
+            self.announce()
+        if leader is None and (self.leader_id is not None or self.is_leader):
             self.leaderless_since = self.now
-        if was is Standing.LEADER:
-            self.included = self.now
-        self.standing = Standing.FOLLOWER
-        self.leader = leader
-        self.votes = {}
-        self.progress = {}
-        self.heartbeat_due = float("inf")
+        if self.is_leader:
+            self.follower.on_step_down(self.now)
+        self.role = RaftRole.FOLLOWER
+        self.leader_id = leader
+        self.candidate.on_step_down()
+        self.leader.on_step_down()
         self.reset_election_timer()
 
-    def _forget_agreement(self) -> None:
-        """Nothing is known any more of how far our log agrees with a leader's."""
-        self.matched = self.acknowledged = 0
-        self.leader_round = self.answered_round = 0
-        self.first_leader_commit, self.catch_up_index = None, 0
-        self.online = False
+    def assume_role(self, role: RaftRole) -> None:
+        """Become a pre-candidate, a candidate or the leader. The caller sets up that role's state."""
+        self.role = role
+        if role is RaftRole.LEADER:
+            self.leader_id = self.me
 
-    def lose_quorum(self, detail: str) -> None:
-        """Tells people, once, that no majority can be reached."""
-        if not self.quorum_lost:
-            self.quorum_lost = True
-            self.report(EventKind.QUORUM_LOST, detail)
-
-    def regain_quorum(self) -> None:
-        """Tells them that there is a leader again."""
-        if self.quorum_lost:
-            self.quorum_lost = False
-            self.report(EventKind.QUORUM_RESTORED)
+    def _forget_leader_match(self) -> None:
+        self.follower.on_leader_change()
+        self.readiness.on_leader_change()
 
     def reset_election_timer(self) -> None:
-        """Waits a full, freshly drawn timeout from now on."""
-        p = self.parameters
-        jitter = p.election_timeout_jitter * self.rng.random()
-        self.election_due = self.now + (p.election_timeout + jitter) * p.reluctance
+        """Restart the election timer with a new random timeout."""
+        own = self.parameters
+        jitter = own.election_timeout_jitter * self.rng.random()
+        self.election_deadline = self.now + (own.election_timeout + jitter) * own.reluctance
+
+    def set_election_timer(self, deadline: float) -> None:
+        """Make the election timer expire at ``deadline``."""
+        self.election_deadline = deadline
+
+    def stop_election_timer(self) -> None:
+        self.election_deadline = inf
+
+    # -- the log ------------------------------------------------------------------------------------
 
     def append(self, kind: EntryKind, payloads: list[bytes]) -> int:
-        """Seals and appends entries in the current term; returns the first index.
+        """Create entries in the current term and append them. Return the index of the first.
 
         Raises:
-            CodecError: a payload is too long; nothing was appended.
+            CodecError: A payload is too large. Nothing was appended.
         """
         time_ms = self.clock.read(self.log.last_time_ms)
         index, checksum, term = self.log.last.index, self.log.last.checksum, self.term
@@ -414,155 +450,190 @@ class Core:
         return first
 
     def extend(self, entries: list[Entry[Any]]) -> None:
-        """Appends sealed entries; what they imply takes effect at once."""
+        """Append existing entries. Configurations and other control entries take effect at once."""
         self.log.append(entries)
         stable = self.log.stable
         for entry in entries:
-            if entry.kind is not EntryKind.NOOP and self.summary.note(entry, stable):
+            if entry.kind is not EntryKind.NOOP and self.summary.record(entry, stable):
                 self.mark_dirty()
                 if entry.kind is EntryKind.CONFIG:
-                    self._reconfigured()
+                    self._on_configuration()
         if self.suspect:
-            self.mark_dirty()  # what the hard state names in the damaged tail may be replaced now
-        self.broadcast_due = True
+            self.mark_dirty()  # The hard state may refer to corrupt entries that these replace.
+        self.leader.on_append()
+
+    def _on_configuration(self) -> None:
+        members = {member.replica for member in self.configuration.members}
+        self.acked_positions = {r: at for r, at in self.acked_positions.items() if r in members}
+        self.departures.on_configuration(members)
+        self.report(EventKind.CONFIGURATION, str(self.configuration))
 
     def commit_to(self, index: int) -> None:
-        """Everything up to ``index`` is known to be committed."""
-        before, self.commit = self.commit, index
-        if before < self.summary.bootstrapped <= index:
-            # Others may be told only now: what is not committed may still be given up.
+        """Advance the commit index."""
+        previous, self.commit_index = self.commit_index, index
+        if previous < self.summary.bootstrapped <= index:
+            # Peers are told only now, because an uncommitted bootstrap may still be abandoned.
             self.announce()
             if self.is_leader and self.log.term_at(self.summary.bootstrapped) == self.term:
                 self.report(EventKind.BOOTSTRAPPED, self.cluster_id.hex())
 
-    def _reconfigured(self) -> None:
-        members = {member.replica for member in self.configuration.members}
-        self.acked_positions = {r: seen for r, seen in self.acked_positions.items() if r in members}
-        self.departed &= members
-        self.report(EventKind.CONFIGURATION, str(self.configuration))
-
-    def truncate(self, at: int, before: LogId) -> None:
-        """Removes uncommitted entries from ``at`` on, and whatever they implied."""
-        if at <= self.commit:
-            raise InternalError(f"truncating at {at} would undo the commit of {self.commit}")
-        self.log.truncate(at, before)
-        self.matched = min(self.matched, at - 1)
+    def truncate(self, at: int, new_last: LogId) -> None:
+        """Remove the uncommitted entries from index ``at`` on, and undo their effects."""
+        if at <= self.commit_index:
+            raise InternalError(f"cannot truncate at {at}: the commit index is {self.commit_index}")
+        self.log.truncate(at, new_last)
+        self.follower.on_truncate(at)
         self.summary.truncate(at)
         self.mark_dirty()
-        if self.suspect and self.log.handed == at - 1:
-            # The damaged entries followed one that a leader does not have: they were not committed. Where the
-            # disk ends earlier, some of what was supplied is in memory only, and the disk misses that still.
-            self.trust("the tail was of a history that no leader kept")
+        if self.suspect and self.log.submitted == at - 1:
+            # The suspect tail follows an entry that the leader lacks, so it was never committed. If the store
+            # ends before that entry, repaired entries exist only in memory and the store is still suspect.
+            self.clear_suspect("the corrupt entries conflict with the leader's log")
 
-    def trust(self, why: str) -> None:
-        """The damaged tail is not missed any more."""
-        self.forget_tail()
-        self.report(EventKind.SUSPECT_TAIL, f"{why}; this replica counts again")
+    def clear_suspect(self, reason: str) -> None:
+        """Discard the suspect tail, and report that this replica takes part in quorums again."""
+        self.discard_suspect_tail()
+        self.report(EventKind.SUSPECT_TAIL, f"{reason}; this replica counts towards quorums again")
 
-    def forget_tail(self) -> None:
-        """Nothing is left of the damaged tail, neither in memory nor, with the next write, in the store."""
+    def discard_suspect_tail(self) -> None:
+        """Forget the suspect tail, and remove it from the store with the next write."""
         self.suspect = 0
-        self.summary.forget_damaged()
+        self.summary.forget_corrupt()
         self.mark_dirty()
-        self.log.discard_damaged()  # or the store would miss it again at its next opening
+        self.log.discard_corrupt_tail()  # Otherwise the store would be suspect again after a restart.
 
-    # -- the end of a step --------------------------------------------------------------------------
+    # -- cluster and incarnation --------------------------------------------------------------------
 
-    def persisted(self, sequence: int) -> None:
-        """The write in flight is durable."""
-        self.outbox.complete(sequence, self._context(), self.effects.send)
-        self.log.settle()
+    def bind_to_proposal(self, proposal: BootstrapProposal) -> None:
+        """Become an initial voter: store entry 1, term 1 and a vote for the proposer in one write."""
+        entry = unseal(proposal.entry, expected=1)
+        self.cluster_id = proposal.cluster_id
+        self.bootstrap_proposal = proposal
+        self.term = 1
+        self.voted_for = proposal.proposer
+        self.log.reset(LogId())
+        self.summary = LogSummary()
+        self.extend([entry])
+        self.mark_dirty()
+        self.become_follower(None)
+        self.announce()
+
+    def bind_to_cluster(self, cluster_id: bytes) -> None:
+        """Bind this incarnation to an existing cluster; an empty id unbinds it."""
+        self.cluster_id = cluster_id
+        self.bootstrap_proposal = None
+        self.term = 0
+        self.voted_for = None
+        self.mark_dirty()
+        self.announce()
+
+    def record_abandoned(self, successor: bytes) -> None:
+        """Remember that the current cluster was abandoned, so that lagging members can be told."""
+        self.abandoned[self.cluster_id] = successor
+        while len(self.abandoned) > ABANDONED_KEPT:
+            del self.abandoned[next(iter(self.abandoned))]
+
+    def reset(self, new_id: Replica) -> None:
+        """Erase the log and the hard state in one write, and continue uninitialized as ``new_id``."""
+        self.become_follower(None)
+        self.stop_election_timer()
+        self.me = new_id
+        self.bind_to_cluster(b"")
+        self.summary = LogSummary()
+        self.acked_positions = {}
+        self.suspect = 0
+        self.log.reset(LogId())
+        self.commit_index = 0
+        # The random delay keeps replicas that reset together from proposing together.
+        self.bootstrap.on_reset(self.now + self.rng.random() * self.parameters.election_timeout)
+        self.leader.on_reset()
+        self.join.on_reset()
+        self.reconfigure.on_reset()
+        self.departures.on_reset()
+        self.merge.on_reset()
+        self.durability.on_reset()
+        self.state_loss.on_reset()
+        self.effects.reset_machine = True
+        # A read that was confirmed earlier in this step would be served from the next cluster's state.
+        self.effects.results = [
+            Refused(result.token, None, "the cluster has ended")
+            if isinstance(result, ReadReady)
+            else result
+            for result in self.effects.results
+        ]
+
+    def quarantine(self, reason: str) -> None:
+        """Stop taking part permanently, because this store was rolled back."""
+        self.quarantined = True
+        self.mark_dirty()
+        self.report(
+            EventKind.QUARANTINED, f"{reason}; rejoin as a new member with `mosaik log reset`"
+        )
+        self.become_follower(None)
+        self.announce()
+
+    # -- steps and writes ---------------------------------------------------------------------------
+
+    def begin_step(self, now: float, wall_ms: int) -> None:
+        """Set the clocks for a step."""
+        self.now = now
+        self.wall_ms = max(wall_ms, 0)
+        self.clock.tick(now, self.wall_ms)
+
+    def mark_dirty(self) -> None:
+        """Include the hard state in the next write, and hold later messages until it is durable."""
+        self._dirty = True
+        self.outbox.hold_for_next_write()
+
+    def on_persisted(self, sequence: int) -> None:
+        """Handle the completion of the write in flight."""
+        self.outbox.complete_write(sequence, self._context(), self.effects.send)
+        self.log.mark_stable()
 
     def finish(self) -> Effects:
-        """Turns what changed into a write, and hands the step's effects out."""
-        if self._status_due:
-            self._status_due = False
-            status = status_of(self)
-            for peer in self.neighbours:
-                self.send_peer(peer, status)
-        if not self.outbox.busy and (self._dirty or self.log.has_pending):
-            self._write()
+        """End the step: start a write if one is needed, and return the effects."""
+        if self._status_changed:
+            self._status_changed = False
+            status = self.status()
+            for peer in self.peers:
+                self.send_to_peer(peer, status)
+        if not self.outbox.is_writing and (self._dirty or self.log.has_pending):
+            self._start_write()
         effects, self.effects = self.effects, Effects()
         return effects
 
-    def _write(self) -> None:
-        reset_to, truncate_from, entries = self.log.take(self.parameters.write_bytes)
+    def _start_write(self) -> None:
+        reset_to, truncate_from, entries = self.log.take_pending(self.parameters.write_bytes)
         hard_state: HardState | None = None
-        floors_due = self._floors_dirty and self.now >= self._floors_due
-        if self._dirty or floors_due:
-            # A write that cannot carry all entries must not speak of those it leaves behind: the rest
-            # of the hard state then goes with them, in the next.
-            written, last = self.log.handed, self.log.last_index
+        positions_due = self._positions_dirty and self.now >= self._positions_deadline
+        if self._dirty or positions_due:
+            # The hard state must not refer to entries that do not fit into this write. If that makes a
+            # difference, it is written again with the remaining entries.
+            written, last = self.log.submitted, self.log.last_index
             hard_state = self._hard_state(written)
             self._dirty = written < last and hard_state != self._hard_state(last)
-            self._floors_dirty = False
-            self._floors_due = self.now + self.parameters.heartbeat_interval
+            self._positions_dirty = False
+            self._positions_deadline = self.now + self.parameters.heartbeat_interval
         batch: WriteBatch[Any] = WriteBatch(
             hard_state=hard_state, reset_to=reset_to, truncate_from=truncate_from, entries=entries
         )
-        self.effects.write = Persist(self.outbox.begin(), batch)
+        self.effects.write = Persist(self.outbox.begin_write(), batch)
 
     def _hard_state(self, written: int) -> HardState:
-        named = self.summary.durable(written)
+        """Return the hard state of a store that contains the entries up to ``written``."""
+        indices = self.summary.indices_to_persist(written)
         return HardState(
             term=self.term,
             voted_for=self.voted_for,
             store=self.me.store,
             incarnation=self.me.incarnation,
             cluster_id=self.cluster_id,
-            bootstrap_proposal=self.attempt,
-            configs=named.configs,
-            bootstrapped=named.bootstrapped,
-            first_command=named.first_command,
-            abandon=named.abandon,
+            bootstrap_proposal=self.bootstrap_proposal,
+            configs=indices.configs,
+            bootstrapped=indices.bootstrapped,
+            first_command=indices.first_command,
+            abandon=indices.abandon,
             abandoned=tuple(self.abandoned.items()),
-            quarantine=self.quarantine,
+            quarantine=self.quarantined,
             acked_positions=tuple(sorted(self.acked_positions.items())),
         )
-
-
-#: The nonce of a question that anybody's status answers.
-GREETING: Final = 1
-
-
-def status_of(core: Core, *, asks: int = 0, echo: int = 0) -> Status:
-    """A replica's status now.
-
-    Args:
-        asks: a nonce that the receiver shall send back in its own status.
-        echo: such a nonce.
-    """
-    last = core.log.last_cursor
-    if core.suspect:
-        # The damaged tail was acknowledged once; claiming less would look like a rollback.
-        last = Cursor(last.term, core.suspect)
-    return Status(
-        phase=_phase(core),
-        term=core.term,
-        last=last,
-        bootstrapped=core.established,
-        has_commands=core.client_class is CommandStatus.COMMITTED,
-        leader=core.leader,
-        observer=core.parameters.observer,
-        volatile=core.parameters.volatile,
-        reluctance=core.parameters.reluctance,
-        member=core.configuration.find(core.me) is not None,
-        abandoned=tuple(core.abandoned.items()),
-        lost=core.lost,
-        nonce=asks,
-        echo=echo,
-        quarantined=core.quarantine,
-        first_corrupt=core.log.last_index + 1 if core.suspect else 0,
-        bootstrap_expect=core.parameters.bootstrap_expect,
-        departed=tuple(sorted(core.departed)),
-    )
-
-
-def _phase(core: Core) -> Phase:
-    if core.pristine:
-        return Phase.UNINITIALIZED
-    # One that cannot be read any more was a founding: a newcomer that took it for an attempt would found
-    # another history.
-    if core.attempt is not None and not core.bootstrapped and not core.summary.damaged.bootstrapped:
-        return Phase.BOOTSTRAPPING
-    return Phase.MEMBER

@@ -1,23 +1,25 @@
-"""The log as consensus sees it: where it begins and ends, whose terms it holds, and a bounded tail.
+"""The in-memory view of the log: its bounds, its terms and its most recent entries.
 
 Theory of operation
 -------------------
-Entries are appended and truncated here at once; the disk follows. Three marks say how far:
+Appends and truncations take effect here at once, and the store follows. Three positions track the
+lag:
 
-* ``last``    the newest entry in memory;
-* ``handed``  the newest that was given to a write (in flight or durable), minus what was truncated;
-* ``stable``  the newest that is durable.
+* ``last``: the last entry in memory.
+* ``submitted``: the last index that was passed to a write, in flight or complete, and not truncated
+  since.
+* ``stable``: the last index that is durable.
 
-Changes that no write has taken yet are gathered as *one* pending batch: an entry that was appended
-and truncated before any write took it never reaches the disk, and several truncations merge into the
-lowest. `take` hands the batch over; `settle` hears that it is durable. A truncation that passes below
-an in-flight write lowers what that write will count for, so a late completion never declares durable
-an index that was meanwhile cut.
+Changes that no write has taken yet are merged into one pending batch. An entry that is appended and
+truncated before a write takes it never reaches the store, and several truncations merge into the
+lowest. `Log.take_pending` returns the batch, and `Log.mark_stable` records that it is durable. A
+truncation also lowers the last index of the write in flight, so its completion never marks a
+truncated index as stable.
 
-Only a bounded tail of entries is kept; older ones are read from the store. Terms are answered from
-``term_starts`` for the whole log, and checksums for the tail only. Beside each entry of the tail stands how
-many bytes there are up to its end, so that nobody walks the tail to cut a message, a write or its beginning:
-a write of many small entries would hold up the event loop.
+Only a bounded tail of entries stays in memory; older entries are read from the store. Terms are
+known for the whole log, checksums only for the tail. The cumulative size up to each entry is stored
+with the tail, so that size limits need a binary search instead of a scan. Scanning many small
+entries would stall the event loop.
 """
 
 from __future__ import annotations
@@ -34,41 +36,42 @@ from mosaik.primitives.position import Cursor
 
 __all__ = ["Log"]
 
-#: So many entries are forgotten at once at most: to free them takes time too.
-_TRIMMED_AT_ONCE: Final = 4096
+#: The maximum number of entries evicted at once. Freeing them takes time too.
+_MAX_EVICTED: Final = 4096
 
 
 class Log:
-    """An in-memory view of a durable log."""
+    """The in-memory view of a durable log. Owned by `Core`."""
 
     def __init__(
         self,
-        anchor: LogId,
-        tail: LogId,
+        last_pruned: LogId,
+        last: LogId,
         term_starts: Sequence[tuple[int, int]],
-        newest: Sequence[Entry[Any]],
+        recent_entries: Sequence[Entry[Any]],
         *,
         keep_entries: int,
         keep_bytes: int,
     ) -> None:
-        self.last_pruned = anchor
-        self.last = tail
-        self.stable = tail.index
-        self.handed = tail.index
-        self.last_time_ms = newest[-1].time_ms if newest else 0
+        self.last_pruned = last_pruned
+        self.last = last
+        self.stable = last.index
+        self.submitted = last.index
+        self.last_time_ms = recent_entries[-1].time_ms if recent_entries else 0
         self._keep_entries = keep_entries
         self._keep_bytes = keep_bytes
         self._start_indices = [index for index, _ in term_starts]
         self._start_terms = [term for _, term in term_starts]
-        self._tail: list[Entry[Any]] = list(newest)
-        #: Sealed bytes up to the end of each entry of the tail, counted from where ``_dropped`` is.
-        self._ends = list(accumulate(len(entry.sealed) for entry in newest))
+        self._tail: list[Entry[Any]] = list(recent_entries)
+        #: The cumulative encoded size up to each entry of the tail. ``_dropped`` is the size before
+        #: the first.
+        self._ends = list(accumulate(len(entry.sealed) for entry in recent_entries))
         self._dropped = 0
-        # The pending batch: what the next write will carry.
+        # The pending batch, which the next write takes.
         self._reset_to: LogId | None = None
         self._truncate_from: int | None = None
-        self._first_pending: int = tail.index + 1
-        self._flight_last: int | None = None
+        self._first_pending: int = last.index + 1
+        self._in_flight_last: int | None = None
 
     # -- reading ------------------------------------------------------------------------------------
 
@@ -81,7 +84,10 @@ class Log:
         return Cursor(self.last.term, self.last.index)
 
     def term_at(self, index: int) -> int | None:
-        """The term of an entry or of the anchor; 0 for index 0; None for what is gone or not there."""
+        """Return the term at an index; 0 for index 0, and None for an index outside the log.
+
+        The last pruned index counts as inside.
+        """
         if index == self.last_pruned.index:
             return self.last_pruned.term
         if index == 0:
@@ -91,20 +97,20 @@ class Log:
         at = bisect_right(self._start_indices, index) - 1
         return self._start_terms[at] if at >= 0 else None
 
-    def first_of_term_at(self, index: int) -> int:
-        """The first index of the run of equal terms that ``index`` is in."""
+    def term_start(self, index: int) -> int:
+        """Return the first index of the term that ``index`` belongs to."""
         at = bisect_right(self._start_indices, index) - 1
         return self._start_indices[at] if at >= 0 else self.last_pruned.index + 1
 
-    def last_of_terms_up_to(self, term: int) -> int:
-        """The last index whose term is at most ``term``; where a conflict may end (thesis §3.5)."""
+    def last_index_up_to_term(self, term: int) -> int:
+        """Return the last index whose term is at most ``term``."""
         at = bisect_right(self._start_terms, term)
         if at < len(self._start_indices):
             return self._start_indices[at] - 1
         return self.last.index
 
     def checksum_at(self, index: int) -> int | None:
-        """The chain value at an index, where memory holds it."""
+        """Return the checksum of the entry at an index; None if it is not in memory."""
         if index == self.last.index:
             return self.last.checksum
         if index == self.last_pruned.index:
@@ -113,14 +119,14 @@ class Log:
         return entry.checksum if entry is not None else None
 
     def entry(self, index: int) -> Entry[Any] | None:
-        """One entry, if it is in the tail."""
+        """Return the entry at an index; None if it is not in memory."""
         if not self._tail:
             return None
         at = index - self._tail[0].index
         return self._tail[at] if 0 <= at < len(self._tail) else None
 
     def entries(self, first: int, last: int) -> list[Entry[Any]] | None:
-        """The entries from ``first`` to ``last``; None when not all of them are in the tail."""
+        """Return the entries from ``first`` to ``last``; None unless all of them are in memory."""
         if last < first:
             return []
         if not self._tail or first < self._tail[0].index or last > self.last.index:
@@ -128,9 +134,8 @@ class Log:
         start = first - self._tail[0].index
         return self._tail[start : start + last - first + 1]
 
-    def run(self, first: int, limit: int) -> list[Entry[Any]] | None:
-        """Entries from ``first`` on, at most ``limit`` bytes but at least one; None when it is not in
-        the tail."""
+    def entries_from(self, first: int, limit: int) -> list[Entry[Any]] | None:
+        """Return at least one entry from ``first`` on, up to ``limit`` bytes; None if it is not in memory."""
         if not self._tail or first < self._tail[0].index:
             return None
         start = first - self._tail[0].index
@@ -141,7 +146,7 @@ class Log:
     # -- changing -----------------------------------------------------------------------------------
 
     def append(self, entries: Sequence[Entry[Any]]) -> None:
-        """Adds entries that continue the last one."""
+        """Append entries that directly follow the last one."""
         if not entries:
             return
         first = entries[0]
@@ -158,13 +163,13 @@ class Log:
         end = entries[-1]
         self.last = LogId(end.term, end.index, end.checksum)
         self.last_time_ms = max(self.last_time_ms, end.time_ms)
-        self._trim()
+        self._evict()
 
-    def truncate(self, at: int, before: LogId) -> None:
-        """Removes every entry from ``at`` on; ``before`` is the entry that then ends the log."""
+    def truncate(self, at: int, new_last: LogId) -> None:
+        """Remove all entries from index ``at`` on. ``new_last`` is the entry that then ends the log."""
         if at > self.last.index:
             return
-        if at <= self.last_pruned.index or before.index != at - 1:
+        if at <= self.last_pruned.index or new_last.index != at - 1:
             raise InternalError(f"cannot truncate at {at} a log that begins at {self.last_pruned}")
         while self._start_indices and self._start_indices[-1] >= at:
             self._start_indices.pop()
@@ -174,78 +179,81 @@ class Log:
             del self._tail[keep:], self._ends[keep:]
             if not keep:
                 self._dropped = 0
-        self.last = before
+        self.last = new_last
         if self._tail:
-            # Without a tail the time of what was removed stands in: the entry before is no later.
+            # With an empty tail, the time of the removed entries is kept. It is an upper bound.
             self.last_time_ms = self._tail[-1].time_ms
-        if at <= self.handed:
+        if at <= self.submitted:
             self._truncate_from = min(at, self._truncate_from or at)
-            self.handed = at - 1
-        if self._flight_last is not None:
-            self._flight_last = min(self._flight_last, at - 1)
+            self.submitted = at - 1
+        if self._in_flight_last is not None:
+            self._in_flight_last = min(self._in_flight_last, at - 1)
         self.stable = min(self.stable, at - 1)
         self._first_pending = min(self._first_pending, at)
 
-    def discard_damaged(self) -> None:
-        """Asks the next write to remove whatever the disk holds beyond the entries that it was given."""
-        at = self.handed + 1
+    def discard_corrupt_tail(self) -> None:
+        """Make the next write remove everything that the store has after the submitted entries."""
+        at = self.submitted + 1
         self._truncate_from = min(at, self._truncate_from or at)
 
-    def reset(self, anchor: LogId) -> None:
-        """Drops everything; the log continues after ``anchor``."""
-        self.last_pruned = self.last = anchor
-        self.stable = self.handed = anchor.index
+    def reset(self, last_pruned: LogId) -> None:
+        """Remove all entries. The log continues after ``last_pruned``."""
+        self.last_pruned = self.last = last_pruned
+        self.stable = self.submitted = last_pruned.index
         self.last_time_ms = 0
         self._start_indices.clear()
         self._start_terms.clear()
         self._tail.clear()
         self._ends.clear()
         self._dropped = 0
-        self._reset_to = anchor
+        self._reset_to = last_pruned
         self._truncate_from = None
-        self._first_pending = anchor.index + 1
-        if self._flight_last is not None:
-            self._flight_last = anchor.index
+        self._first_pending = last_pruned.index + 1
+        if self._in_flight_last is not None:
+            self._in_flight_last = last_pruned.index
 
-    # -- the disk -----------------------------------------------------------------------------------
+    # -- writing
+    # ------------------------------------------------------------------------------------
 
     @property
     def has_pending(self) -> bool:
-        """Whether a write would have anything to carry."""
+        """Whether there are changes that no write has taken yet."""
         return (
             self._reset_to is not None
             or self._truncate_from is not None
             or self.last.index >= self._first_pending
         )
 
-    def take(self, limit: int) -> tuple[LogId | None, int | None, list[Entry[Any]]]:
-        """What the next write carries: a reset, a truncation, and up to ``limit`` bytes of entries.
+    def take_pending(self, limit: int) -> tuple[LogId | None, int | None, list[Entry[Any]]]:
+        """Return the next write's reset, truncation, and up to ``limit`` bytes of entries.
 
-        The caller must report the write's completion to `settle` before it takes the next.
+        Call `mark_stable` when that write completes, before taking the next one.
         """
         entries: list[Entry[Any]] = []
         if self.last.index >= self._first_pending:
-            found = self.run(self._first_pending, limit)
-            if found is None:
-                raise InternalError(f"unwritten entry {self._first_pending} left memory")
-            entries = found
+            batch = self.entries_from(self._first_pending, limit)
+            if batch is None:
+                raise InternalError(
+                    f"entry {self._first_pending} was evicted before it was written"
+                )
+            entries = batch
         reset_to, truncate_from = self._reset_to, self._truncate_from
         self._reset_to = self._truncate_from = None
         if entries:
-            self.handed = entries[-1].index
-            self._first_pending = self.handed + 1
-        self._flight_last = self.handed
+            self.submitted = entries[-1].index
+            self._first_pending = self.submitted + 1
+        self._in_flight_last = self.submitted
         return reset_to, truncate_from, entries
 
-    def settle(self) -> None:
-        """The write that was taken is durable."""
-        if self._flight_last is not None:
-            self.stable = max(self.stable, self._flight_last)
-            self._flight_last = None
-        self._trim()
+    def mark_stable(self) -> None:
+        """Record that the write in flight is durable."""
+        if self._in_flight_last is not None:
+            self.stable = max(self.stable, self._in_flight_last)
+            self._in_flight_last = None
+        self._evict()
 
-    def _trim(self) -> None:
-        """Forgets old entries that are durable: a quarter of the tail, in steps that take no time."""
+    def _evict(self) -> None:
+        """Evict old durable entries, down to three quarters of the limits, in bounded steps."""
         if not self._tail:
             return
         count, size = len(self._tail), self._ends[-1] - self._dropped
@@ -254,7 +262,7 @@ class Log:
         too_many = count - self._keep_entries * 3 // 4
         too_large = bisect_left(self._ends, self._ends[-1] - self._keep_bytes * 3 // 4) + 1
         durable = self.stable - self._tail[0].index + 1
-        drop = min(max(too_many, too_large), durable, count - 1, _TRIMMED_AT_ONCE)
+        drop = min(max(too_many, too_large), durable, count - 1, _MAX_EVICTED)
         if drop > 0:
             self._dropped = self._ends[drop - 1]
             del self._tail[:drop], self._ends[:drop]

@@ -1,8 +1,8 @@
-"""The few entries of a log that decide what the log means, found without reading it.
+"""The positions of the entries that control a log's meaning, available without reading the log.
 
 A configuration, ``BOOTSTRAPPED``, the first command and ``ABANDON`` take effect when they are appended and
-cease when they are truncated. Their indices are kept in the hard state, so that opening a log of any
-length reads two entries and scans none.
+lose it when they are truncated. Their indices are kept in the hard state. Opening a log of any length
+therefore reads two configuration entries and scans nothing.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.membership import Configuration, configuration_codec
 
-__all__ = ["LogSummary"]
+__all__ = ["LogSummary", "SummaryIndices"]
 
 
-class _Named(NamedTuple):
-    """The part of a `HardState` that names entries."""
+class SummaryIndices(NamedTuple):
+    """The fields of a `HardState` that refer to entries."""
 
     configs: tuple[int, ...] = ()
     bootstrapped: int = 0
@@ -28,16 +28,15 @@ class _Named(NamedTuple):
 
 
 class LogSummary:
-    """Where they stand; 0 means nowhere.
+    """The indices of the control entries; 0 means that there is none. Owned by `Core`.
 
     Attributes:
-        configs: the two newest durable configurations, oldest first, and any that are not durable yet.
-        founded: index of the ``BOOTSTRAPPED`` entry.
-        first_command: index of the first ``COMMAND`` entry.
-        dissolve: index of the ``ABANDON`` entry.
-        damaged: what the store named when this replica started with a damaged tail. What stands there is not
-            in force, yet the store goes on to name it: else the next start would take the older voters for
-            those who decided about the tail.
+        configs: The two newest durable configurations and all that are not durable yet, oldest first.
+        bootstrapped: The index of the ``BOOTSTRAPPED`` entry.
+        first_command: The index of the first ``COMMAND`` entry.
+        abandon: The index of the ``ABANDON`` entry.
+        corrupt: The control entries in a suspect tail. They are not in effect, but the hard state keeps
+            their indices. Otherwise the next start would assume that the older voters decided on the tail.
     """
 
     def __init__(self) -> None:
@@ -45,33 +44,29 @@ class LogSummary:
         self.bootstrapped = 0
         self.first_command = 0
         self.abandon = 0
-        self.damaged = _Named()
+        self.corrupt = SummaryIndices()
 
     @classmethod
     def recover(
-        cls, hard: HardState, configurations: Sequence[tuple[int, Configuration]], end: int
+        cls, hard: HardState, configurations: Sequence[tuple[int, Configuration]], last_index: int
     ) -> LogSummary:
-        """As a store of which ``end`` is the last good entry remembers them.
-
-        What stands in a damaged tail is not in force until a leader supplies it again.
-        """
-        marks = cls()
-        marks.configs = sorted(configurations, key=lambda pair: pair[0])
-        marks.bootstrapped = hard.bootstrapped if hard.bootstrapped <= end else 0
-        marks.first_command = hard.first_command if hard.first_command <= end else 0
-        marks.abandon = hard.abandon if hard.abandon <= end else 0
-        marks.damaged = _Named(
-            tuple(index for index in hard.configs if index > end),
-            *(
-                index if index > end else 0
-                for index in (hard.bootstrapped, hard.first_command, hard.abandon)
-            ),
+        """Return the summary of a store whose last readable entry is at ``last_index``."""
+        summary = cls()
+        summary.configs = sorted(configurations, key=lambda pair: pair[0])
+        summary.bootstrapped = _up_to(last_index, hard.bootstrapped)
+        summary.first_command = _up_to(last_index, hard.first_command)
+        summary.abandon = _up_to(last_index, hard.abandon)
+        summary.corrupt = SummaryIndices(
+            configs=tuple(index for index in hard.configs if index > last_index),
+            bootstrapped=_after(last_index, hard.bootstrapped),
+            first_command=_after(last_index, hard.first_command),
+            abandon=_after(last_index, hard.abandon),
         )
-        return marks
+        return summary
 
-    def forget_damaged(self) -> None:
-        """Nothing that the store named in a damaged tail matters any more."""
-        self.damaged = _Named()
+    def forget_corrupt(self) -> None:
+        """Forget the control entries of a suspect tail that was repaired or discarded."""
+        self.corrupt = SummaryIndices()
 
     @property
     def configuration(self) -> Configuration:
@@ -83,19 +78,19 @@ class LogSummary:
 
     @property
     def previous_configuration(self) -> Configuration:
-        """The one before the newest, which decided about what stands between them; of nobody without one."""
+        """The configuration before the newest one; empty if there is none."""
         return self.configs[-2][1] if len(self.configs) > 1 else Configuration()
 
-    def note(self, entry: Entry[Any], stable: int) -> bool:
-        """Sees an entry that was appended; tells whether it is one of these."""
+    def record(self, entry: Entry[Any], stable: int) -> bool:
+        """Record an appended entry. Return True if it changed the summary."""
         if entry.kind is EntryKind.COMMAND:
             if self.first_command:
                 return False
             self.first_command = entry.index
         elif entry.kind is EntryKind.CONFIG:
             durable = [pair for pair in self.configs if pair[0] <= stable][-2:]
-            others = [pair for pair in self.configs if pair[0] > stable]
-            self.configs = [*durable, *others, (entry.index, _decode(entry))]
+            unstable = [pair for pair in self.configs if pair[0] > stable]
+            self.configs = [*durable, *unstable, (entry.index, _decode(entry))]
         elif entry.kind is EntryKind.BOOTSTRAPPED:
             self.bootstrapped = entry.index
         elif entry.kind is EntryKind.ABANDON:
@@ -105,31 +100,39 @@ class LogSummary:
         return True
 
     def truncate(self, at: int) -> None:
-        """Everything from ``at`` on is gone."""
+        """Forget the entries from index ``at`` on."""
         while len(self.configs) > 1 and self.configs[-1][0] >= at:
             self.configs.pop()
-        self.bootstrapped = self.bootstrapped if self.bootstrapped < at else 0
-        self.first_command = self.first_command if self.first_command < at else 0
-        self.abandon = self.abandon if self.abandon < at else 0
+        self.bootstrapped = _up_to(at - 1, self.bootstrapped)
+        self.first_command = _up_to(at - 1, self.first_command)
+        self.abandon = _up_to(at - 1, self.abandon)
 
-    def durable(self, written: int) -> _Named:
-        """What a store whose entries up to ``written`` are good has to name."""
+    def indices_to_persist(self, written: int) -> SummaryIndices:
+        """Return the indices for the hard state of a store that is readable up to ``written``."""
 
-        def name(index: int, damaged: int) -> int:
-            return index if 0 < index <= written else damaged if damaged > written else 0
+        def choose(index: int, corrupt_index: int) -> int:
+            return _up_to(written, index) or _after(written, corrupt_index)
 
-        damaged = self.damaged
-        good = [index for index, _ in self.configs if index <= written][-2:]
-        return _Named(
-            configs=(*good, *[index for index in damaged.configs if index > written]),
-            bootstrapped=name(self.bootstrapped, damaged.bootstrapped),
-            first_command=name(self.first_command, damaged.first_command),
-            abandon=name(self.abandon, damaged.abandon),
+        corrupt = self.corrupt
+        readable = [index for index, _ in self.configs if index <= written][-2:]
+        return SummaryIndices(
+            configs=(*readable, *[index for index in corrupt.configs if index > written]),
+            bootstrapped=choose(self.bootstrapped, corrupt.bootstrapped),
+            first_command=choose(self.first_command, corrupt.first_command),
+            abandon=choose(self.abandon, corrupt.abandon),
         )
+
+
+def _up_to(limit: int, index: int) -> int:
+    return index if index <= limit else 0
+
+
+def _after(limit: int, index: int) -> int:
+    return index if index > limit else 0
 
 
 def _decode(entry: Entry[Any]) -> Configuration:
     try:
         return configuration_codec.decode(entry.payload)
     except CodecError as error:
-        raise InternalError(f"{entry} was sealed but holds no configuration") from error
+        raise InternalError(f"{entry} has a valid checksum but no valid configuration") from error

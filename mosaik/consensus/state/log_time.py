@@ -61,7 +61,7 @@ class LogClock:
         self._wrong = False
 
     def tick(self, now: float, wall_ms: int) -> None:
-        """Advances log time to the beginning of a step."""
+        """Advance log time to the start of a step."""
         elapsed_ms = (now - self._now) * 1000
         self._now, self._wall_ms = now, wall_ms
         if self._ms is None:
@@ -69,34 +69,34 @@ class LogClock:
         self._ms += elapsed_ms
         offset = wall_ms - self._ms
         if -SLEW_LIMIT_MS <= offset <= TOLERANCE_MS:
-            most = elapsed_ms * _SLEW
-            self._ms += max(-most, min(offset, most))
+            max_slew = elapsed_ms * _SLEW
+            self._ms += max(-max_slew, min(offset, max_slew))
 
     def read(self, last_entry_ms: int) -> int:
-        """The timestamp for an entry that follows one of ``last_entry_ms``."""
+        """Return the timestamp for an entry that follows one with ``last_entry_ms``."""
         if self._ms is None or -_NOISE_MS <= self._wall_ms - self._ms <= TOLERANCE_MS:
             return max(self._wall_ms, last_entry_ms)
         return max(int(self._ms), last_entry_ms)
 
     def follow(self, leader_ms: int, *, first: bool) -> None:
-        """Takes over the log time in a leader's message; 0 means that it sent none.
+        """Adopt the log time in a leader's message; 0 means that it sent none.
 
         Args:
-            first: it is this leader's first message. Later ones only move the clock forward, since a message
-                may have been delayed.
+            first: This is the leader's first message. Later ones only move the clock forward,
+                because a message may have been delayed.
         """
         self._ahead_since = float("inf")
         if leader_ms:
             self._ms = leader_ms if first or self._ms is None else max(self._ms, leader_ms)
 
-    def note_wall_clock(self, voter: Replica, wall_ms: int) -> None:
-        """Records a voter's wall clock. One that reports none (0) counts as agreeing with this replica."""
+    def record_wall_clock(self, voter: Replica, wall_ms: int) -> None:
+        """Record a voter's wall clock. A voter that reports none (0) counts as agreeing with this replica."""
         if voter not in self._reports:
             self._reports = self._recent_reports()
         self._reports[voter] = (wall_ms or self._wall_ms, self._now)
 
-    def take_office(self, me: Replica, voters: Collection[Replica], last_entry_ms: int) -> None:
-        """Sets the clock of a new leader, whose log ends with an entry of ``last_entry_ms``."""
+    def on_elected(self, me: Replica, voters: Collection[Replica], last_entry_ms: int) -> None:
+        """Set the clock of a new leader whose last entry has the timestamp ``last_entry_ms``."""
         self._ahead_since = float("inf")
         if self._ms is None:
             # The votes that bootstrap a group carry no clocks.
@@ -104,10 +104,10 @@ class LogClock:
         self._ms = max(self._ms, last_entry_ms)
 
     def step_forward(self, me: Replica, voters: Collection[Replica]) -> str | None:
-        """Moves a leader's log time to the wall clock if a majority has been ahead for long enough.
+        """Step a leader's log time to the wall clock if a majority has been ahead for long enough.
 
         Returns:
-            What to log, if it did.
+            A message to log, if it stepped.
         """
         assert self._ms is not None
         ahead = self._majority_ms(me, voters) - self._ms
@@ -120,12 +120,14 @@ class LogClock:
         self._ms += ahead
         self._offset_ms, self._ahead_since = self._wall_ms - self._ms, float("inf")
         return (
-            f"log time steps forward by {_span(ahead)}: the wall clocks of a majority of the voters have "
-            f"been ahead of it for {STEP_AFTER:g} s"
+            f"log time steps forward by {_duration(ahead)}: the wall clocks of a majority of the voters "
+            f"have been ahead of it for {STEP_AFTER:g} s"
         )
 
     def check(self) -> str | None:
-        """What to log if the wall clock has jumped or drifted away from log time since the last call."""
+        """Return a message to log if the wall clock has jumped or drifted from log time since the last
+        call.
+        """
         if self._ms is None:
             return None
         offset = self._wall_ms - self._ms
@@ -139,8 +141,9 @@ class LogClock:
         if self._wrong and not jumped:
             return None
         self._wrong = True
+        direction = "ahead of" if offset > 0 else "behind"
         return (
-            f"this node's wall clock is {_span(offset)} {'ahead of' if offset > 0 else 'behind'} log time. "
+            f"this node's wall clock is {_duration(offset)} {direction} log time. "
             "Log time keeps advancing by elapsed time; check the clocks of all nodes"
         )
 
@@ -149,7 +152,7 @@ class LogClock:
         return {voter: report for voter, report in self._reports.items() if report[1] >= since}
 
     def _majority_ms(self, me: Replica, voters: Collection[Replica]) -> int:
-        """The latest time that this replica's and a majority's wall clocks have reached; 0 if unknown."""
+        """Return the latest time that both this replica and a majority have reached; 0 if unknown."""
         clocks = {
             voter: wall_ms + int((self._now - reported) * 1000)
             for voter, (wall_ms, reported) in self._recent_reports().items()
@@ -157,7 +160,7 @@ class LogClock:
         return min(self._wall_ms, committed_index(voters, {**clocks, me: self._wall_ms}))
 
 
-def _span(ms: float) -> str:
+def _duration(ms: float) -> str:
     seconds = abs(ms) / 1000
     if seconds >= 86400:
         return f"{seconds / 86400:.1f} days"

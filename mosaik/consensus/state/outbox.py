@@ -1,11 +1,13 @@
-"""What may be said, and when: messages wait for the write that they rest on.
+"""Holds outgoing messages until the hard state that they depend on is durable.
 
 Theory of operation
 -------------------
-Writes are numbered. `Outbox.mark` stamps a change of the hard state with the number of the write that
-will carry it; from then on every message waits for that write, so that messages also keep their order.
-A message that had to wait is dropped if its *context* (term, history and life) has passed meanwhile: an
-acknowledgement that outlived its term would vouch for entries that a new leader has replaced.
+Writes have sequence numbers. When the hard state changes, the outbox notes the number of the write
+that will carry the change. All later messages wait for that write, which also keeps them in order.
+
+A message that had to wait is dropped if the term, the cluster or the incarnation has changed in the
+meantime. An acknowledgement from an earlier term would otherwise cover entries that a new leader
+has replaced.
 """
 
 from __future__ import annotations
@@ -18,70 +20,72 @@ import msgspec
 from mosaik.consensus.effects import Outgoing
 from mosaik.errors import InternalError
 
-__all__ = ["Context", "Outbox"]
+__all__ = ["SendContext", "Outbox"]
 
-#: Messages that wait for a write. A full disk may keep them for hours, so the oldest make room: links may
-#: lose messages too, and whatever matters is said again.
-_MOST_HELD: Final = 4096
+#: The maximum number of held messages. A full disk can block them for hours, so the oldest are
+#: dropped. That is safe: the network may lose messages too, and all important ones are resent.
+_MAX_HELD: Final = 4096
 
 
-class Context(NamedTuple):
-    """When and as whom a message is spoken."""
+class SendContext(NamedTuple):
+    """The sender's state when a message was created."""
 
     term: int
     cluster_id: bytes
     incarnation: int
 
 
-class _Held(msgspec.Struct, gc=False):
+class _HeldMessage(msgspec.Struct, gc=False):
     sequence: int
-    context: Context
+    context: SendContext
     outgoing: Outgoing
 
 
 class Outbox:
-    """Numbers writes, and holds messages back until what they rest on is durable."""
+    """The sequence numbers of writes, and the messages that wait for them. Owned by `Core`."""
 
     def __init__(self) -> None:
         self._next = 1
         self._in_flight: int | None = None
         self._durable = 0
-        self._needed = 0
-        self._held: deque[_Held] = deque(maxlen=_MOST_HELD)
+        self._required = 0
+        self._held: deque[_HeldMessage] = deque(maxlen=_MAX_HELD)
 
     @property
-    def busy(self) -> bool:
-        """Whether a write is under way."""
+    def is_writing(self) -> bool:
+        """Whether a write is in flight."""
         return self._in_flight is not None
 
-    def mark(self) -> None:
-        """The hard state changed: what is said from now on waits for the next write."""
-        self._needed = self._next
+    def hold_for_next_write(self) -> None:
+        """Hold all later messages until the next write is durable."""
+        self._required = self._next
 
-    def post(self, outgoing: Outgoing, context: Context, ready: list[Outgoing]) -> None:
-        """Adds a message to ``ready``, or holds it back."""
-        if self._needed <= self._durable:
+    def post(self, outgoing: Outgoing, context: SendContext, ready: list[Outgoing]) -> None:
+        """Add a message to ``ready``, or hold it."""
+        if self._required <= self._durable:
             ready.append(outgoing)
         else:
-            self._held.append(_Held(self._needed, context, outgoing))
+            self._held.append(_HeldMessage(self._required, context, outgoing))
 
-    def begin(self) -> int:
-        """A write starts; returns its number."""
+    def begin_write(self) -> int:
+        """Record the start of a write, and return its sequence number."""
         if self._in_flight is not None:
-            raise InternalError(f"write {self._in_flight} is still under way")
+            raise InternalError(f"write {self._in_flight} is still in flight")
         self._in_flight = self._next
         self._next += 1
         return self._in_flight
 
-    def complete(self, sequence: int, context: Context, ready: list[Outgoing]) -> None:
-        """A write is durable: what waited for it goes, unless its context has passed."""
+    def complete_write(self, sequence: int, context: SendContext, ready: list[Outgoing]) -> None:
+        """Record that a write is durable, and release the messages that waited for it and are still
+        current.
+        """
         if sequence != self._in_flight:
-            raise InternalError(f"write {sequence} was reported; in flight is {self._in_flight}")
+            raise InternalError(f"write {sequence} completed, but {self._in_flight} is in flight")
         self._in_flight = None
         self._durable = sequence
-        waiting, self._held = self._held, deque(maxlen=_MOST_HELD)
-        for held in waiting:
-            if held.sequence > sequence:
-                self._held.append(held)
-            elif held.context == context:
-                ready.append(held.outgoing)
+        waiting, self._held = self._held, deque(maxlen=_MAX_HELD)
+        for message in waiting:
+            if message.sequence > sequence:
+                self._held.append(message)
+            elif message.context == context:
+                ready.append(message.outgoing)

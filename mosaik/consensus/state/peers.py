@@ -1,53 +1,53 @@
-"""What a replica knows of a peer that it can speak to."""
+"""What a replica knows about each bonded peer."""
 
 from __future__ import annotations
 
-import msgspec
+from dataclasses import dataclass, field
 
 from mosaik.consensus.messages import Status
 from mosaik.primitives.membership import Replica
 
-__all__ = ["Loss", "Neighbour"]
+__all__ = ["PeerState", "RollbackSuspicion"]
 
 
-class Loss(msgspec.Struct):
-    """A majority of volatile voters is gone, as far as this replica knows.
-
-    Attributes:
-        gone: the members that are.
-        nonce: under which every neighbour was asked what it holds since.
-        due: when it is judged next; a monotonic time in seconds.
-    """
-
-    gone: frozenset[Replica]
-    nonce: int
-    due: float
-
-
-class Neighbour(msgspec.Struct):
-    """A bonded peer.
+@dataclass(slots=True)
+class RollbackSuspicion:
+    """Whether a peer's store seems to have been rolled back. Owned by `faults.rollback`.
 
     Attributes:
-        status: what it last said of itself; None until it has.
-        replica: who said it.
-        history: the history it named.
-        doubtful: its store shows less than it once acknowledged.
-        reported: that this is so, by its own account, was said.
-        echo: the last nonce of ours that its status answered.
-        heard: when it last said what it is; before that, when the bond was made.
+        active: The peer's last status shows less than the peer once acknowledged.
+        reported: The peer has confirmed the rollback, and the event was reported.
     """
 
+    active: bool = False
+    reported: bool = False
+
+
+@dataclass(slots=True)
+class PeerState:
+    """A bonded peer. Owned by `Core`, and discarded with the bond.
+
+    Attributes:
+        status_at: When the last status arrived; before that, when the bond was made.
+        status: The peer's last status; None until one arrives.
+        replica: The replica that sent that status.
+        cluster_id: The cluster id in its envelope.
+        echo: The last nonce of this replica that a status of the peer has echoed.
+    """
+
+    status_at: float
     status: Status | None = None
     replica: Replica | None = None
     cluster_id: bytes = b""
-    doubtful: bool = False
-    reported: bool = False
     echo: int = 0
-    heard: float = 0.0
+    suspicion: RollbackSuspicion = field(default_factory=RollbackSuspicion)
 
-    def replaces(self, replica: Replica) -> bool:
-        """Whether this peer came back as somebody newer than that. An old status may come late."""
-        now = self.replica
-        return now is not None and (
-            now.store != replica.store or now.incarnation > replica.incarnation
+    def supersedes(self, replica: Replica) -> bool:
+        """Return True if the peer now has another store, or a later incarnation, than ``replica``.
+
+        An earlier incarnation does not count, because an old status may arrive late.
+        """
+        current = self.replica
+        return current is not None and (
+            current.store != replica.store or current.incarnation > replica.incarnation
         )

@@ -1,112 +1,106 @@
-"""What a leader knows about one member: how far its log agrees, and what is under way to it.
+"""The leader's view of one member's log, modelled on etcd's ``Progress``.
 
-A follower is *probed*, one message at a time, until it confirms where its log joins ours; then entries
-are *streamed* to it, a window of messages ahead of their acknowledgements.
+A member starts in the *probe* state: the leader sends one message at a time until it finds where the two
+logs match. In the *replicate* state the leader pipelines a window of messages (thesis §10.2.2).
 """
 
 from __future__ import annotations
 
 from collections import deque
-
-import msgspec
+from dataclasses import dataclass, field
 
 from mosaik.primitives.hard_state import LogId
-from mosaik.primitives.membership import Replica
 
-__all__ = ["Progress", "Removal"]
-
-
-class Removal(msgspec.Struct):
-    """A replica is to go, or was found to be none of the members when that was asked.
-
-    Attributes:
-        waiters: who wants to hear of it: tokens of ours, or other members. Empty if the leader itself decided
-            to replace a voter that said goodbye.
-        proof: index of a no-op that the leader appends for it, 0 before. Who stores that is alive, keeps up
-            and has a disk that takes something. Its commit shows that the leader still led, and that nobody
-            else has let the replica in again.
-    """
-
-    waiters: list[int | Replica]
-    proof: int = 0
+__all__ = ["CatchUp", "Progress"]
 
 
-class Progress(msgspec.Struct):
-    """One member, in the eyes of its leader.
+@dataclass(slots=True)
+class CatchUp:
+    """How close a learner is to promotion. Owned by `membership.reconfigure`.
 
     Attributes:
-        next: index of the next entry to send.
-        match: highest index known to be durable there, and equal.
-        streaming: entries are sent ahead of acknowledgements.
-        outstanding: the last index of each unacknowledged message, ascending, and its bytes of entries.
-        under_way: all those bytes.
-        probing: a probe is under way, and nothing has been answered since.
-        probed: the last entry that a probe carried, and its bytes of entries; zeros without.
-        fetching: first index of entries awaited from our own store; 0 without.
-        joint: the entry before ``next`` where memory does not hold it any more, once it was fetched.
-        heard: when it last answered in this term.
-        confirmed: the newest round it answered.
-        caught_up: heartbeats in a row at which it held what our log ended with one earlier.
-        sent_commit: the commit index that it was last told.
-        uncounted: its tail was damaged in this term, so that its copies may not count before another begins.
-        successor: a voter that said goodbye is removed so that this learner can take its place.
+        heartbeats: The number of consecutive heartbeats at which the member was caught up.
+        is_successor: A voter that said goodbye is being removed so that this learner can replace it.
     """
 
-    next: int
-    heard: float
-    match: int = 0
-    streaming: bool = False
-    outstanding: deque[tuple[int, int]] = msgspec.field(default_factory=deque[tuple[int, int]])
-    under_way: int = 0
-    probing: bool = False
-    probed: tuple[int, int] = (0, 0)
-    fetching: int = 0
-    joint: LogId | None = None
-    confirmed: int = 0
-    caught_up: int = 0
+    heartbeats: int = 0
+    is_successor: bool = False
+
+
+@dataclass(slots=True)
+class Progress:
+    """The replication progress of one member. Owned by `raft.leader`.
+
+    Attributes:
+        next_index: The index of the next entry to send.
+        last_heard: When the member last replied in this term; at first, when tracking began.
+        match_index: The highest index known to be durable on the member and equal to the leader's.
+        replicating: True in the replicate state, False in the probe state.
+        inflights: The last index and the entry bytes of each unacknowledged message, oldest first.
+        inflight_bytes: The sum of those bytes.
+        probe_sent: A probe with entries is in flight.
+        last_probe: The last index and the entry bytes of that probe; zeros if there is none.
+        fetch_index: The first index being fetched from the leader's store for this member; 0 if none.
+        fetched_prev: The entry before ``next_index``, if it had to be fetched from the store.
+        acked_round: The newest round that the member has acknowledged.
+        sent_commit: The commit index that the member can derive from the last message.
+        needs_new_term: The member has a suspect tail that only an entry of a later term can clear.
+    """
+
+    next_index: int
+    last_heard: float
+    match_index: int = 0
+    replicating: bool = False
+    inflights: deque[tuple[int, int]] = field(default_factory=deque[tuple[int, int]])
+    inflight_bytes: int = 0
+    probe_sent: bool = False
+    last_probe: tuple[int, int] = (0, 0)
+    fetch_index: int = 0
+    fetched_prev: LogId | None = None
+    acked_round: int = 0
     sent_commit: int = 0
-    uncounted: bool = False
-    successor: bool = False
+    needs_new_term: bool = False
+    catch_up: CatchUp = field(default_factory=CatchUp)
 
-    def probe(self, following: int) -> None:
-        """Starts over at ``following``: its log and ours have to be compared again."""
-        self.next = following
-        self.streaming = False
-        self.probing = False
-        self.probed = (0, 0)
-        self.outstanding.clear()
-        self.under_way = 0
+    def become_probe(self, next_index: int) -> None:
+        """Enter the probe state at ``next_index``, and forget all messages in flight."""
+        self.next_index = next_index
+        self.replicating = False
+        self.probe_sent = False
+        self.last_probe = (0, 0)
+        self.inflights.clear()
+        self.inflight_bytes = 0
 
-    def sent(self, last: int, size: int) -> bool:
-        """Entries up to ``last`` are under way; tells whether more may follow before they are answered."""
-        if not self.streaming:
-            self.probing = True
-            self.probed = (last, size)
+    def record_sent(self, last_index: int, size: int) -> bool:
+        """Record a message with entries. Return True if another may follow without waiting for a reply."""
+        if not self.replicating:
+            self.probe_sent = True
+            self.last_probe = (last_index, size)
             return False
-        self.next = last + 1
-        self._await(last, size)
+        self.next_index = last_index + 1
+        self._add_inflight(last_index, size)
         return True
 
-    def _await(self, last: int, size: int) -> None:
-        self.outstanding.append((last, size))
-        self.under_way += size
+    def _add_inflight(self, last_index: int, size: int) -> None:
+        self.inflights.append((last_index, size))
+        self.inflight_bytes += size
 
-    def acknowledge(self, match: int, *, counted: bool) -> bool:
-        """It holds everything up to ``match``; tells whether that is news.
+    def acknowledge(self, match_index: int, *, counted: bool) -> bool:
+        """Record a successful reply. Return True if the match index advanced.
 
-        What does not count towards a majority makes room in the window all the same.
+        A reply that does not count towards a quorum still frees space in the window.
         """
-        while self.outstanding and self.outstanding[0][0] <= match:
-            self.under_way -= self.outstanding.popleft()[1]
-        news = counted and match > self.match
-        if counted:
-            self.match = max(self.match, match)
-        if not self.streaming:
-            # The logs join, so what the probe carried is there, though perhaps not durable yet.
-            self.streaming = True
-            last, size = self.probed
-            self.next = max(self.next, match + 1, last + 1)
-            if last > match:
-                self._await(last, size)
-        self.probing = False
-        return news
+        while self.inflights and self.inflights[0][0] <= match_index:
+            self.inflight_bytes -= self.inflights.popleft()[1]
+        advanced = counted and match_index > self.match_index
+        if advanced:
+            self.match_index = match_index
+        if not self.replicating:
+            # The logs match, so the member has the probe's entries, though perhaps not durably yet.
+            self.replicating = True
+            last_index, size = self.last_probe
+            self.next_index = max(self.next_index, match_index + 1, last_index + 1)
+            if last_index > match_index:
+                self._add_inflight(last_index, size)
+        self.probe_sent = False
+        return advanced

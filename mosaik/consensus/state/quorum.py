@@ -1,4 +1,4 @@
-"""Majorities: the two questions that a set of voters answers."""
+"""Majority quorums, for elections and for the commit index."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from enum import Enum
 
 from mosaik.primitives.membership import Replica
 
-__all__ = ["Outcome", "committed_index", "has_majority", "vote_outcome"]
+__all__ = ["VoteResult", "committed_index", "has_majority", "vote_result"]
 
 
-class Outcome(Enum):
-    """How an election stands."""
+class VoteResult(Enum):
+    """The state of an election."""
 
     PENDING = "pending"
     WON = "won"
@@ -19,34 +19,37 @@ class Outcome(Enum):
 
 
 def has_majority(voters: Collection[Replica], agreeing: Collection[Replica]) -> bool:
-    """Whether more than half of the voters are among those who agree. Nobody else counts."""
+    """Return True if more than half of ``voters`` are in ``agreeing``. Other replicas do not count."""
     return sum(1 for voter in voters if voter in agreeing) > len(voters) // 2
 
 
 def committed_index(
-    voters: Collection[Replica], match: Mapping[Replica, int], before: Collection[Replica] = ()
+    voters: Collection[Replica],
+    match: Mapping[Replica, int],
+    previous_voters: Collection[Replica] = (),
 ) -> int:
-    """The highest index that a majority of the voters holds; a voter that is not in ``match`` holds
-    nothing. 0 without voters.
+    """Return the highest index that a majority of the voters has stored; 0 if there are no voters.
 
     Args:
-        before: the voters of an earlier configuration, a majority of whom has to hold it, too.
+        match: Each voter's match index. A missing voter counts as 0.
+        previous_voters: The voters of an earlier configuration. If given, a majority of them is
+            needed too.
     """
     if not voters:
         return 0
-    held = sorted((match.get(voter, 0) for voter in voters), reverse=True)
-    index = held[len(held) // 2]
-    return min(index, committed_index(before, match)) if before else index
+    indices = sorted((match.get(voter, 0) for voter in voters), reverse=True)
+    index = indices[len(indices) // 2]
+    return min(index, committed_index(previous_voters, match)) if previous_voters else index
 
 
-def vote_outcome(voters: Collection[Replica], votes: Mapping[Replica, bool]) -> Outcome:
-    """Whether the votes cast (True: granted) already decide."""
+def vote_result(voters: Collection[Replica], votes: Mapping[Replica, bool]) -> VoteResult:
+    """Return the state of an election from the votes so far. True means granted."""
     granted = {replica for replica, vote in votes.items() if vote}
-    refused = {replica for replica, vote in votes.items() if not vote}
+    denied = {replica for replica, vote in votes.items() if not vote}
     if has_majority(voters, granted):
-        return Outcome.WON
-    undecided = sum(1 for voter in voters if voter not in granted and voter not in refused)
+        return VoteResult.WON
+    undecided = sum(1 for voter in voters if voter not in granted and voter not in denied)
     in_favour = sum(1 for voter in voters if voter in granted)
     if in_favour + undecided <= len(voters) // 2:
-        return Outcome.LOST
-    return Outcome.PENDING
+        return VoteResult.LOST
+    return VoteResult.PENDING

@@ -133,7 +133,7 @@ def _promotable_learners(world: World, configuration: Configuration) -> list[Mem
         if member.role is Role.LEARNER
         and member.replica in running
         and not member.observer
-        and durability.may_vote(configuration, member)
+        and durability.can_vote(configuration, member)
     ]
 
 

@@ -1,7 +1,7 @@
-"""Planted bugs: the core with one rule taken out, and the rule of the simulator that notices.
+"""Mutants: the core with one safety rule removed, and the simulator properties that must notice.
 
-Each bug replaces functions of the core by name, for one test. The correct core, given the very seed
-that found the bug, breaks nothing; the test asks for that too.
+Each mutant replaces functions of the core by name, for one test. The test also checks that the
+correct core passes the seed that exposed the mutant.
 """
 
 from __future__ import annotations
@@ -9,13 +9,13 @@ from __future__ import annotations
 from tests.consensus.mutants import membership, raft, scenarios, service
 from tests.consensus.mutants.raft import counts_old_terms
 from tests.consensus.mutants.registry import MUTANTS, Mutant
-from tests.consensus.mutants.service import ignores_the_term_of_the_commit
+from tests.consensus.mutants.service import changes_before_commit_in_term
 
 __all__ = [
     "MUTANTS",
     "Mutant",
+    "changes_before_commit_in_term",
     "counts_old_terms",
-    "ignores_the_term_of_the_commit",
     "membership",
     "raft",
     "scenarios",

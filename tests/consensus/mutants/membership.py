@@ -1,4 +1,4 @@
-"""Bugs in how histories begin and end."""
+"""Mutants of bootstrap, merging and durability."""
 
 from __future__ import annotations
 
@@ -10,10 +10,7 @@ import pytest
 from mosaik.consensus import step
 from mosaik.consensus.effects import Accepted
 from mosaik.consensus.inputs import Submit
-from mosaik.consensus.membership import bootstrap as genesis
-from mosaik.consensus.membership import durability
-from mosaik.consensus.membership import incarnation as incarnations
-from mosaik.consensus.membership import merge as histories
+from mosaik.consensus.membership import bootstrap, durability, incarnation, merge
 from mosaik.consensus.messages import (
     BootstrapReply,
     BootstrapRequest,
@@ -21,16 +18,17 @@ from mosaik.consensus.messages import (
     ClusterInfo,
     CommandStatus,
 )
+from mosaik.consensus.raft import proposals
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Member, Replica
 from mosaik.testing.simulation.checks.store import PlainStore
 from tests.consensus.mutants.registry import mutant, nothing
 from tests.consensus.mutants.scenarios import (
+    BOOTSTRAP,
     CHURN,
-    GENESIS,
-    MEETING,
-    MEETING_UNDER_LOAD,
+    MERGE,
+    MERGE_UNDER_LOAD,
     OVERLAP,
     THREE,
 )
@@ -41,39 +39,40 @@ from tests.consensus.simulation.node import SimNode
 __all__: list[str] = []
 
 
-# -- genesis ----------------------------------------------------------------------------------------
+# -- bootstrap
+# --------------------------------------------------------------------------------------
 
 
-@mutant(Property.DURABLE_ACCEPT, Property.DURABLE_TERM, scenario=GENESIS)
+@mutant(Property.DURABLE_ACCEPT, Property.DURABLE_TERM, scenario=BOOTSTRAP)
 def acceptance_is_not_persisted(patch: pytest.MonkeyPatch) -> None:
-    def accept(core: Core, attempt: Any) -> None:
+    def accept(core: Core, proposal: Any) -> None:
         patch.setattr(Core, "mark_dirty", nothing)
-        accepted(core, attempt)
+        accepted(core, proposal)
         patch.setattr(Core, "mark_dirty", mark)
 
-    accepted, mark = genesis.accept, Core.mark_dirty
-    patch.setattr(genesis, "accept", accept)
+    accepted, mark = bootstrap.accept, Core.mark_dirty
+    patch.setattr(bootstrap, "accept", accept)
 
 
-def _accepts_again(patch: pytest.MonkeyPatch) -> None:
-    def on_propose(core: Core, sender: Replica, message: BootstrapRequest) -> None:
-        attempt = message.proposal
-        undecided = core.attempt is not None and core.log.last_index == 1
-        named = core.me in attempt.initial_config.voters
-        if undecided and named and core.cluster_id != attempt.cluster_id:
-            genesis.accept(core, attempt)
-            core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.ACCEPTED))
+def _accepts_second_proposal(patch: pytest.MonkeyPatch) -> None:
+    def on_bootstrap_request(core: Core, sender: Replica, message: BootstrapRequest) -> None:
+        proposal = message.proposal
+        undecided = core.bootstrap_proposal is not None and core.log.last_index == 1
+        named = core.me in proposal.initial_config.voters
+        if undecided and named and core.cluster_id != proposal.cluster_id:
+            bootstrap.accept(core, proposal)
+            core.send(sender, BootstrapReply(proposal.cluster_id, BootstrapVerdict.ACCEPTED))
         else:
             before(core, sender, message)
 
-    before = genesis.on_propose
-    patch.setattr(genesis, "on_propose", on_propose)
-    patch.setitem(step._HANDLERS, BootstrapRequest, on_propose)
+    before = bootstrap.on_bootstrap_request
+    patch.setattr(bootstrap, "on_bootstrap_request", on_bootstrap_request)
+    patch.setitem(step._HANDLERS, BootstrapRequest, on_bootstrap_request)
 
 
 @mutant(Property.ONE_CLUSTER, scenario=OVERLAP)
-def a_store_accepts_two_attempts(patch: pytest.MonkeyPatch) -> None:
-    _accepts_again(patch)
+def a_store_accepts_two_proposals(patch: pytest.MonkeyPatch) -> None:
+    _accepts_second_proposal(patch)
 
 
 @mutant(
@@ -88,8 +87,8 @@ def a_store_accepts_two_attempts(patch: pytest.MonkeyPatch) -> None:
         Property.SAFE_INCARNATION_END,
     ),
 )
-def a_store_founds_two_histories(patch: pytest.MonkeyPatch) -> None:
-    _accepts_again(patch)
+def a_store_bootstraps_two_clusters(patch: pytest.MonkeyPatch) -> None:
+    _accepts_second_proposal(patch)
 
 
 @mutant(
@@ -104,18 +103,18 @@ def a_store_founds_two_histories(patch: pytest.MonkeyPatch) -> None:
         Property.DISJOINT_CLUSTERS,
     ),
 )
-def a_founder_hears_that_its_founded_history_is_dead(patch: pytest.MonkeyPatch) -> None:
-    _accepts_again(patch)
+def a_bootstrapped_proposal_is_rejected(patch: pytest.MonkeyPatch) -> None:
+    _accepts_second_proposal(patch)
 
 
-@mutant(Property.UNANIMOUS_BOOTSTRAP, scenario=GENESIS)
-def founded_with_a_majority_of_accepts(patch: pytest.MonkeyPatch) -> None:
-    founds_with_a_majority(patch)
+@mutant(Property.UNANIMOUS_BOOTSTRAP, scenario=BOOTSTRAP)
+def bootstrap_needs_only_a_majority(patch: pytest.MonkeyPatch) -> None:
+    bootstraps_with_a_majority(patch)
 
 
 @mutant(
     Property.DISJOINT_CLUSTERS,
-    scenario=GENESIS,
+    scenario=BOOTSTRAP,
     ignoring=(
         Property.UNANIMOUS_BOOTSTRAP,
         Property.DEAD_PROPOSAL,
@@ -123,13 +122,13 @@ def founded_with_a_majority_of_accepts(patch: pytest.MonkeyPatch) -> None:
         Property.SAFE_INCARNATION_END,
     ),
 )
-def a_majority_of_accepts_founds_two_histories(patch: pytest.MonkeyPatch) -> None:
-    founds_with_a_majority(patch)
+def majority_acceptance_bootstraps_two_clusters(patch: pytest.MonkeyPatch) -> None:
+    bootstraps_with_a_majority(patch)
 
 
 @mutant(
     Property.DEAD_PROPOSAL,
-    scenario=GENESIS,
+    scenario=BOOTSTRAP,
     seeds=400,
     ignoring=(
         Property.UNANIMOUS_BOOTSTRAP,
@@ -138,57 +137,57 @@ def a_majority_of_accepts_founds_two_histories(patch: pytest.MonkeyPatch) -> Non
         Property.DISJOINT_CLUSTERS,
     ),
 )
-def a_majority_of_accepts_founds_what_is_dead(patch: pytest.MonkeyPatch) -> None:
-    founds_with_a_majority(patch)
+def majority_acceptance_bootstraps_a_rejected_proposal(patch: pytest.MonkeyPatch) -> None:
+    bootstraps_with_a_majority(patch)
 
 
-def founds_with_a_majority(patch: pytest.MonkeyPatch) -> None:
+def bootstraps_with_a_majority(patch: pytest.MonkeyPatch) -> None:
     def decide(core: Core) -> None:
-        attempt = core.attempt
-        if attempt is not None:
-            voters = attempt.initial_config.voters
-            if len(core.accepts & set(voters)) > len(voters) // 2:
-                core.accepts |= set(voters)
+        proposal = core.bootstrap_proposal
+        if proposal is not None:
+            voters = proposal.initial_config.voters
+            if len(core.bootstrap.acceptors & set(voters)) > len(voters) // 2:
+                core.bootstrap.acceptors |= set(voters)
         before(core)
 
-    before = genesis.decide
-    patch.setattr(genesis, "decide", decide)
+    before = bootstrap.decide
+    patch.setattr(bootstrap, "decide", decide)
 
 
-@mutant(Property.DURABLE_ACCEPT, scenario=GENESIS)
-def giving_up_is_answered_but_not_recorded(patch: pytest.MonkeyPatch) -> None:
-    def on_propose(core: Core, sender: Replica, message: BootstrapRequest) -> None:
-        if message.cancel and core.pristine:
+@mutant(Property.DURABLE_ACCEPT, scenario=BOOTSTRAP)
+def cancellation_is_not_persisted(patch: pytest.MonkeyPatch) -> None:
+    def on_bootstrap_request(core: Core, sender: Replica, message: BootstrapRequest) -> None:
+        if message.cancel and core.is_uninitialized:
             core.send(
                 sender, BootstrapReply(message.proposal.cluster_id, BootstrapVerdict.REJECTED)
             )
         else:
             before(core, sender, message)
 
-    before = genesis.on_propose
-    patch.setattr(genesis, "on_propose", on_propose)
-    patch.setitem(step._HANDLERS, BootstrapRequest, on_propose)
+    before = bootstrap.on_bootstrap_request
+    patch.setattr(bootstrap, "on_bootstrap_request", on_bootstrap_request)
+    patch.setitem(step._HANDLERS, BootstrapRequest, on_bootstrap_request)
 
 
-@mutant(Property.SAFE_INCARNATION_END, scenario=GENESIS)
-def an_accepted_attempt_is_given_up_by_a_timer(patch: pytest.MonkeyPatch) -> None:
-    def push(core: Core) -> None:
-        if core.now >= core.attempt_since + core.parameters.bootstrap_timeout:
-            incarnations.end_incarnation(core)
+@mutant(Property.SAFE_INCARNATION_END, scenario=BOOTSTRAP)
+def an_accepted_proposal_is_left_on_a_timeout(patch: pytest.MonkeyPatch) -> None:
+    def drive(core: Core) -> None:
+        if core.now >= core.bootstrap.accepted_at + core.parameters.bootstrap_timeout:
+            incarnation.end_incarnation(core)
         else:
             before(core)
 
-    before = genesis._push
-    patch.setattr(genesis, "_push", push)
+    before = bootstrap._drive
+    patch.setattr(bootstrap, "_drive", drive)
 
 
-@mutant(Property.SAFE_INCARNATION_END, scenario=GENESIS)
-def an_attempt_is_left_before_its_dissolve_commits(patch: pytest.MonkeyPatch) -> None:
-    def apply_dissolve(core: Core) -> None:
-        if core.fenced and core.cluster_id:
-            incarnations.end_incarnation(core, b"")
+@mutant(Property.SAFE_INCARNATION_END, scenario=BOOTSTRAP)
+def a_proposal_is_left_before_abandon_commits(patch: pytest.MonkeyPatch) -> None:
+    def apply_abandon(core: Core) -> None:
+        if core.is_fenced and core.cluster_id:
+            incarnation.end_incarnation(core, b"")
 
-    patch.setattr(histories, "apply_dissolve", apply_dissolve)
+    patch.setattr(merge, "apply_abandon", apply_abandon)
 
 
 def _wiped_keeps_id(patch: pytest.MonkeyPatch) -> None:
@@ -206,10 +205,10 @@ def _wiped_keeps_id(patch: pytest.MonkeyPatch) -> None:
     Property.ONE_CLUSTER,
     Property.ONE_VOTE,
     Property.INCARNATION_INCREASES,
-    Property.SAFE_INCARNATION_END,  # what it says in its next life is taken for a proof
-    scenario=GENESIS,
+    Property.SAFE_INCARNATION_END,  # Its next incarnation's rejection is taken as a proof.
+    scenario=BOOTSTRAP,
 )
-def a_wiped_store_keeps_its_id_in_genesis(patch: pytest.MonkeyPatch) -> None:
+def a_wiped_store_keeps_its_id_during_bootstrap(patch: pytest.MonkeyPatch) -> None:
     _wiped_keeps_id(patch)
 
 
@@ -225,48 +224,48 @@ def a_wiped_store_keeps_its_id_in_raft(patch: pytest.MonkeyPatch) -> None:
     _wiped_keeps_id(patch)
 
 
-# -- dissolving -------------------------------------------------------------------------------------
+# -- merging
+# ----------------------------------------------------------------------------------------
 
 
-@mutant(Property.ABANDONED_IS_EMPTY, Property.ABANDON_IS_FINAL, scenario=MEETING_UNDER_LOAD)
-def a_command_is_appended_after_dissolve(patch: pytest.MonkeyPatch) -> None:
+@mutant(Property.ABANDONED_IS_EMPTY, Property.ABANDON_IS_FINAL, scenario=MERGE_UNDER_LOAD)
+def a_command_is_appended_after_abandon(patch: pytest.MonkeyPatch) -> None:
     def submit(core: Core, item: Submit) -> None:
-        if core.is_leader and core.fenced:
+        if core.is_leader and core.is_fenced:
             first = core.append(EntryKind.COMMAND, list(item.payloads))
-            core.answer(Accepted(item.token, first, core.term, len(item.payloads)))
+            core.respond(Accepted(item.token, first, core.term, len(item.payloads)))
         else:
             before(core, item)
 
-    before = step._submit
-    patch.setattr(step, "_submit", submit)
+    before = proposals.on_submit
+    patch.setattr(proposals, "on_submit", submit)
 
 
-@mutant(Property.ABANDONED_IS_EMPTY, scenario=MEETING_UNDER_LOAD)
-def dissolve_over_an_uncommitted_command(patch: pytest.MonkeyPatch) -> None:
-    def must_yield(core: Core, info: ClusterInfo) -> bool:
-        if core.fenced or core.client_class is CommandStatus.COMMITTED:
+@mutant(Property.ABANDONED_IS_EMPTY, scenario=MERGE_UNDER_LOAD)
+def a_cluster_with_an_uncommitted_command_is_abandoned(patch: pytest.MonkeyPatch) -> None:
+    def should_abandon(core: Core, info: ClusterInfo) -> bool:
+        if core.is_fenced or core.command_status is CommandStatus.COMMITTED:
             return False
         return info.commands is CommandStatus.COMMITTED or info.cluster_id < core.cluster_id
 
-    patch.setattr(histories, "must_yield", must_yield)
+    patch.setattr(merge, "should_abandon", should_abandon)
 
 
-@mutant(Property.NO_ABANDON_CYCLE, scenario=MEETING)
-def dissolve_in_any_direction(patch: pytest.MonkeyPatch) -> None:
-    def must_yield(core: Core, info: ClusterInfo) -> bool:
-        return not core.fenced and core.client_class is CommandStatus.NONE
+@mutant(Property.NO_ABANDON_CYCLE, scenario=MERGE)
+def both_clusters_are_abandoned(patch: pytest.MonkeyPatch) -> None:
+    def should_abandon(core: Core, info: ClusterInfo) -> bool:
+        return not core.is_fenced and core.command_status is CommandStatus.NONE
 
-    patch.setattr(histories, "must_yield", must_yield)
+    patch.setattr(merge, "should_abandon", should_abandon)
 
 
-@mutant(Property.ONE_CLUSTER, scenario=MEETING)
-def an_erased_store_keeps_its_life(patch: pytest.MonkeyPatch) -> None:
-    def erase(core: Core, reborn: Replica) -> None:
-        del reborn
+@mutant(Property.ONE_CLUSTER, scenario=MERGE)
+def an_erased_store_keeps_its_incarnation(patch: pytest.MonkeyPatch) -> None:
+    def reset(core: Core, _: Replica) -> None:
         before(core, core.me)
 
-    before = incarnations._erase
-    patch.setattr(incarnations, "_erase", erase)
+    before = Core.reset
+    patch.setattr(Core, "reset", reset)
 
 
 # -- durable and volatile groups --------------------------------------------------------------------
@@ -276,10 +275,10 @@ MIXED = replace(CHURN, nodes=(*THREE, NodePlan(volatile=True), NodePlan(volatile
 
 @mutant(Property.DURABLE_VOTERS, scenario=MIXED)
 def a_volatile_learner_is_promoted_in_a_durable_group(patch: pytest.MonkeyPatch) -> None:
-    def may_vote(*_: object) -> bool:
+    def can_vote(*_: object) -> bool:
         return True
 
-    patch.setattr(durability, "may_vote", may_vote)
+    patch.setattr(durability, "can_vote", can_vote)
 
 
 @mutant(Property.DURABLE_VOTERS, scenario=MIXED)

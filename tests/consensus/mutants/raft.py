@@ -1,4 +1,4 @@
-"""Bugs in elections and replication."""
+"""Mutants of elections and replication."""
 
 from __future__ import annotations
 
@@ -9,21 +9,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.consensus import step
 from mosaik.consensus.effects import Outgoing
 from mosaik.consensus.inputs import Submit
-from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import (
     AppendEntriesReply,
     RequestVote,
 )
-from mosaik.consensus.raft import election
-from mosaik.consensus.raft import follower as following
-from mosaik.consensus.raft import leader as replication
-from mosaik.consensus.raft import read_index as reads
+from mosaik.consensus.raft import election, follower, leader, proposals
 from mosaik.consensus.state.core import Core
-from mosaik.consensus.state.outbox import Context, Outbox
-from mosaik.consensus.state.quorum import Outcome, committed_index
+from mosaik.consensus.state.outbox import Outbox, SendContext
+from mosaik.consensus.state.quorum import VoteResult, committed_index
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.membership import Replica
@@ -54,8 +49,10 @@ def a_vote_is_not_persisted(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(Property.DURABLE_VOTE, Property.DURABLE_TERM, Property.DURABLE_ACCEPT)
-def a_vote_is_spoken_before_it_is_synced(patch: pytest.MonkeyPatch) -> None:
-    def post(outbox: Outbox, outgoing: Outgoing, context: Context, ready: list[Outgoing]) -> None:
+def a_vote_is_sent_before_it_is_synced(patch: pytest.MonkeyPatch) -> None:
+    def post(
+        outbox: Outbox, outgoing: Outgoing, context: SendContext, ready: list[Outgoing]
+    ) -> None:
         ready.append(outgoing)
 
     patch.setattr(Outbox, "post", post)
@@ -63,26 +60,26 @@ def a_vote_is_spoken_before_it_is_synced(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(Property.ONE_VOTE, Property.STORE_CONTRACT, scenario=SPLIT)
 def a_voter_votes_twice_in_a_term(patch: pytest.MonkeyPatch) -> None:
-    def may_grant(core: Core, candidate: Replica, request: RequestVote) -> bool:
+    def can_grant(core: Core, candidate: Replica, request: RequestVote, log_ok: bool) -> bool:
         return not request.last.is_behind(core.log.last_cursor)
 
-    patch.setattr(election, "may_grant", may_grant)
+    patch.setattr(election, "can_grant", can_grant)
 
 
 @mutant(Property.LEADER_COMPLETENESS)
 def a_candidate_that_is_behind_gets_votes(patch: pytest.MonkeyPatch) -> None:
-    def may_grant(core: Core, candidate: Replica, request: RequestVote) -> bool:
+    def can_grant(core: Core, candidate: Replica, request: RequestVote, log_ok: bool) -> bool:
         return request.pre_vote or core.voted_for in (None, candidate)
 
-    patch.setattr(election, "may_grant", may_grant)
+    patch.setattr(election, "can_grant", can_grant)
 
 
 def elects_without_votes(patch: pytest.MonkeyPatch) -> None:
-    def vote_outcome(voters: Sequence[Replica], votes: Mapping[Replica, bool]) -> Outcome:
+    def vote_result(voters: Sequence[Replica], votes: Mapping[Replica, bool]) -> VoteResult:
         del voters, votes
-        return Outcome.WON
+        return VoteResult.WON
 
-    patch.setattr(election, "vote_outcome", vote_outcome)
+    patch.setattr(election, "vote_result", vote_result)
 
 
 @mutant(Property.ELECTION_QUORUM)
@@ -116,7 +113,7 @@ def two_leaders_write_one_term(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(Property.STORE_CONTRACT, scenario=replace(GROWTH, write_bytes=1))
-def the_hard_state_names_entries_that_are_not_written_yet(patch: pytest.MonkeyPatch) -> None:
+def the_hard_state_refers_to_unwritten_entries(patch: pytest.MonkeyPatch) -> None:
     def hard_state(core: Core, written: int) -> HardState:
         del written
         return before(core, core.log.last_index)
@@ -130,10 +127,10 @@ def the_hard_state_names_entries_that_are_not_written_yet(patch: pytest.MonkeyPa
 
 @mutant(Property.DURABLE_ACK)
 def entries_are_acknowledged_before_they_are_synced(patch: pytest.MonkeyPatch) -> None:
-    def say(core: Core, leader: Replica, round_: int) -> None:
-        core.send(leader, AppendEntriesReply(core.term, True, core.matched, round_))
+    def send_ack(core: Core, leader: Replica, round_: int) -> None:
+        core.send(leader, AppendEntriesReply(core.term, True, core.follower.match_index, round_))
 
-    patch.setattr(following, "_say", say)
+    patch.setattr(follower, "_send_ack", send_ack)
 
 
 @mutant(
@@ -149,19 +146,19 @@ def entries_are_acknowledged_before_they_are_synced(patch: pytest.MonkeyPatch) -
     ignoring=(Property.READ_LINEARIZABLE,),
 )
 def an_acknowledgement_outlives_its_term(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Core, "_forget_agreement", nothing)
+    patch.setattr(Core, "_forget_leader_match", nothing)
 
 
 def counts_old_terms(patch: pytest.MonkeyPatch) -> None:
-    def advance_commit(core: Core) -> None:
-        index = committed_index(core.configuration.voters, replication.holders(core))
-        if index > core.commit:
-            core.commit = index
-            core.broadcast_due = True
-            reads.on_commit(core)
-            changes.on_commit(core)
+    def advance_commit(core: Core) -> bool:
+        index = committed_index(core.configuration.voters, leader.match_indices(core))
+        if index > core.commit_index:
+            core.commit_index = index
+            core.leader.needs_broadcast = True
+            return True
+        return False
 
-    patch.setattr(replication, "advance_commit", advance_commit)
+    patch.setattr(leader, "advance_commit", advance_commit)
 
 
 @mutant(Property.COMMIT_RULE)
@@ -170,15 +167,15 @@ def an_old_entry_is_committed_by_counting(patch: pytest.MonkeyPatch) -> None:
 
 
 def _commits_by(patch: pytest.MonkeyPatch, voters: Callable[[Core], Sequence[Replica]]) -> None:
-    def advance_commit(core: Core) -> None:
-        index = committed_index(voters(core), replication.holders(core))
-        if index > core.commit and core.log.term_at(index) == core.term:
-            core.commit = index
-            core.broadcast_due = True
-            reads.on_commit(core)
-            changes.on_commit(core)
+    def advance_commit(core: Core) -> bool:
+        index = committed_index(voters(core), leader.match_indices(core))
+        if index > core.commit_index and core.log.term_at(index) == core.term:
+            core.commit_index = index
+            core.leader.needs_broadcast = True
+            return True
+        return False
 
-    patch.setattr(replication, "advance_commit", advance_commit)
+    patch.setattr(leader, "advance_commit", advance_commit)
 
 
 @mutant(Property.COMMIT_QUORUM, scenario=GROWTH)
@@ -202,39 +199,39 @@ def the_old_configuration_decides(patch: pytest.MonkeyPatch) -> None:
     scenario=replace(CHURN, quality=LinkQuality(slow=0.2, duplicate=0.2, slow_seconds=0.5)),
 )
 def a_late_message_truncates_below_the_commit(patch: pytest.MonkeyPatch) -> None:
-    """Whatever follows the entries of a message is cut, although nothing of it differs."""
+    """The follower truncates after a message's previous entry even without a conflict."""
 
-    def accept_entries(core: Core, previous: LogId, entries: list[Entry[Any]]) -> bool:
+    def append_entries(core: Core, previous: LogId, entries: list[Entry[Any]]) -> bool:
         if previous.index < core.log.last_index:
-            commit, core.commit = core.commit, min(core.commit, previous.index)
+            commit, core.commit_index = core.commit_index, min(core.commit_index, previous.index)
             core.truncate(previous.index + 1, previous)
-            core.commit = commit
+            core.commit_index = commit
         return before(core, previous, entries)
 
-    before = following.accept_entries
-    patch.setattr(following, "accept_entries", accept_entries)
+    before = follower.append_entries
+    patch.setattr(follower, "append_entries", append_entries)
 
 
 @mutant(Property.LEADER_APPEND_ONLY)
-def a_leader_drops_what_it_did_not_commit(patch: pytest.MonkeyPatch) -> None:
-    def heartbeat(core: Core) -> None:
-        due = core.is_leader and core.now >= core.heartbeat_due
+def a_leader_truncates_its_uncommitted_entries(patch: pytest.MonkeyPatch) -> None:
+    def heartbeat(core: Core) -> bool:
+        due = core.is_leader and core.now >= core.leader.heartbeat_deadline
         last = core.log.entry(core.log.last_index)
         before = core.log.entry(core.log.last_index - 1)
-        if due and last is not None and before is not None and last.index > core.commit + 1:
+        if due and last is not None and before is not None and last.index > core.commit_index + 1:
             core.truncate(last.index, LogId(before.term, before.index, before.checksum))
-        beat(core)
+        return beat(core)
 
-    beat = replication.heartbeat
-    patch.setattr(replication, "heartbeat", heartbeat)
+    beat = leader.heartbeat
+    patch.setattr(leader, "heartbeat", heartbeat)
 
 
 @mutant(Property.STATE_MACHINE_SAFETY, Property.NO_BUG_REPORTED)
-def entries_are_taken_without_looking_where_they_join(patch: pytest.MonkeyPatch) -> None:
-    def joins(core: Core, previous: LogId) -> bool:
+def the_consistency_check_is_skipped(patch: pytest.MonkeyPatch) -> None:
+    def has_matching_entry(core: Core, previous: LogId) -> bool:
         return previous.index <= core.log.last_index
 
-    patch.setattr(following, "_joins", joins)
+    patch.setattr(follower, "_has_matching_entry", has_matching_entry)
 
 
 @mutant(Property.ACKNOWLEDGED)
@@ -242,8 +239,8 @@ def a_command_is_reported_at_the_index_of_another(patch: pytest.MonkeyPatch) -> 
     def submit(core: Core, item: Submit) -> None:
         before(core, Submit(item.token, list(reversed(item.payloads))))
 
-    before = step._submit
-    patch.setattr(step, "_submit", submit)
+    before = proposals.on_submit
+    patch.setattr(proposals, "on_submit", submit)
 
 
 @mutant(Property.ANSWERED)
@@ -252,5 +249,5 @@ def a_command_is_answered_twice(patch: pytest.MonkeyPatch) -> None:
         before(core, item)
         core.effects.results += core.effects.results[-1:]
 
-    before = step._submit
-    patch.setattr(step, "_submit", submit)
+    before = proposals.on_submit
+    patch.setattr(proposals, "on_submit", submit)

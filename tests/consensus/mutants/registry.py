@@ -1,4 +1,4 @@
-"""What a planted bug is, and the list of them all."""
+"""The definition of a mutant, and the list of all mutants."""
 
 from __future__ import annotations
 
@@ -21,12 +21,13 @@ class Mutant:
     """One planted bug.
 
     Attributes:
-        name: what is wrong.
-        plant: puts it in place.
-        finds: the rules of which one has to notice it.
-        scenario: where.
-        seeds: within so many seeds.
-        ignoring: rules that would notice it early and are left out, to show what it leads to.
+        name: What the broken core does.
+        plant: A function that applies the mutation.
+        finds: The properties of which one must be violated.
+        scenario: The scenario to simulate.
+        seeds: The maximum number of seeds to try.
+        ignoring: Properties that would catch the bug early. They are disabled to show its
+            consequences.
     """
 
     name: str
@@ -46,7 +47,7 @@ def mutant(
     seeds: int = 100,
     ignoring: Sequence[Property] = (),
 ) -> Callable[[Plant], Plant]:
-    """Registers a planted bug under the name of its function."""
+    """Register a mutant under the name of the decorated function."""
 
     def register(plant: Plant) -> Plant:
         name = plant.__name__.replace("_", " ")
@@ -57,5 +58,5 @@ def mutant(
 
 
 def nothing(core: Core) -> None:
-    """In the place of a function that does something."""
+    """Do nothing. This replaces a method of `Core`."""
     del core

@@ -1,4 +1,4 @@
-"""Where planted bugs are looked for, and where the correct core has to hold."""
+"""The scenarios that expose the mutants, and that the correct core must pass."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from tests.consensus.simulation import NodePlan, Scenario
 from tests.consensus.simulation.network import LinkQuality
 
 __all__ = [
+    "BOOTSTRAP",
     "CHURN",
     "EARLY",
     "FIVE",
-    "GENESIS",
     "GROWTH",
-    "MEETING",
-    "MEETING_UNDER_LOAD",
+    "MERGE",
+    "MERGE_UNDER_LOAD",
     "OVERLAP",
     "READS",
     "SPLIT",
@@ -24,7 +24,7 @@ __all__ = [
 THREE = (NodePlan(), NodePlan(), NodePlan())
 FIVE = (*THREE, NodePlan(), NodePlan())
 
-#: Leaders come and go under load, and so do voters.
+#: Frequent leader changes under load.
 CHURN = Scenario(
     nodes=THREE,
     expect=3,
@@ -33,13 +33,13 @@ CHURN = Scenario(
     submit_every=0.1,
     faults={"isolate leader": 6, "crash leader": 3, "slow disk": 2, "pause leader": 1, "poison": 1},
 )
-#: Candidates stand at the same time.
+#: Simultaneous candidates and split votes.
 SPLIT = replace(CHURN, nodes=FIVE, jitter=0.0, quality=LinkQuality(seconds=(0.01, 0.1)))
-#: Old leaders are asked while new ones commit.
+#: Reads at a deposed leader while a new one commits.
 READS = replace(
     CHURN, submit_every=0.02, fault_every=2.0, faults={"pause leader": 1, "isolate leader": 2}
 )
-#: Members come and go.
+#: Members join and leave.
 GROWTH = replace(
     CHURN,
     nodes=FIVE,
@@ -53,8 +53,8 @@ GROWTH = replace(
     },
     joiners=3,
 )
-#: Histories begin amid faults: attempts overlap, fail, and are given up.
-GENESIS = Scenario(
+#: Bootstrap under faults: proposals overlap, fail and are abandoned.
+BOOTSTRAP = Scenario(
     nodes=(*THREE, NodePlan()),
     expect=2,
     seconds=8.0,
@@ -63,18 +63,18 @@ GENESIS = Scenario(
     submit_every=0.0,
     faults={"partition": 3, "crash": 3, "wipe": 2, "break link": 3, "newcomer": 2},
 )
-#: The last node sees the third only, who hears of two attempts.
+#: The last node sees only the third, which receives two proposals.
 OVERLAP = replace(
-    GENESIS,
+    BOOTSTRAP,
     hidden=((0, 3), (1, 3)),
     hidden_until=5.0,
     early_fault_every=0.0,
     quality=LinkQuality(seconds=(0.02, 0.3)),
 )
-#: Callers do not wait until there is a history.
-EARLY = replace(GENESIS, submit_every=0.02)
-#: Histories that began apart meet, and one gives way.
-MEETING = Scenario(
+#: Commands arrive before the bootstrap is committed.
+EARLY = replace(BOOTSTRAP, submit_every=0.02)
+#: Separately bootstrapped clusters meet and merge.
+MERGE = Scenario(
     nodes=(*THREE, NodePlan()),
     expect=1,
     seconds=9.0,
@@ -84,5 +84,5 @@ MEETING = Scenario(
     hidden_until=2.0,
     submit_every=0.0,
 )
-#: The same, and the first command comes as they meet.
-MEETING_UNDER_LOAD = replace(MEETING, submit_every=0.04, submit_from=2.0)
+#: The same, with the first command arriving as they meet.
+MERGE_UNDER_LOAD = replace(MERGE, submit_every=0.04, submit_from=2.0)

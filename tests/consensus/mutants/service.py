@@ -1,55 +1,58 @@
-"""Bugs in configuration changes and reads."""
+"""Mutants of configuration changes, reads and the order of control entries."""
 
 from __future__ import annotations
 
 import pytest
 
 from mosaik.consensus.effects import ReadReady
-from mosaik.consensus.membership import reconfigure as changes
+from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.messages import ReadIndexReply
-from mosaik.consensus.raft import leader as replication
-from mosaik.consensus.raft import read_index as reads
+from mosaik.consensus.raft import leader, read_index
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica, Role
 from tests.consensus.mutants.registry import mutant
 from tests.consensus.mutants.scenarios import (
     EARLY,
     GROWTH,
-    MEETING,
+    MERGE,
     READS,
 )
 from tests.consensus.simulation import Property
 
-__all__ = ["ignores_the_term_of_the_commit"]
+__all__ = ["changes_before_commit_in_term"]
 
 
 # -- changes ----------------------------------------------------------------------------------------
 
 
-def ignores_the_term_of_the_commit(patch: pytest.MonkeyPatch) -> None:
-    def may_change(core: Core) -> bool:
-        return core.is_leader and core.established and core.summary.config_index <= core.commit
+def changes_before_commit_in_term(patch: pytest.MonkeyPatch) -> None:
+    def can_change(core: Core) -> bool:
+        return (
+            core.is_leader
+            and core.is_bootstrap_committed
+            and core.summary.config_index <= core.commit_index
+        )
 
-    patch.setattr(changes, "may_change", may_change)
+    patch.setattr(reconfigure, "can_change", can_change)
 
 
 @mutant(Property.ONE_CHANGE, scenario=GROWTH)
-def a_change_before_a_commit_of_the_own_term(patch: pytest.MonkeyPatch) -> None:
-    ignores_the_term_of_the_commit(patch)
+def a_change_precedes_the_first_commit_of_the_term(patch: pytest.MonkeyPatch) -> None:
+    changes_before_commit_in_term(patch)
 
 
 @mutant(Property.ONE_CHANGE, scenario=GROWTH)
 def a_change_before_the_last_one_is_committed(patch: pytest.MonkeyPatch) -> None:
-    def may_change(core: Core) -> bool:
-        return core.is_leader and core.established and reads.term_is_committed(core)
+    def can_change(core: Core) -> bool:
+        return core.is_leader and core.is_bootstrap_committed and leader.has_committed_in_term(core)
 
-    patch.setattr(changes, "may_change", may_change)
+    patch.setattr(reconfigure, "can_change", can_change)
 
 
 @mutant(Property.ONE_CHANGE, scenario=GROWTH)
 def two_voters_are_removed_at_once(patch: pytest.MonkeyPatch) -> None:
-    def remove(core: Core, replica: Replica, *, proof: int = 0) -> bool:
-        if not replication.quorum_heard(core, without=replica, proof=proof):
+    def remove(core: Core, replica: Replica, barrier: int = 0) -> bool:
+        if not reconfigure.has_quorum_without(core, replica, barrier):
             return False
         others = [
             m.replica
@@ -57,62 +60,63 @@ def two_voters_are_removed_at_once(patch: pytest.MonkeyPatch) -> None:
             if m.role is Role.VOTER and m.replica not in (replica, core.me)
         ]
         smaller = core.configuration.without(replica)
-        changes.propose(core, smaller.without(others[0]) if others else smaller)
+        reconfigure.propose(core, smaller.without(others[0]) if others else smaller)
         return True
 
-    patch.setattr(changes, "_remove", remove)
+    patch.setattr(reconfigure, "_remove", remove)
 
 
 # -- reads ------------------------------------------------------------------------------------------
 
 
 def _reads_at_once(core: Core) -> None:
-    waiting, core.reads_waiting = core.reads_waiting, []
+    waiting, core.reads.queued = core.reads.queued, []
     for token, origin in waiting:
         if origin is None:
-            core.answer(ReadReady(token, core.commit))
+            core.respond(ReadReady(token, core.commit_index))
         else:
-            core.send(origin, ReadIndexReply(token, core.commit))
+            core.send(origin, ReadIndexReply(token, core.commit_index))
 
 
 @mutant(Property.READ_LINEARIZABLE, scenario=READS)
 def a_read_is_answered_without_confirmation(patch: pytest.MonkeyPatch) -> None:
     def start(core: Core) -> None:
-        if reads.term_is_committed(core):
+        if leader.has_committed_in_term(core):
             _reads_at_once(core)
 
-    patch.setattr(reads, "start", start)
+    patch.setattr(read_index, "start_queued", start)
 
 
 @mutant(Property.READ_LINEARIZABLE, ignoring=(Property.BOOTSTRAP_FIRST,))
 def a_read_index_before_the_first_commit_of_the_term(patch: pytest.MonkeyPatch) -> None:
-    """Confirmed by a quorum, at a commit index that a new leader does not know to be old."""
+    """A quorum confirms the read, but the new leader's commit index may be outdated."""
 
-    def term_is_committed(core: Core) -> bool:
-        return core.is_leader and core.bootstrapped
+    def has_committed_in_term(core: Core) -> bool:
+        return core.is_leader and core.is_bootstrapped
 
-    def established(core: Core) -> bool:
-        return core.bootstrapped
+    def is_bootstrap_committed(core: Core) -> bool:
+        return core.is_bootstrapped
 
-    patch.setattr(reads, "term_is_committed", term_is_committed)
-    patch.setattr(Core, "established", property(established))
+    patch.setattr(leader, "has_committed_in_term", has_committed_in_term)
+    patch.setattr(Core, "is_bootstrap_committed", property(is_bootstrap_committed))
 
 
-# -- what may follow what ---------------------------------------------------------------------------
+# -- control entries
+# --------------------------------------------------------------------------------
 
 
 @mutant(Property.BOOTSTRAP_FIRST, scenario=EARLY)
-def commands_are_taken_before_the_founding_is_committed(patch: pytest.MonkeyPatch) -> None:
-    def established(core: Core) -> bool:
-        return core.bootstrapped
+def commands_are_accepted_before_bootstrap_commits(patch: pytest.MonkeyPatch) -> None:
+    def is_bootstrap_committed(core: Core) -> bool:
+        return core.is_bootstrapped
 
-    patch.setattr(Core, "established", property(established))
+    patch.setattr(Core, "is_bootstrap_committed", property(is_bootstrap_committed))
 
 
-@mutant(Property.ABANDON_IS_FINAL, Property.ABANDONED_IS_EMPTY, scenario=MEETING)
-def a_dissolving_history_goes_on_changing(patch: pytest.MonkeyPatch) -> None:
-    def fenced(core: Core) -> bool:
+@mutant(Property.ABANDON_IS_FINAL, Property.ABANDONED_IS_EMPTY, scenario=MERGE)
+def a_cluster_keeps_changing_after_abandon(patch: pytest.MonkeyPatch) -> None:
+    def is_fenced(core: Core) -> bool:
         del core
         return False
 
-    patch.setattr(Core, "fenced", property(fenced))
+    patch.setattr(Core, "is_fenced", property(is_fenced))

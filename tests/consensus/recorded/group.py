@@ -111,7 +111,7 @@ class Group(Transcript):
         leader, configuration = self._leader, self._configuration
         if leader is not None and leader.core is not None:
             core = leader.core._core
-            if core.config_index > core.commit:
+            if core.config_index > core.commit_index:
                 return False
         peers = {member.replica.peer for member in configuration.members}
         return all(

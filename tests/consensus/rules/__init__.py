@@ -1,59 +1,12 @@
-"""Single rules of the core, each with a scene and the bugs that the scene has to tell.
+"""The rules of the core, each with a directed scenario and the planted bugs that the scenario must catch.
 
-What the simulator finds by chance (``tests/consensus/mutants``) is found there only where a seed leads to
-it. Here each rule has a place of its own, so that a change which breaks one fails at once and by name.
+The simulator finds a mutant (``tests/consensus/mutants``) only if some seed happens to expose it. Here every
+rule has its own scenario, so a change that breaks a rule fails at once and under that rule's name.
 """
 
 from __future__ import annotations
 
-from tests.consensus.rules import (
-    attempts,
-    bootstrapping,
-    changes,
-    counting,
-    departures,
-    durability,
-    following,
-    founding,
-    heirs,
-    incarnations,
-    joining,
-    landmarks,
-    leaving,
-    meeting,
-    pairs,
-    reading,
-    rollbacks,
-    sending,
-    stores,
-    tails,
-    votes,
-)
+from tests.consensus.rules import faults, membership, raft
 from tests.consensus.rules.registry import RULES, Bug, Rule
 
-__all__ = [
-    "RULES",
-    "Bug",
-    "Rule",
-    "attempts",
-    "bootstrapping",
-    "changes",
-    "counting",
-    "departures",
-    "durability",
-    "following",
-    "founding",
-    "heirs",
-    "incarnations",
-    "joining",
-    "landmarks",
-    "leaving",
-    "meeting",
-    "pairs",
-    "reading",
-    "rollbacks",
-    "sending",
-    "stores",
-    "tails",
-    "votes",
-]
+__all__ = ["RULES", "Bug", "Rule", "faults", "membership", "raft"]

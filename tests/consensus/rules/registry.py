@@ -1,60 +1,126 @@
-"""What a rule is: a sentence, a scene in which it matters, and bugs that the scene has to tell.
+"""Rules, and the planted bugs that their scenarios must catch.
 
-A bug is a line of the real code with something else in its place. Only the code of that one function is
-exchanged, so that it is wrong wherever it is called from.
+A bug consists of one or more changes to the core:
+
+* `returns`, `skips` and `replaces` attach to a whole function, method or property by name. Prefer them: they
+  survive any change to that function's body.
+* `edits` replaces a piece of source text within one function. It is for a single clause or statement that
+  has no name of its own. It raises `LookupError` if the text no longer matches.
 """
 
 from __future__ import annotations
 
 import inspect
+import sys
 import textwrap
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import reduce
 from types import CodeType, FunctionType
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
 import pytest
 
-__all__ = ["RULES", "Bug", "Edit", "Rule", "bug", "rule"]
+__all__ = [
+    "RULES",
+    "Bug",
+    "Change",
+    "Edit",
+    "Replacement",
+    "Rule",
+    "bug",
+    "edits",
+    "replaces",
+    "returns",
+    "rule",
+    "skips",
+]
 
-Scene = Callable[[], None]
+P = ParamSpec("P")
+R = TypeVar("R")
+
+ScenarioFunction = Callable[[], None]
+Target = Callable[..., Any] | property
+
+
+def _function_of(target: Target) -> FunctionType:
+    function = target.fget if isinstance(target, property) else target
+    return cast("FunctionType", getattr(function, "__func__", function))
+
+
+class Replacement(NamedTuple):
+    """Another function under the name of ``target``, in the module or class that defines it."""
+
+    target: Target
+    substitute: Callable[..., Any]
+
+    def plant(self, patch: pytest.MonkeyPatch) -> None:
+        function = _function_of(self.target)
+        *path, name = function.__qualname__.split(".")
+        owner: object = reduce(getattr, path, sys.modules[function.__module__])
+        is_property = isinstance(self.target, property)
+        patch.setattr(owner, name, property(self.substitute) if is_property else self.substitute)
 
 
 class Edit(NamedTuple):
-    """``wrong`` in the place of ``right`` in a function, a method, or a property's getter."""
+    """The source text ``wrong`` instead of ``right``, in the body of ``target``."""
 
-    function: Callable[..., Any] | property
+    target: Target
     right: str
     wrong: str
 
     def plant(self, patch: pytest.MonkeyPatch) -> None:
-        """Puts it there."""
-        found = self.function.fget if isinstance(self.function, property) else self.function
-        function = cast("FunctionType", getattr(found, "__func__", found))
+        function = _function_of(self.target)
         source = textwrap.dedent(inspect.getsource(function))
         if source.count(self.right) != 1:
-            # Not an AssertionError: that would look like a bug that was caught.
+            # An AssertionError would look like a bug that was caught.
             raise LookupError(
-                f"{function.__qualname__} does not have exactly one {self.right!r} any more; "
-                "plant the bug where the rule stands now"
+                f"{function.__qualname__} no longer contains {self.right!r} exactly once; "
+                "move the bug to where the rule is implemented now"
             )
         source = source.replace(self.right, self.wrong)
         compiled = compile(source, function.__code__.co_filename, "exec")
-        codes = [one for one in compiled.co_consts if isinstance(one, CodeType)]
-        (code,) = [one for one in codes if one.co_name == function.__name__]
+        codes = [each for each in compiled.co_consts if isinstance(each, CodeType)]
+        (code,) = [each for each in codes if each.co_name == function.__name__]
         patch.setattr(function, "__code__", code)
 
 
+Change = Replacement | Edit
+
+
+def replaces(target: Callable[P, R], substitute: Callable[P, R]) -> Replacement:
+    """Replace a function with another of the same signature."""
+    return Replacement(target, substitute)
+
+
+def returns(target: Target, value: object) -> Replacement:
+    """Make a function always return ``value``."""
+
+    def constant(*_: object, **__: object) -> object:
+        return value
+
+    return Replacement(target, constant)
+
+
+def skips(target: Target) -> Replacement:
+    """Make a function do nothing."""
+    return returns(target, None)
+
+
+def edits(target: Target, right: str, wrong: str) -> Edit:
+    """Replace the only occurrence of ``right`` in a function's source."""
+    return Edit(target, right, wrong)
+
+
 class Bug(NamedTuple):
-    """Something that breaks a rule. Of several edits, each of another function, none would do alone."""
+    """A violation of a rule. If it has several changes, none of them is enough alone."""
 
     name: str
-    edits: tuple[Edit, ...]
+    changes: tuple[Change, ...]
 
     def plant(self, patch: pytest.MonkeyPatch) -> None:
-        """Puts it there."""
-        for edit in self.edits:
-            edit.plant(patch)
+        for change in self.changes:
+            change.plant(patch)
 
 
 @dataclass(frozen=True)
@@ -62,33 +128,33 @@ class Rule:
     """One rule of the core.
 
     Attributes:
-        sentence: what it says.
-        scene: fails where the rule is broken.
-        bugs: break it.
+        sentence: What the rule says.
+        scenario: A function that fails an assertion if the rule is broken.
+        bugs: Ways to break the rule.
     """
 
     sentence: str
-    scene: Scene
+    scenario: ScenarioFunction
     bugs: tuple[Bug, ...]
 
     @property
     def name(self) -> str:
-        return self.scene.__name__.strip("_").replace("_", " ")
+        return self.scenario.__name__.strip("_").replace("_", " ")
 
 
 RULES: list[Rule] = []
 
 
-def bug(name: str, *edits: tuple[Callable[..., Any] | property, str, str]) -> Bug:
-    """A bug: its name, and ``(function, right, wrong)`` for each place."""
-    return Bug(name, tuple(Edit(*edit) for edit in edits))
+def bug(name: str, *changes: Change) -> Bug:
+    """Return a bug. ``name`` says what the broken core does."""
+    return Bug(name, changes)
 
 
-def rule(sentence: str, *bugs: Bug) -> Callable[[Scene], Scene]:
-    """Lists a scene under the rule that it is about."""
+def rule(sentence: str, *bugs: Bug) -> Callable[[ScenarioFunction], ScenarioFunction]:
+    """Register the decorated scenario as the test of a rule."""
 
-    def register(scene: Scene) -> Scene:
-        RULES.append(Rule(sentence, scene, bugs))
-        return scene
+    def register(scenario: ScenarioFunction) -> ScenarioFunction:
+        RULES.append(Rule(sentence, scenario, bugs))
+        return scenario
 
     return register

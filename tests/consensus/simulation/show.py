@@ -69,7 +69,7 @@ class Show:
         hard = batch.hard_state
         if hard is not None:
             vote = f" vote={self.names.replica(hard.voted_for)}" if hard.voted_for else ""
-            incarnation = f" life={hard.incarnation}" if hard.incarnation else ""
+            incarnation = f" incarnation={hard.incarnation}" if hard.incarnation else ""
             quarantine = " quarantine" if hard.quarantine else ""
             parts.append(
                 f"{self.names.cluster_id(hard.cluster_id)} t{hard.term}{vote}{incarnation}{quarantine}"
@@ -103,7 +103,7 @@ class Show:
 
 
 def _status(show: Show, body: m.Status) -> str:
-    bootstrapped = " founded" if body.bootstrapped else ""
+    bootstrapped = " bootstrapped" if body.bootstrapped else ""
     leader = f" leader={show.names.replica(body.leader)}" if body.leader else ""
     return f" {body.phase.name.lower()} t{body.term} last={body.last.index}{bootstrapped}{leader}"
 
@@ -134,7 +134,7 @@ def _vote_reply(show: Show, body: m.RequestVoteReply) -> str:
 
 
 def _propose(show: Show, body: m.BootstrapRequest) -> str:
-    giving_up = " or give it up" if body.cancel else ""
+    giving_up = " cancel" if body.cancel else ""
     founders = show.configuration(body.proposal.initial_config)
     return f" {show.names.cluster_id(body.proposal.cluster_id)}{founders}{giving_up}"
 
@@ -145,9 +145,7 @@ def _propose_reply(show: Show, body: m.BootstrapReply) -> str:
 
 def _info(show: Show, body: m.ClusterInfo) -> str:
     confirmed = " confirmed" if body.confirmed else ""
-    return (
-        f" {show.names.cluster_id(body.cluster_id)} client={body.commands.name.lower()}{confirmed}"
-    )
+    return f" {show.names.cluster_id(body.cluster_id)} commands={body.commands.name.lower()}{confirmed}"
 
 
 def _join_reply(show: Show, body: m.JoinReply) -> str:
@@ -165,7 +163,7 @@ def _leave_reply(show: Show, body: m.LeaveReply) -> str:
 
 def _rolled_back(show: Show, body: m.RolledBack) -> str:
     del show
-    return f" seen={body.acked.index}/t{body.acked.term} in life {body.incarnation}"
+    return f" acked={body.acked.index}/t{body.acked.term} incarnation={body.incarnation}"
 
 
 def _dissolved(show: Show, body: m.AbandonedNotice) -> str:

@@ -86,7 +86,7 @@ class FaultBudget:
             eligible = (
                 (member.replica.store, member.role)
                 for member in configuration.members
-                if durability.may_vote(configuration, member)
+                if durability.can_vote(configuration, member)
             )
             return {store for store, role in eligible if role is Role.VOTER or is_lost(store)}
 

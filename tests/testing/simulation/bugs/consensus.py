@@ -9,14 +9,11 @@ import msgspec
 import pytest
 
 from mosaik.consensus import step
-from mosaik.consensus.faults import corrupt_tail as suspect
-from mosaik.consensus.faults import rollback as acked_positions
-from mosaik.consensus.membership import reconfigure as changes
+from mosaik.consensus.faults import corrupt_tail
+from mosaik.consensus.membership import departures, reconfigure
 from mosaik.consensus.messages import AppendEntries, RolledBack
-from mosaik.consensus.raft import election
-from mosaik.consensus.raft import follower as following
-from mosaik.consensus.raft import leader as replication
-from mosaik.consensus.state import departures, quorum
+from mosaik.consensus.raft import election, leader
+from mosaik.consensus.state import quorum
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.primitives.membership import Replica
@@ -37,7 +34,7 @@ def vote_is_not_persisted(patch: pytest.MonkeyPatch) -> None:
 @bug(Property.DURABLE_VOTE, Property.DURABLE_TERM, Property.DURABLE_ACCEPT, seeds=5)
 def vote_is_sent_before_sync(patch: pytest.MonkeyPatch) -> None:
     """A replica sends its vote before the write is durable."""
-    raft.a_vote_is_spoken_before_it_is_synced(patch)
+    raft.a_vote_is_sent_before_it_is_synced(patch)
 
 
 @bug(Property.COMMIT_RULE, seeds=20)
@@ -85,7 +82,7 @@ def read_index_skips_leadership_check(patch: pytest.MonkeyPatch) -> None:
 @bug(Property.ONE_CHANGE, seeds=40)
 def config_change_precedes_commit_in_own_term(patch: pytest.MonkeyPatch) -> None:
     """A new leader changes the configuration before it has committed an entry."""
-    service.a_change_before_a_commit_of_the_own_term(patch)
+    service.a_change_precedes_the_first_commit_of_the_term(patch)
 
 
 @bug(
@@ -103,7 +100,7 @@ def append_from_older_term_is_accepted(patch: pytest.MonkeyPatch) -> None:
         now = max(message.term, core.term)
         original(core, sender, msgspec.structs.replace(message, term=now))
 
-    original = following.on_append_entries
+    original = step._HANDLERS[AppendEntries]
     patch.setitem(step._HANDLERS, AppendEntries, on_append)
 
 
@@ -124,7 +121,7 @@ def suspect_tail_is_dropped_without_quorum(patch: pytest.MonkeyPatch) -> None:
     def committed_index(*_: object) -> int:
         return 0
 
-    patch.setattr(suspect, "committed_index", committed_index)
+    patch.setattr(corrupt_tail, "committed_index", committed_index)
 
 
 @bug(Property.LEADER_COMPLETENESS, seeds=20, faults={"corrupt config change": 4.0})
@@ -132,27 +129,29 @@ def corrupt_config_change_is_forgotten(patch: pytest.MonkeyPatch) -> None:
     """The next hard state omits the unreadable configuration, so the old voters decide again."""
 
     def durable(marks: LogSummary, written: int) -> Any:
-        marks.forget_damaged()
+        marks.forget_corrupt()
         return original(marks, written)
 
-    original = LogSummary.durable
-    patch.setattr(LogSummary, "durable", durable)
+    original = LogSummary.indices_to_persist
+    patch.setattr(LogSummary, "indices_to_persist", durable)
 
 
 @bug(Property.CONFIRMED_CHANGE, seeds=20)
 def removal_is_confirmed_before_commit(patch: pytest.MonkeyPatch) -> None:
     """The caller is answered when the change is appended, although a new leader may drop it."""
 
-    original = changes._remove
+    original = reconfigure._remove
 
-    def remove(core: Core, replica: Replica, *, proof: int = 0) -> bool:
-        if not original(core, replica, proof=proof):
+    def remove(core: Core, replica: Replica, barrier: int = 0) -> bool:
+        if not original(core, replica, barrier):
             return False
-        for waiter in removal.waiters if (removal := core.removing.pop(replica, None)) else ():
-            changes._confirm_removal(core, replica, waiter)
+        for waiter in (
+            removal.waiters if (removal := core.reconfigure.removals.pop(replica, None)) else ()
+        ):
+            reconfigure._confirm_removal(core, replica, waiter)
         return True
 
-    patch.setattr(changes, "_remove", remove)
+    patch.setattr(reconfigure, "_remove", remove)
 
 
 @bug(Property.LIVENESS, seeds=5)
@@ -162,7 +161,7 @@ def learners_are_never_promoted(patch: pytest.MonkeyPatch) -> None:
     def next_voter(core: Core, **_: object) -> None:
         del core
 
-    patch.setattr(changes, "next_voter", next_voter)
+    patch.setattr(reconfigure, "next_voter", next_voter)
 
 
 @bug(Property.DURABLE_VOTERS, seeds=20)
@@ -189,7 +188,7 @@ def dead_voter_is_never_replaced(patch: pytest.MonkeyPatch) -> None:
         del core
         return []
 
-    patch.setattr(changes, "_dead", dead)
+    patch.setattr(reconfigure, "_dead_members", dead)
 
 
 @bug(Property.LIVENESS, seeds=5)
@@ -201,7 +200,7 @@ def commit_requires_all_voters(patch: pytest.MonkeyPatch) -> None:
     ) -> int:
         return min(held.get(voter, 0) for voter in {*voters, *before})
 
-    patch.setattr(replication, "committed_index", committed_index)
+    patch.setattr(leader, "committed_index", committed_index)
 
 
 @bug(
@@ -218,8 +217,10 @@ def minority_continues_after_quorum_loss(patch: pytest.MonkeyPatch) -> None:
         original_inject(quorum_loss)
         injected.append(True)
 
-    def vote_outcome(voters: Collection[Replica], votes: Mapping[Replica, bool]) -> quorum.Outcome:
-        return quorum.Outcome.WON if injected else original_vote_outcome(voters, votes)
+    def vote_result(
+        voters: Collection[Replica], votes: Mapping[Replica, bool]
+    ) -> quorum.VoteResult:
+        return quorum.VoteResult.WON if injected else original_vote_result(voters, votes)
 
     def committed_index(
         voters: Collection[Replica], held: Mapping[Replica, int], before: Collection[Replica] = ()
@@ -230,19 +231,20 @@ def minority_continues_after_quorum_loss(patch: pytest.MonkeyPatch) -> None:
             else original_committed_index(voters, held, before)
         )
 
-    def quorum_heard(core: Core, *, without: Replica | None = None, proof: int = 0) -> bool:
-        return bool(injected) or heard(core, without=without, proof=proof)
+    def has_quorum(core: Core) -> bool:
+        return bool(injected) or original_quorum(core)
 
-    original_inject, original_vote_outcome, original_committed_index = (
-        QuorumLoss._inject,
-        quorum.vote_outcome,
-        quorum.committed_index,
-    )
-    heard = replication.quorum_heard
+    def has_quorum_without(core: Core, replica: Replica, barrier: int = 0) -> bool:
+        return bool(injected) or original_without(core, replica, barrier)
+
+    original_inject = QuorumLoss._inject
+    original_vote_result, original_committed_index = quorum.vote_result, quorum.committed_index
+    original_quorum, original_without = leader.has_quorum, reconfigure.has_quorum_without
+    patch.setattr(reconfigure, "has_quorum_without", has_quorum_without)
     patch.setattr(QuorumLoss, "_inject", inject)
-    patch.setattr(election, "vote_outcome", vote_outcome)
-    patch.setattr(replication, "committed_index", committed_index)
-    patch.setattr(replication, "quorum_heard", quorum_heard)
+    patch.setattr(election, "vote_result", vote_result)
+    patch.setattr(leader, "committed_index", committed_index)
+    patch.setattr(leader, "has_quorum", has_quorum)
 
 
 @bug(Property.LIVENESS, seeds=20)
@@ -250,8 +252,12 @@ def election_timeout_is_too_long(patch: pytest.MonkeyPatch) -> None:
     """A leader that lost power, and so closed no socket, is replaced only after 30 seconds."""
 
     def tick(core: Core) -> None:
-        silent = core.leader is not None and not core.is_leader and core.now >= core.hurry_until
-        if silent and core.election_due <= core.now < core.leader_heard + 30:
+        silent = (
+            core.leader_id is not None
+            and not core.is_leader
+            and core.now >= core.candidate.fast_retry_until
+        )
+        if silent and core.election_deadline <= core.now < core.follower.lease_start + 30:
             core.reset_election_timer()
         else:
             original(core)
@@ -264,11 +270,10 @@ def election_timeout_is_too_long(patch: pytest.MonkeyPatch) -> None:
 def isolated_leader_does_not_step_down(patch: pytest.MonkeyPatch) -> None:
     """Check-quorum is missing, so a partitioned leader keeps reporting itself as the leader."""
 
-    def quorum_heard(core: Core, *, without: Replica | None = None, proof: int = 0) -> bool:
-        return without is None or original(core, without=without, proof=proof)
+    def has_quorum(_: Core) -> bool:
+        return True
 
-    original = replication.quorum_heard
-    patch.setattr(replication, "quorum_heard", quorum_heard)
+    patch.setattr(leader, "has_quorum", has_quorum)
 
 
 @bug(Property.LIVENESS, seeds=20)
@@ -287,7 +292,7 @@ def commit_requires_all_voters_but_one(patch: pytest.MonkeyPatch) -> None:
         ]
         return min(indices)
 
-    patch.setattr(replication, "committed_index", committed_index)
+    patch.setattr(leader, "committed_index", committed_index)
 
 
 @bug(Property.STORE_CONTRACT, seeds=20)
@@ -295,6 +300,6 @@ def stale_rollback_notice_causes_quarantine(patch: pytest.MonkeyPatch) -> None:
     """A replica trusts a delayed notice and quarantines an intact store."""
 
     def on_rolled_back(core: Core, sender: Replica, message: RolledBack) -> None:
-        acked_positions.quarantine(core, f"{sender} saw it at {message.acked}")
+        core.quarantine(f"{sender} saw it at {message.acked}")
 
     patch.setitem(step._HANDLERS, RolledBack, on_rolled_back)

@@ -1,0 +1,60 @@
+"""The volatile state of recovery from storage faults."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from mosaik.primitives.membership import Replica
+from mosaik.primitives.position import Cursor
+
+__all__ = ["LossCheck", "RecoveryState", "StateLossState"]
+
+
+@dataclass(slots=True)
+class RecoveryState:
+    """What is known about a suspect tail, while `Core.suspect` is set. Owned by `faults.corrupt_tail`.
+
+    Attributes:
+        tail_end: The highest position that the log may have reached before the corruption.
+        ack_term: The tail's entries were acknowledged in this term or earlier.
+        tail_voters: The voters that decided on every entry of the tail; empty if they are unknown.
+        log_ends: The last log position of each voter that has campaigned in a later term.
+    """
+
+    tail_end: Cursor
+    ack_term: int
+    tail_voters: tuple[Replica, ...] = ()
+    log_ends: dict[Replica, Cursor] = field(default_factory=dict[Replica, Cursor])
+
+
+@dataclass(slots=True)
+class LossCheck:
+    """An ongoing check of whether a majority of the voters has lost its state.
+
+    Attributes:
+        restarted: The volatile members that have restarted as new replicas.
+        nonce: The nonce with which all peers were asked for a fresh status.
+        decide_at: When the check is next evaluated, in monotonic seconds.
+    """
+
+    restarted: frozenset[Replica]
+    nonce: int
+    decide_at: float
+
+
+@dataclass(slots=True)
+class StateLossState:
+    """Whether a majority of volatile voters has lost the log. Owned by `faults.volatile`.
+
+    Attributes:
+        check: The check in progress, if a loss is suspected.
+        cluster_lost: The loss is confirmed, and this replica refuses writes.
+    """
+
+    check: LossCheck | None = None
+    cluster_lost: bool = False
+
+    def on_reset(self) -> None:
+        """Forget the previous cluster's loss."""
+        self.check = None
+        self.cluster_lost = False

@@ -1,0 +1,177 @@
+"""The volatile state of the membership protocols. Times are monotonic seconds.
+
+`Core.reset` calls ``on_reset`` on each part when the replica erases its state. Requests of local callers
+survive a reset, because they still need a result.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from math import inf
+
+from mosaik.consensus.inputs import BootstrapGate
+from mosaik.primitives.membership import Member, Replica
+
+__all__ = [
+    "BootstrapState",
+    "DepartureState",
+    "DurabilityState",
+    "JoinState",
+    "LeaveState",
+    "MergeState",
+    "ReconfigureState",
+    "Removal",
+]
+
+
+@dataclass(slots=True)
+class BootstrapState:
+    """The state of bootstrapping. Owned by `membership.bootstrap`.
+
+    Attributes:
+        not_before: This replica makes no proposal before this time.
+        accepted_at: When it accepted its current proposal, or restarted with it.
+        resend_at: When it next sends that proposal to the other initial voters.
+        acceptors: The initial voters that are known to have accepted the proposal.
+        gate: The driver's restrictions on bootstrapping.
+        peer_expects: The ``bootstrap_expect`` of each peer that was seen without a log. An item outlives
+            the peer's bond.
+        eligible_since: Since when all conditions for making a proposal have held.
+        proposals_seen_at: When each proposal of other replicas was first seen, by cluster id.
+    """
+
+    not_before: float
+    accepted_at: float
+    resend_at: float
+    acceptors: set[Replica]
+    gate: BootstrapGate = field(default_factory=BootstrapGate)
+    peer_expects: dict[bytes, int] = field(default_factory=dict[bytes, int])
+    eligible_since: float | None = None
+    proposals_seen_at: dict[bytes, float] = field(default_factory=dict[bytes, float])
+
+    def on_reset(self, not_before: float) -> None:
+        """Forget the proposal, and make no new one before ``not_before``."""
+        self.acceptors = set()
+        self.eligible_since = None
+        self.not_before = not_before
+
+
+@dataclass(slots=True)
+class JoinState:
+    """The state of joining a cluster. Owned by `membership.join`.
+
+    Attributes:
+        started_at: When this replica chose its cluster, or when the leader last admitted it.
+        polled_at: When this replica, while uninitialized, last asked all peers for their status.
+        replication_started: This incarnation has entries, or has received AppendEntries.
+        requested_at: When it last sent a JoinRequest.
+        failed_since: When joining each visible cluster first timed out, by cluster id.
+    """
+
+    started_at: float
+    polled_at: float
+    replication_started: bool
+    requested_at: float = -inf
+    failed_since: dict[bytes, float] = field(default_factory=dict[bytes, float])
+
+    def on_reset(self) -> None:
+        """Forget the previous incarnation's contact with a leader."""
+        self.replication_started = False
+
+
+@dataclass(slots=True)
+class LeaveState:
+    """Removals that local callers have requested. Owned by `membership.leave`.
+
+    Attributes:
+        tokens: The requests to remove this replica, each with its ``end_cluster`` flag.
+        requested_at: When the leader was last asked to remove this replica.
+        forwarded: The requests to remove other replicas, which are forwarded to the leader.
+        forwarded_at: When they were last forwarded.
+        has_left: This replica was removed at its own request.
+    """
+
+    tokens: dict[int, bool] = field(default_factory=dict[int, bool])
+    requested_at: float = -inf
+    forwarded: dict[Replica, list[int]] = field(default_factory=dict[Replica, list[int]])
+    forwarded_at: float = -inf
+    has_left: bool = False
+
+
+@dataclass(slots=True)
+class Removal:
+    """A pending removal at the leader. The replica may already be absent from the configuration.
+
+    Attributes:
+        waiters: The local tokens and the members that wait for the result. Empty if the leader itself
+            decided to replace a voter that said goodbye.
+        barrier: The index of a no-op that the leader appends for this removal; 0 until then. A voter that
+            stores it is alive, caught up and able to write. Its commit proves that the leader was still in
+            office after the request, so no other leader has added the replica again.
+    """
+
+    waiters: list[int | Replica]
+    barrier: int = 0
+
+
+@dataclass(slots=True)
+class ReconfigureState:
+    """The configuration changes that wait at the leader. Owned by `membership.reconfigure`.
+
+    Attributes:
+        joiners: The replicas to add as learners, by peer id.
+        removals: The replicas to remove.
+        heartbeat_index: The last log index at the previous heartbeat. A caught-up member has reached it.
+    """
+
+    joiners: dict[bytes, Member] = field(default_factory=dict[bytes, Member])
+    removals: dict[Replica, Removal] = field(default_factory=dict[Replica, Removal])
+    heartbeat_index: int = 0
+
+    def on_reset(self) -> None:
+        """Forget the replicas that wanted to join the previous cluster."""
+        self.joiners = {}
+
+
+@dataclass(slots=True)
+class DepartureState:
+    """The members that said goodbye and have not reconnected. Owned by `membership.departures`."""
+
+    departed: set[Replica] = field(default_factory=set[Replica])
+
+    def on_configuration(self, members: set[Replica]) -> None:
+        """Forget replicas that are no longer members."""
+        self.departed &= members
+
+    def on_reset(self) -> None:
+        """Forget the members of the previous cluster."""
+        self.departed = set()
+
+
+@dataclass(slots=True)
+class MergeState:
+    """What is known about other clusters of the same group. Owned by `membership.merge`.
+
+    Attributes:
+        divergent: The ids of clusters that were reported as impossible to merge.
+        fetch_index: The index of the ``ABANDON`` entry while it is fetched from the store; otherwise 0.
+    """
+
+    divergent: frozenset[bytes] = frozenset()
+    fetch_index: int = 0
+
+    def on_reset(self) -> None:
+        """Forget the previous cluster's conflicts."""
+        self.divergent = frozenset()
+        self.fetch_index = 0
+
+
+@dataclass(slots=True)
+class DurabilityState:
+    """Whether this replica's storage was compared with the group's kind. Owned by `membership.durability`."""
+
+    checked: bool = False
+
+    def on_reset(self) -> None:
+        """Compare again in the next cluster."""
+        self.checked = False

@@ -1,0 +1,101 @@
+"""Requests that wait for Raft to make progress: commands, reads, a leadership transfer, catching up."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from math import inf
+from typing import NamedTuple
+
+from mosaik.consensus.inputs import Submit
+from mosaik.primitives.membership import Replica
+
+__all__ = [
+    "ForwardedRead",
+    "PendingRead",
+    "ProposalState",
+    "QueuedRead",
+    "ReadState",
+    "ReadinessState",
+    "TransferState",
+]
+
+
+@dataclass(slots=True)
+class ProposalState:
+    """Commands that the leader cannot append yet. Owned by `raft.proposals`."""
+
+    deferred: list[Submit] = field(default_factory=list[Submit])
+
+
+class QueuedRead(NamedTuple):
+    """A read at the leader.
+
+    Attributes:
+        token: The local caller's token, or the nonce of a forwarded read.
+        origin: The member that forwarded the read; None for a local caller.
+    """
+
+    token: int
+    origin: Replica | None
+
+
+class PendingRead(NamedTuple):
+    """A read that may be served at ``read_index`` once a quorum has acknowledged ``round``."""
+
+    read: QueuedRead
+    round: int
+    read_index: int
+
+
+class ForwardedRead(NamedTuple):
+    """A local caller's read that was forwarded to ``leader``."""
+
+    token: int
+    leader: Replica
+
+
+@dataclass(slots=True)
+class ReadState:
+    """Linearizable reads in progress. Owned by `raft.read_index`.
+
+    Attributes:
+        queued: Reads for which the leader has not started a round yet.
+        pending: Reads whose round has started, oldest first.
+        forwarded: Reads that this follower forwarded, by nonce.
+    """
+
+    queued: list[QueuedRead] = field(default_factory=list[QueuedRead])
+    pending: list[PendingRead] = field(default_factory=list[PendingRead])
+    forwarded: dict[int, ForwardedRead] = field(default_factory=dict[int, ForwardedRead])
+
+
+@dataclass(slots=True)
+class TransferState:
+    """A leadership transfer. Owned by `raft.transfer`.
+
+    Attributes:
+        target: The transfer target; None unless a transfer is in progress.
+        token: The caller's token; None if the leader started the transfer in order to leave.
+        requested_peer: The peer that the caller asked for, if any.
+        deadline: When the transfer times out.
+        timeout_now_sent: TimeoutNow was sent to the target.
+        failed_at: When a transfer to each replica last failed during this leadership.
+    """
+
+    target: Replica | None = None
+    token: int | None = None
+    requested_peer: bytes | None = None
+    deadline: float = inf
+    timeout_now_sent: bool = False
+    failed_at: dict[Replica, float] = field(default_factory=dict[Replica, float])
+
+
+@dataclass(slots=True)
+class ReadinessState:
+    """The index that this replica must apply to be ready; 0 while unknown. Owned by `raft.readiness`."""
+
+    catch_up_index: int = 0
+
+    def on_leader_change(self) -> None:
+        """Forget the index, since each leader sets a new one."""
+        self.catch_up_index = 0

@@ -1,0 +1,124 @@
+"""The volatile state of Raft's three roles (thesis Figure 3.1).
+
+Times are monotonic seconds. A part outlives its role: `Core` resets the fields that a role change
+invalidates.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import StrEnum
+from math import inf
+
+from mosaik.consensus.state.progress import Progress
+from mosaik.primitives.membership import Replica
+
+__all__ = ["CandidateState", "FollowerState", "LeaderState", "RaftRole"]
+
+
+class RaftRole(StrEnum):
+    """A replica's role in the current term (thesis §3.3; §9.6 for the pre-candidate)."""
+
+    FOLLOWER = "follower"
+    PRE_CANDIDATE = "pre-candidate"
+    CANDIDATE = "candidate"
+    LEADER = "leader"
+
+
+@dataclass(slots=True)
+class FollowerState:
+    """What a follower knows about its leader. Owned by `raft.follower`.
+
+    Attributes:
+        last_contact: When this replica last received AppendEntries from a leader, or was one.
+        lease_start: When the current leader last showed that it is alive. Leader stickiness counts from
+            here.
+        online: The leader's last message passed the consistency check.
+        match_index: The highest index at which the log is known to match the leader's.
+        acked_index: The highest index acknowledged to the leader.
+        leader_round: The newest round received from the leader.
+        acked_round: The newest round acknowledged to the leader.
+        first_leader_commit: The commit index in this leader's first message.
+    """
+
+    last_contact: float
+    lease_start: float = -inf
+    online: bool = False
+    match_index: int = 0
+    acked_index: int = 0
+    leader_round: int = 0
+    acked_round: int = 0
+    first_leader_commit: int | None = None
+
+    def on_leader_change(self) -> None:
+        """Forget how far the log matches the previous leader's."""
+        self.match_index = self.acked_index = 0
+        self.leader_round = self.acked_round = 0
+        self.first_leader_commit = None
+        self.online = False
+
+    def on_step_down(self, now: float) -> None:
+        """Count the end of this replica's own leadership as contact with a leader."""
+        self.last_contact = now
+
+    def on_truncate(self, at: int) -> None:
+        """Lower the match index below the truncated entries."""
+        self.match_index = min(self.match_index, at - 1)
+
+
+@dataclass(slots=True)
+class CandidateState:
+    """The state of a campaign. Owned by `raft.election`.
+
+    Attributes:
+        votes: The votes or pre-votes received so far; True means granted.
+        fast_retry_until: Until when a failed campaign is retried quickly, after the leader's process died.
+    """
+
+    votes: dict[Replica, bool] = field(default_factory=dict[Replica, bool])
+    fast_retry_until: float = -inf
+
+    def on_step_down(self) -> None:
+        """Discard the votes."""
+        self.votes = {}
+
+
+@dataclass(slots=True)
+class LeaderState:
+    """The leader's replication state. Owned by `raft.leader`.
+
+    Attributes:
+        progress: The replication progress of every other member. Empty unless this replica is the leader.
+        heartbeat_deadline: When the next heartbeat is due.
+        needs_broadcast: Followers may lack entries or the commit index.
+        round: The number of the current heartbeat round. It keeps increasing across terms.
+        round_started_at: The start times of the last confirmed round and all later ones.
+        confirmed_round: The newest round that a quorum has acknowledged.
+        quorum_confirmed_at: The start time of that round.
+        elected_at: When this replica last became leader.
+        last_led_term: The last term that this replica has led since it opened its store; 0 if none.
+    """
+
+    elected_at: float
+    progress: dict[Replica, Progress] = field(default_factory=dict[Replica, Progress])
+    heartbeat_deadline: float = inf
+    needs_broadcast: bool = False
+    round: int = 0
+    round_started_at: dict[int, float] = field(default_factory=dict[int, float])
+    confirmed_round: int = 0
+    quorum_confirmed_at: float = -inf
+    last_led_term: int = 0
+
+    def on_append(self) -> None:
+        """Schedule the replication of new entries."""
+        self.needs_broadcast = True
+
+    def on_step_down(self) -> None:
+        """Stop replicating."""
+        self.progress = {}
+        self.heartbeat_deadline = inf
+        self.needs_broadcast = False
+
+    def on_reset(self) -> None:
+        """Forget the terms of the previous cluster."""
+        self.last_led_term = 0

@@ -1,0 +1,140 @@
+"""Stores that were rolled back, and what their peers remember about them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from mosaik.consensus import step
+from mosaik.consensus.faults import rollback
+from mosaik.consensus.membership import (
+    bootstrap,
+    leave,
+)
+from mosaik.consensus.raft import follower, leader
+from tests.consensus.rules.helpers import core_of, do, group, matching
+from tests.consensus.rules.registry import bug, edits, replaces, rule
+from tests.consensus.simulation import Property
+from tests.consensus.transcript import Transcript
+
+__all__: list[str] = []
+
+
+@rule(
+    "a leader distributes its own position too, so that a rollback of its store is detected",
+    bug(
+        "it distributes only the followers' positions",
+        replaces(leader._known_positions, lambda core: tuple(sorted(core.acked_positions.items()))),
+    ),
+)
+def rolled_back_leader_is_detected() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "run 1", "save 1", "cut 3/1,2", "submit 1 b", "run 0.7")
+    last = core_of(transcript, 1).commit_index
+    do(transcript, "crash 1", "drop all", "roll back 1", "heal", "start 1", "bond all", "deliver")
+    assert core_of(transcript, 1).quarantined
+    do(transcript, "campaign 3", "run 5")
+    assert core_of(transcript, 2).is_leader
+    assert core_of(transcript, 3).commit_index > last
+
+
+def rolled_back_to_sole_voter(before: Sequence[str] = (), after: Sequence[str] = ()) -> Transcript:
+    """n1 bootstrapped alone. Its store is rolled back to that time, after it added two voters that continued.
+
+    Args:
+        before: Commands to run between saving the store and adding the others.
+        after: Commands to run between the rollback and reconnecting.
+    """
+    transcript = group(1, ignored=frozenset(Property))
+    do(transcript, "save 1", *before, "node 2 3", "bond all", "run 15", "submit 1 a", "run 1")
+    do(transcript, "crash 1", "run 5", "submit 2 b", "submit 3 b", "run 1")
+    do(transcript, "roll back 1", "start 1", *after)
+    assert core_of(transcript, 1).is_leader
+    do(transcript, "deliver", "bond all", "read 2", "read 3", "run 5")
+    return transcript
+
+
+@rule(
+    "a store that was rolled back to a sole voter is quarantined when another leader contradicts it",
+    bug(
+        "it blames the other leader",
+        edits(rollback.on_safety_violation, "if core.is_sole_voter:", "if False:"),
+    ),
+    bug(
+        "a second leader in its term is ignored",
+        edits(
+            follower.on_append_entries, 'violation=f"{sender} also leads term {message.term}"', ""
+        ),
+    ),
+    bug(
+        "a conflict with committed entries is ignored",
+        edits(
+            follower.on_append_entries, 'violation=f"{sender} would replace committed entries"', ""
+        ),
+    ),
+)
+def rollback_to_sole_voter_is_detected() -> None:
+    """This holds whichever term it has reached in the meantime."""
+    commands = ["submit 1 z"] * 20
+    restarts = ["crash 1", "start 1"] * 5
+    for before, after in (
+        ((), ()),
+        ((), commands),
+        (restarts, commands),
+        ((), (*restarts, *commands)),
+    ):
+        transcript = rolled_back_to_sole_voter(before, after)
+        assert core_of(transcript, 1).quarantined
+        assert [n for n in (2, 3) if core_of(transcript, n).is_leader]
+
+
+@rule(
+    "a quarantined replica is not an initial voter, even if its store is empty",
+    bug(
+        "every proposal names it and fails",
+        edits(bootstrap._candidates, " or status.quarantined", ""),
+    ),
+)
+def quarantined_replica_is_not_proposed_as_voter() -> None:
+    transcript = Transcript()
+    do(transcript, "node 1 2 3 expect=2", "crash 3")
+    store = transcript._one("3").store
+    store.hard_state = msgspec.structs.replace(store.hard_state, quarantine=True)
+    do(transcript, "start 3", "bond all", "run 30")
+    assert core_of(transcript, 1).is_bootstrap_committed
+    assert core_of(transcript, 2).is_bootstrap_committed
+
+
+def roll_back_second_node(transcript: Transcript) -> None:
+    """Roll back the store of n2, before any peer can tell it so."""
+    do(transcript, "save 2", "submit 1 a", "run 0.6", "submit 1 b", "run 0.6", "crash 2")
+    do(transcript, "roll back 2", "start 2", "bond all")
+
+
+@rule(
+    "a quarantined replica receives the confirmation of its own removal",
+    bug(
+        "it ignores the reply and keeps asking",
+        edits(step._receive_in_quarantine, "isinstance(body, messages.LeaveReply)", "False"),
+    ),
+)
+def quarantined_replica_can_leave() -> None:
+    transcript = group(1, 2, 3, 4)
+    roll_back_second_node(transcript)
+    do(transcript, "leave 2")
+    assert matching(do(transcript, "run 20"), "n2 answers: done")
+    last = core_of(transcript, 1).log.last_index
+    do(transcript, "run 20")
+    assert core_of(transcript, 1).log.last_index == last
+
+
+@rule(
+    "a quarantined replica still forwards requests to remove other members",
+    bug("it finds no leader to ask", replaces(leave._leader_to_ask, lambda core: core.leader_id)),
+)
+def quarantined_replica_forwards_removals() -> None:
+    transcript = group(1, 2, 3, 4)
+    roll_back_second_node(transcript)
+    do(transcript, "remove 2 4")
+    assert matching(do(transcript, "run 20"), "n2 answers: done")

@@ -1,0 +1,27 @@
+"""Rules of `mosaik.consensus.membership`."""
+
+from tests.consensus.rules.membership import (
+    bootstrap_decision,
+    bootstrap_proposal,
+    bootstrap_settings,
+    departures,
+    durability,
+    incarnation,
+    join,
+    leave,
+    merge,
+    reconfigure,
+)
+
+__all__ = [
+    "bootstrap_decision",
+    "bootstrap_proposal",
+    "bootstrap_settings",
+    "departures",
+    "durability",
+    "incarnation",
+    "join",
+    "leave",
+    "merge",
+    "reconfigure",
+]

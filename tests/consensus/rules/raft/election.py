@@ -1,0 +1,368 @@
+"""Elections: which replicas campaign, and which candidates get a vote (thesis §3.4, §3.10, §4.2)."""
+
+from __future__ import annotations
+
+from mosaik.consensus import step
+from mosaik.consensus.faults import corrupt_tail
+from mosaik.consensus.membership import (
+    leave,
+    reconfigure,
+)
+from mosaik.consensus.messages import RequestVote, RequestVoteReply, TimeoutNow, Vote
+from mosaik.consensus.raft import election
+from mosaik.consensus.state.roles import RaftRole
+from mosaik.primitives.membership import Member, Role
+from mosaik.primitives.position import Cursor
+from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching
+from tests.consensus.rules.registry import bug, edits, replaces, returns, rule
+from tests.consensus.transcript import Transcript
+
+__all__: list[str] = []
+
+
+def request_for(
+    transcript: Transcript, number: int, *, pre: bool, forced: bool = False
+) -> RequestVote:
+    """Return the request that a node sends when it campaigns in the next term."""
+    core = core_of(transcript, number)
+    return RequestVote(core.term + 1, core.log.last_cursor, pre_vote=pre, forced=forced)
+
+
+def vote(transcript: Transcript, candidate: int, voter: int, sent: RequestVote) -> Vote:
+    (reply,) = [
+        body
+        for body in inject(transcript, candidate, voter, sent)
+        if isinstance(body, RequestVoteReply)
+    ]
+    return reply.vote
+
+
+# -- non-voters --------------------------------------------------------------------------------------
+
+
+def elect_despite_learner_ahead(*, corrupt: bool) -> None:
+    """Only n1 knows that it promoted n4. The next leader replicates only to n4, and then dies."""
+    transcript = group(1, 2, 3)
+    do(transcript, "node 4", "bond all", "run 0.3")
+    while len(core_of(transcript, 1).configuration.voters) == 3:
+        do(transcript, "deliver", "tick 0.05")
+    do(transcript, "deliver persist=1", "drop all", "crash 1", "tick 1", "drop all", "campaign 2")
+    do(transcript, *["deliver 2>3", "deliver persist=3", "deliver 3>2", "deliver persist=2"] * 2)
+    assert core_of(transcript, 2).is_leader
+    do(transcript, "deliver 2>4 persist=4", "drop all", "crash 2", "start 1")
+    newest = core_of(transcript, 4).log.last_cursor
+    assert newest > core_of(transcript, 1).log.last_cursor
+    if corrupt:
+        do(transcript, "crash 4", f"corrupt 4 {newest.index}", "start 4")
+    do(transcript, "bond 1 3 4", "run 10")
+    assert core_of(transcript, 1).is_leader
+
+
+@rule(
+    "a learner whose log is ahead of all remaining voters does not block an election",
+    bug(
+        "the learner compares its whole log",
+        replaces(election._last_counted_position, lambda core: core.log.last_cursor),
+    ),
+)
+def learner_ahead_of_voters_grants_vote() -> None:
+    elect_despite_learner_ahead(corrupt=False)
+
+
+@rule(
+    "a learner with a suspect tail does not block an election",
+    bug("the learner requires the unreadable entries", returns(corrupt_tail._was_learner, False)),
+)
+def learner_with_suspect_tail_grants_vote() -> None:
+    elect_despite_learner_ahead(corrupt=True)
+
+
+@rule(
+    "a replica that cannot read its own promotion does not vote as a learner would",
+    bug(
+        "it assumes that it was a learner",
+        edits(corrupt_tail._was_learner, "bool(voters) and ", ""),
+    ),
+)
+def corrupt_promotion_still_counts_as_voter() -> None:
+    """n1 and n3 commit a command. n3 loses it and its promotion. n2 never had it and must not lead."""
+    transcript = group(1, 2)
+    do(transcript, "node 3", "bond all", "run 3")
+    promotion = core_of(transcript, 3).config_index
+    assert core_of(transcript, 3).is_voter
+    do(
+        transcript,
+        "crash 2",
+        "submit 1 a",
+        "run 0.2",
+        "crash 1",
+        "crash 3",
+        f"corrupt 3 {promotion}",
+    )
+    do(transcript, "start 2", "start 3", "bond 2 3", "run 10")
+    assert not core_of(transcript, 3).is_voter
+    assert not core_of(transcript, 2).is_leader
+
+
+def demote(*, after: str = "tick 0") -> tuple[Transcript, int]:
+    """Demote one of four voters to a learner, as in a log of an earlier version.
+
+    The leader dies before it sends that change, or the entries before it, to any other voter.
+    """
+    transcript = group(1, 2, 3, 4)
+    leader, demoted = core_of(transcript, 1), 3
+    do(transcript, after)
+    learner = Member(core_of(transcript, demoted).me, Role.LEARNER, observer=True)
+    reconfigure.propose(leader, leader.configuration.with_member(learner))
+    feed(transcript, 1)
+    do(transcript, *[f"deliver persist=1 1>{demoted} persist={demoted}"] * 2, "drop all", "crash 1")
+    assert not core_of(transcript, demoted).is_voter
+    return transcript, demoted
+
+
+@rule(
+    "a voter that alone has stored its demotion does not block an election",
+    bug(
+        "it requires the entry that demoted it",
+        edits(election._last_counted_position, "core.config_index - 1", "core.config_index"),
+    ),
+)
+def demoted_voter_grants_vote_without_demotion_entry() -> None:
+    transcript, demoted = demote()
+    sent = request_for(transcript, 2, pre=True, forced=True)
+    assert vote(transcript, 2, demoted, sent) is Vote.GRANTED
+
+
+@rule(
+    "a non-voter still requires the entries that it may have acknowledged as a voter (§3.6.1)",
+    bug("it votes for any log", returns(election._last_counted_position, Cursor())),
+)
+def learner_requires_entries_before_its_configuration() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "node 4", "bond all", "run 0.3", "submit 1 a", "run 0.1")
+    learner = core_of(transcript, 4)
+    assert not learner.is_voter
+    assert learner.config_index < learner.log.last_index
+    before = learner.config_index - 1
+    for last, expected in ((before - 1, Vote.DENIED), (before, Vote.GRANTED)):
+        sent = RequestVote(2, Cursor(1, last), pre_vote=True, forced=True)
+        assert vote(transcript, 3, 4, sent) is expected
+
+
+# -- stickiness --------------------------------------------------------------------------------------
+
+
+@rule(
+    "a follower that heard from a leader within an election timeout rejects votes and ignores their "
+    "term (§4.2.3)",
+    bug(
+        "only pre-votes are rejected",
+        edits(
+            election.reject_in_lease,
+            "if request.forced",
+            "if not request.pre_vote or request.forced",
+        ),
+    ),
+    bug(
+        "only real votes are rejected",
+        edits(
+            election.reject_in_lease, "if request.forced", "if request.pre_vote or request.forced"
+        ),
+    ),
+    bug(
+        "the term is adopted first",
+        edits(
+            election.reject_in_lease,
+            "if request.forced",
+            "if request.term > core.term and not request.pre_vote:\n"
+            "        core.advance_term(request.term)\n"
+            "    if request.forced",
+        ),
+    ),
+    bug("followers have no lease", returns(election._has_lease_expired, True)),
+)
+def follower_in_lease_rejects_votes() -> None:
+    for pre in (False, True):
+        transcript = group(1, 2, 3)
+        do(transcript, "tick 0.26", "deliver", "drop all")
+        assert vote(transcript, 3, 2, request_for(transcript, 3, pre=pre)) is Vote.DENIED
+        assert core_of(transcript, 2).term == 1
+        assert core_of(transcript, 2).leader_id == core_of(transcript, 1).me
+
+
+@rule(
+    "a leader that has a quorum is not deposed by a replica that cannot hear it (§4.2.3)",
+    bug("the leader has no lease", edits(election.is_in_lease, "core.is_leader or ", "")),
+)
+def leader_rejects_votes() -> None:
+    for pre in (False, True):
+        transcript = group(1, 2, 3)
+        assert vote(transcript, 3, 1, request_for(transcript, 3, pre=pre)) is Vote.DENIED
+        assert core_of(transcript, 1).is_leader
+        assert core_of(transcript, 1).term == 1
+
+
+@rule(
+    "leader stickiness does not apply to a transfer target (§3.10)",
+    bug(
+        "a forced request is rejected too",
+        edits(election.reject_in_lease, "request.forced or ", ""),
+    ),
+)
+def forced_vote_overrides_lease() -> None:
+    transcript = group(1, 2, 3)
+    assert (
+        vote(transcript, 3, 2, request_for(transcript, 3, pre=False, forced=True)) is Vote.GRANTED
+    )
+
+
+@rule(
+    "leader stickiness ends after an election timeout, so that a dead leader can be replaced",
+    bug("the lease never expires", returns(election._has_lease_expired, False)),
+)
+def lease_expires_after_election_timeout() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "cut 1/2,3", "tick 1", "drop all")
+    assert vote(transcript, 3, 2, request_for(transcript, 3, pre=True)) is Vote.GRANTED
+
+
+@rule(
+    "a bond that times out is no evidence that the leader died (§4.2.3)",
+    bug("any lost bond ends the lease", edits(step._on_unbonded, "item.died and ", "")),
+)
+def lost_bond_does_not_end_lease() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "unbond 1 2")
+    assert vote(transcript, 3, 2, request_for(transcript, 3, pre=True)) is Vote.DENIED
+    do(transcript, "bond 1 2", "deliver", "unbond 1 2 died")
+    assert vote(transcript, 3, 2, request_for(transcript, 3, pre=True)) is Vote.GRANTED
+
+
+# -- terms -------------------------------------------------------------------------------------------
+
+
+@rule(
+    "no vote is granted for an earlier term (§3.4)",
+    bug(
+        "a vote is granted",
+        edits(election.on_request_vote, "if request.term < core.term:", "if False:"),
+    ),
+    bug(
+        "a pre-vote is granted",
+        edits(election.on_request_vote, "if request.term <= core.term:", "if False:"),
+    ),
+)
+def stale_term_gets_no_vote() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "transfer 1 2", "run 1", "cut 1/2,3", "cut 2/1,3", "tick 1", "heal")
+    core = core_of(transcript, 3)
+    assert core.term == 2
+    core.voted_for = None
+    for pre in (False, True):
+        sent = RequestVote(1, core.log.last_cursor, pre_vote=pre)
+        assert vote(transcript, 1, 3, sent) is Vote.DENIED
+    assert core.voted_for is None
+
+
+@rule(
+    "a vote counts only in the term for which it was granted (§3.4)",
+    bug(
+        "it counts in later terms",
+        edits(election.on_request_vote_reply, " or reply.term != term", ""),
+    ),
+)
+def stale_vote_is_not_counted() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "cut 1/2,3", "tick 1.6", "drop all", "campaign 2", "deliver 2>3 3>2 persist=2")
+    core = core_of(transcript, 2)
+    assert (core.role, core.term) == (RaftRole.CANDIDATE, 2)
+    inject(transcript, 3, 2, RequestVoteReply(1, Vote.GRANTED))
+    assert core.role is RaftRole.CANDIDATE
+
+
+# -- campaigning -------------------------------------------------------------------------------------
+
+
+@rule(
+    "a non-voter replies to RequestVote, because the candidate may have a newer configuration (§4.2.2)",
+    bug(
+        "only voters grant votes",
+        edits(election.can_grant, "return log_ok", "return core.is_voter and log_ok"),
+    ),
+)
+def learner_grants_vote_when_asked() -> None:
+    transcript = group(1, 2)
+    do(transcript, "node 3 observer", "bond all", "run 1", "cut 1/2,3", "tick 1", "drop all")
+    assert not core_of(transcript, 3).is_voter
+    assert vote(transcript, 2, 3, request_for(transcript, 2, pre=True)) is Vote.GRANTED
+    assert vote(transcript, 2, 3, request_for(transcript, 2, pre=False)) is Vote.GRANTED
+
+
+@rule(
+    "a non-voter does not campaign, even after TimeoutNow",
+    bug("every member campaigns", returns(election._is_possibly_voter, True)),
+)
+def learner_does_not_campaign() -> None:
+    transcript = group(1, 2)
+    do(transcript, "node 3 observer", "bond all", "run 1")
+    core = core_of(transcript, 3)
+    inject(transcript, 1, 3, TimeoutNow(core.term))
+    assert core.role is RaftRole.FOLLOWER
+    lines = do(transcript, "cut 3/1,2", "run 5")
+    assert not matching(lines, "n3 is"), lines
+    assert core.role is RaftRole.FOLLOWER
+
+
+@rule(
+    "a voter whose demotion may be uncommitted still campaigns, because only it may have some entries "
+    "(§4.2.2)",
+    bug(
+        "only voters of the newest configuration campaign",
+        replaces(election._is_possibly_voter, lambda core: core.is_voter),
+    ),
+    bug(
+        "it keeps leading as a non-voter",
+        edits(leave.tick, " or (core.is_leader and not core.is_voter)", ""),
+    ),
+)
+def voter_with_uncommitted_demotion_campaigns() -> None:
+    transcript, demoted = demote(after="submit 1 a")
+    lines = do(transcript, "run 10")
+    assert matching(lines, f"n{demoted} is leader"), lines
+    assert core_of(transcript, 2).commit_index == core_of(transcript, demoted).log.last_index
+    assert not core_of(transcript, demoted).is_voter
+    assert not core_of(transcript, demoted).is_leader
+
+
+# -- TimeoutNow --------------------------------------------------------------------------------------
+
+
+@rule(
+    "only the current leader may send TimeoutNow (§3.10)",
+    bug(
+        "any sender is obeyed",
+        edits(election.on_timeout_now, "core.leader_id in (None, sender) and ", ""),
+    ),
+)
+def timeout_now_from_non_leader_is_ignored() -> None:
+    transcript = group(1, 2, 3)
+    core = core_of(transcript, 2)
+    inject(transcript, 3, 2, TimeoutNow(core.term))
+    assert (core.role, core.term) == (RaftRole.FOLLOWER, 1)
+    inject(transcript, 1, 2, TimeoutNow(core.term))
+    assert core.role is RaftRole.CANDIDATE
+
+
+@rule(
+    "TimeoutNow is valid only in its own term (§3.10)",
+    bug("any term is obeyed", edits(election.on_timeout_now, "message.term == core.term and ", "")),
+)
+def timeout_now_of_earlier_term_is_ignored() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "transfer 1 2", "run 1", "transfer 2 1", "run 1")
+    core = core_of(transcript, 2)
+    assert core_of(transcript, 1).is_leader
+    term = core.term
+    for earlier in (1, term - 1):
+        inject(transcript, 1, 2, TimeoutNow(earlier))
+        assert (core.role, core.term) == (RaftRole.FOLLOWER, term)

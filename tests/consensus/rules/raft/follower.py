@@ -1,0 +1,135 @@
+"""What a follower accepts, acknowledges and commits (thesis §3.5, §3.6)."""
+
+from __future__ import annotations
+
+from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
+from mosaik.consensus.raft import follower
+from mosaik.primitives.hard_state import LogId
+from tests.consensus.rules.helpers import core_of, do, group, inject
+from tests.consensus.rules.registry import bug, edits, replaces, returns, rule
+from tests.consensus.transcript import Transcript
+
+__all__: list[str] = []
+
+
+def heartbeat(term: int, previous: LogId, commit: int) -> AppendEntries:
+    return AppendEntries(term, previous, b"", commit, round=99)
+
+
+def reply(
+    transcript: Transcript, leader: int, follower: int, sent: AppendEntries
+) -> AppendEntriesReply:
+    answers = inject(transcript, leader, follower, sent)
+    (answer,) = [body for body in answers if isinstance(body, AppendEntriesReply)]
+    return answer
+
+
+@rule(
+    "AppendEntries of an earlier term is rejected (§3.3)",
+    bug(
+        "it is accepted",
+        edits(follower.on_append_entries, "if message.term < core.term:", "if False:"),
+    ),
+)
+def stale_leader_is_rejected() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "transfer 1 2", "run 1")
+    core = core_of(transcript, 3)
+    assert core.leader_id == core_of(transcript, 2).me
+    answer = reply(transcript, 1, 3, heartbeat(1, core.log.last, core.commit_index))
+    assert (answer.success, answer.term) == (False, 2)
+    assert core.leader_id == core_of(transcript, 2).me
+
+
+@rule(
+    "the consistency check compares the index, term and checksum of the preceding entry (§3.5)",
+    bug("the checksum is not compared", returns(follower._has_checksum, True)),
+    bug("nothing is compared", returns(follower._has_matching_entry, True)),
+)
+def consistency_check_compares_index_term_and_checksum() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "deliver persist=1 1>3 persist=3")
+    core = core_of(transcript, 3)
+    last = core.log.last
+    assert last.index > core.commit_index
+    for other in (
+        LogId(last.term, last.index, last.checksum ^ 1),
+        LogId(0, last.index, last.checksum),
+        LogId(last.term, last.index + 1, last.checksum),
+    ):
+        assert not reply(transcript, 1, 3, heartbeat(1, other, core.commit_index)).success
+    assert reply(transcript, 1, 3, heartbeat(1, last, core.commit_index)).success
+
+
+def with_conflicting_tail() -> Transcript:
+    """Only n3 has two entries of term 1. n2 leads term 2 and has committed another entry in their place."""
+    transcript = group(1, 2, 3, 4, 5)
+    do(transcript, "submit 1 a b", "deliver persist=1 1>3 persist=3", "crash 1", "drop all")
+    do(transcript, "cut 3/2,4,5", "campaign 2", "deliver", "heal", "drop all")
+    second, third = core_of(transcript, 2), core_of(transcript, 3)
+    assert second.is_leader
+    assert second.commit_index == 3
+    assert (third.log.last, third.commit_index) != (second.log.last, third.log.last.index)
+    assert third.log.last == LogId(1, 4, third.log.last.checksum)
+    return transcript
+
+
+@rule(
+    "a follower commits only entries that are known to match the leader's log (§3.5)",
+    bug(
+        "it commits whatever it has",
+        edits(
+            follower._advance_commit,
+            "min(leader_commit, state.match_index)",
+            "min(leader_commit, core.log.last_index)",
+        ),
+    ),
+)
+def follower_commits_only_matching_entries() -> None:
+    transcript = with_conflicting_tail()
+    core = core_of(transcript, 3)
+    before = core.log.entry(2)
+    assert before is not None
+    prev_log = LogId(before.term, before.index, before.checksum)
+    inject(transcript, 2, 3, heartbeat(2, prev_log, 3))
+    assert core.commit_index == 2
+    do(transcript, "run 1")
+    assert core.commit_index == core_of(transcript, 2).commit_index
+    assert core.log.last == core_of(transcript, 2).log.last
+
+
+@rule(
+    "a follower acknowledges only entries that are known to match the leader's log (§3.5)",
+    bug(
+        "it acknowledges whatever it has",
+        replaces(follower.durable_match_index, lambda core: core.log.stable),
+    ),
+)
+def follower_acknowledges_only_matching_entries() -> None:
+    transcript = with_conflicting_tail()
+    before = core_of(transcript, 3).log.entry(2)
+    assert before is not None
+    prev_log = LogId(before.term, before.index, before.checksum)
+    answer = reply(transcript, 2, 3, heartbeat(2, prev_log, 2))
+    assert (answer.success, answer.match_index) == (True, 2)
+
+
+@rule(
+    "a conflicting entry is removed with all that follow it, and nothing else is removed (§3.5)",
+    bug("repeated entries are replaced too", returns(follower._has_entry, False)),
+    bug("conflicting entries are kept", returns(follower._has_entry, True)),
+)
+def follower_truncates_only_on_conflict() -> None:
+    transcript = with_conflicting_tail()
+    third = core_of(transcript, 3)
+    do(transcript, "run 1")
+    assert third.log.last == core_of(transcript, 2).log.last
+    do(transcript, "submit 2 c", "deliver", "submit 2 d e", "deliver persist=2 2>3 persist=3")
+    end = third.log.last
+    entries = third.log.entries(end.index - 2, end.index - 1)
+    assert entries is not None
+    before, repeated = entries
+    assert repeated.index > third.commit_index
+    prev_log = LogId(before.term, before.index, before.checksum)
+    inject(transcript, 2, 3, AppendEntries(2, prev_log, bytes(repeated.sealed), 2, round=99))
+    assert third.log.last == end

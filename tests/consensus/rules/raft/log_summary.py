@@ -1,0 +1,101 @@
+"""A control entry is in effect from when it is appended until it is truncated (thesis §4.1)."""
+
+from __future__ import annotations
+
+from mosaik.consensus.messages import ClusterInfo, CommandStatus
+from mosaik.consensus.state.log_summary import LogSummary
+from mosaik.primitives.hard_state import HardState
+from mosaik.primitives.membership import Configuration
+from tests.consensus.rules.helpers import core_of, do, group, inject
+from tests.consensus.rules.registry import bug, edits, rule
+
+__all__: list[str] = []
+
+EMPTY = Configuration()
+
+
+@rule(
+    "truncation undoes exactly the truncated control entries",
+    bug(
+        "the cluster stays bootstrapped",
+        edits(LogSummary.truncate, "_up_to(at - 1, self.bootstrapped)", "self.bootstrapped"),
+    ),
+    bug(
+        "a truncated command still prevents a merge",
+        edits(LogSummary.truncate, "_up_to(at - 1, self.first_command)", "self.first_command"),
+    ),
+    bug(
+        "the cluster stays fenced",
+        edits(LogSummary.truncate, "_up_to(at - 1, self.abandon)", "self.abandon"),
+    ),
+    bug(
+        "a truncated configuration stays in effect",
+        edits(LogSummary.truncate, "self.configs.pop()", "break"),
+    ),
+    bug(
+        "an earlier bootstrap entry is forgotten too",
+        edits(LogSummary.truncate, "_up_to(at - 1, self.bootstrapped)", "0"),
+    ),
+    bug(
+        "an earlier fence is forgotten too",
+        edits(LogSummary.truncate, "_up_to(at - 1, self.abandon)", "0"),
+    ),
+    bug(
+        "an earlier command is forgotten too",
+        edits(LogSummary.truncate, "_up_to(at - 1, self.first_command)", "0"),
+    ),
+)
+def truncation_undoes_control_entries() -> None:
+    for at in range(2, 8):
+        summary = LogSummary()
+        summary.configs = [(1, EMPTY), (3, EMPTY)]
+        summary.bootstrapped, summary.first_command, summary.abandon = 2, 4, 5
+        summary.truncate(at)
+        assert summary.bootstrapped == (2 if at > 2 else 0)
+        assert summary.config_index == (3 if at > 3 else 1)
+        assert summary.first_command == (4 if at > 4 else 0)
+        assert summary.abandon == (5 if at > 5 else 0)
+
+
+@rule(
+    "a control entry in a suspect tail is not in effect until a leader repairs it",
+    bug(
+        "the bootstrap entry is in effect",
+        edits(LogSummary.recover, "_up_to(last_index, hard.bootstrapped)", "hard.bootstrapped"),
+    ),
+    bug(
+        "the first command is in effect",
+        edits(LogSummary.recover, "_up_to(last_index, hard.first_command)", "hard.first_command"),
+    ),
+    bug(
+        "the fence is in effect",
+        edits(LogSummary.recover, "_up_to(last_index, hard.abandon)", "hard.abandon"),
+    ),
+)
+def corrupt_control_entries_are_not_in_effect() -> None:
+    hard = HardState(bootstrapped=2, first_command=4, abandon=5)
+    for end in range(1, 7):
+        summary = LogSummary.recover(hard, [(1, EMPTY)], end)
+        assert summary.bootstrapped == (2 if end >= 2 else 0)
+        assert summary.first_command == (4 if end >= 4 else 0)
+        assert summary.abandon == (5 if end >= 5 else 0)
+
+
+@rule(
+    "a cluster continues if another leader overwrites its uncommitted ABANDON entry",
+    bug(
+        "the fence stays",
+        edits(LogSummary.truncate, "_up_to(at - 1, self.abandon)", "self.abandon"),
+    ),
+)
+def truncated_fence_lets_cluster_continue() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "cut 1/2,3", "node 9", "bond 1 9", "drop all")
+    core = core_of(transcript, 1)
+    info = ClusterInfo(bytes(32), 1, bootstrapped=True, confirmed=True, commands=CommandStatus.NONE)
+    inject(transcript, 9, 1, info)
+    assert core.is_fenced
+    do(transcript, "run 4", "unbond 1 9", "heal", "run 2")
+    assert not core.is_fenced
+    assert core.cluster_id == core_of(transcript, 2).cluster_id
+    assert core.commit_index == core_of(transcript, 2).commit_index > 2

@@ -1,0 +1,168 @@
+"""What must be known before a linearizable read is served (thesis §6.4)."""
+
+from __future__ import annotations
+
+from mosaik.consensus.messages import AppendEntries, ReadIndexReply
+from mosaik.consensus.raft import election, follower, leader, read_index
+from tests.consensus.rules.helpers import core_of, do, feed, group, inject
+from tests.consensus.rules.registry import bug, edits, rule
+
+__all__: list[str] = []
+
+READ = "answers: may read"
+
+
+@rule(
+    "a leader serves reads only after it has committed an entry of its own term",
+    bug(
+        "it serves them at once",
+        edits(read_index.start_queued, " and leader.has_committed_in_term(core)", ""),
+    ),
+)
+def new_leader_queues_reads_until_first_commit() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "deliver persist=1 1>2 persist=2 2>1", "drop all", "crash 1")
+    do(transcript, "campaign 2", *["deliver 2>3 persist=3 3>2 persist=2"] * 2)
+    core = core_of(transcript, 2)
+    assert core.is_leader
+    assert core.log.term_at(core.commit_index) != core.term
+    do(transcript, "read 2")
+    assert core.reads.queued
+    assert not core.reads.pending
+    assert any(READ in line for line in do(transcript, "deliver"))
+
+
+@rule(
+    "a read is confirmed only by its own round or a later one",
+    bug(
+        "an earlier read's round confirms it",
+        edits(read_index.release_confirmed, "if pending.round > confirmed:", "if False:"),
+    ),
+)
+def read_waits_for_its_own_round() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "deliver", "read 1", "deliver 1>2", "read 1")
+    core = core_of(transcript, 1)
+    assert len(core.reads.pending) == 2
+    # n2 has received only the first round.
+    lines = do(transcript, "deliver 2>1")
+    assert len([line for line in lines if READ in line]) == 1
+    assert len(core.reads.pending) == 1
+    assert len([line for line in do(transcript, "deliver") if READ in line]) == 1
+
+
+@rule(
+    "the reply to a message of an earlier term confirms no round of the current term",
+    bug(
+        "the rejection echoes the round",
+        edits(follower.on_append_entries, "False, 0, 0, ", "False, 0, message.round, "),
+    ),
+)
+def stale_message_confirms_no_round() -> None:
+    """n1 led for a long time, restarted, and leads again. Then n2 receives one of its old messages."""
+    transcript = group(1, 2, 3)
+    leader = core_of(transcript, 1)
+    before = AppendEntries(leader.term, leader.log.last, b"", leader.commit_index, round=1000)
+    do(transcript, "crash 1", "tick 1", "drop all", "start 1", "bond all", "campaign 1", "deliver")
+    leader = core_of(transcript, 1)
+    assert leader.is_leader
+    assert leader.leader.round < before.round
+    (late,) = inject(transcript, 1, 2, before)
+    inject(transcript, 2, 1, late)
+    lines = do(transcript, "read 1", "drop all", "tick 0.3")
+    assert not [line for line in lines if READ in line]
+    assert [line for line in do(transcript, "deliver") if READ in line]
+
+
+@rule(
+    "a reply from a peer that is not the leader does not confirm a read",
+    bug(
+        "index 0 is taken as a read index",
+        edits(read_index.on_read_index_reply, "if reply.index:", "if True:"),
+    ),
+)
+def non_leader_confirms_no_read() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "read 2")
+    (nonce,) = core_of(transcript, 2).reads.forwarded
+    transcript.lines = []
+    inject(transcript, 1, 2, ReadIndexReply(nonce, 0))
+    assert not core_of(transcript, 2).reads.forwarded
+    assert not [line for line in transcript.lines if READ in line]
+    assert [line for line in transcript.lines if "answers: refused" in line]
+
+
+@rule(
+    "a follower refuses its oldest forwarded reads when too many are waiting",
+    bug("it keeps all of them", edits(read_index.on_read, "== MAX_WAITING_READS", "< 0")),
+)
+def forwarded_reads_are_bounded() -> None:
+    transcript = group(1, 2, 3)
+    node = transcript._one("2")
+    sent = [transcript.workload.read(node) for _ in range(read_index.MAX_WAITING_READS + 3)]
+    answers = feed(transcript, 2, *sent)
+    assert len(core_of(transcript, 2).reads.forwarded) == read_index.MAX_WAITING_READS
+    assert len([line for line in answers if "answers: refused" in line]) == 3
+
+
+@rule(
+    "a leader that cannot commit refuses its oldest queued reads when too many are waiting",
+    bug("it keeps all of them", edits(read_index._enqueue, "== MAX_WAITING_READS", "< 0")),
+)
+def queued_reads_are_bounded() -> None:
+    transcript = group(1)
+    do(transcript, "crash 1", "start 1", "tick 1")
+    node = transcript._one("1")
+    sent = [transcript.workload.read(node) for _ in range(read_index.MAX_WAITING_READS + 3)]
+    answers = feed(transcript, 1, *sent, persist=False)
+    assert len(core_of(transcript, 1).reads.queued) == read_index.MAX_WAITING_READS
+    assert len([line for line in answers if "answers: refused" in line]) == 3
+
+
+@rule(
+    "only the replica that a read was forwarded to can confirm it",
+    bug("any peer can", edits(read_index.on_read_index_reply, " or read.leader != sender", "")),
+)
+def only_asked_leader_confirms_read() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "read 2")
+    (nonce,) = core_of(transcript, 2).reads.forwarded
+    inject(transcript, 3, 2, ReadIndexReply(nonce, 1))
+    assert core_of(transcript, 2).reads.forwarded
+
+
+@rule(
+    "a round for reads does not resend the entries of a probe",
+    bug(
+        "every round resends them",
+        edits(leader.start_round, "_send_next(", "progress.probe_sent = False; _send_next("),
+    ),
+)
+def read_round_does_not_repeat_probe() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "crash 3", "submit 1 a b c", "run 0.3", "start 3", "bond all", "deliver 1>2 2>1")
+    third = core_of(transcript, 3).me.peer
+
+    def probes() -> int:
+        bodies = [one.envelope.body for _, one in transcript._under_way if one.peer == third]
+        return sum(isinstance(body, AppendEntries) and bool(body.entries) for body in bodies)
+
+    before = probes()
+    do(transcript, *["read 1", "deliver 1>2 2>1"] * 5)
+    assert probes() <= before + 1
+
+
+@rule(
+    "a non-voter also notices that its leader has gone silent",
+    bug(
+        "it keeps following that leader",
+        edits(election.tick, "if core.leader_id is not None:", "if False:"),
+    ),
+)
+def observer_notices_silent_leader() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "node 4 observer", "bond all", "run 2")
+    assert core_of(transcript, 4).follower.online
+    do(transcript, "cut 4/1,2,3", "run 10")
+    assert core_of(transcript, 4).leader_id is None
+    assert not core_of(transcript, 4).follower.online

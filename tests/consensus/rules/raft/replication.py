@@ -1,0 +1,182 @@
+"""Replication when messages are slow or lost."""
+
+from __future__ import annotations
+
+from mosaik.consensus import InTransit, step
+from mosaik.consensus.messages import AppendEntries
+from mosaik.consensus.raft import follower, leader
+from mosaik.consensus.state.core import Core
+from tests.consensus.rules.helpers import core_of, do, feed, group, matching
+from tests.consensus.rules.registry import bug, edits, returns, rule, skips
+from tests.consensus.transcript import Transcript
+
+__all__: list[str] = []
+
+
+def entries_in_flight(transcript: Transcript, receiver: int) -> list[AppendEntries]:
+    """Return the AppendEntries messages with entries that a node has not received yet."""
+    to = core_of(transcript, receiver).me.peer
+    bodies = [
+        outgoing.envelope.body for _, outgoing in transcript._under_way if outgoing.peer == to
+    ]
+    return [body for body in bodies if isinstance(body, AppendEntries) and body.entries]
+
+
+def send_slowly(transcript: Transcript, seconds: int) -> Core:
+    """Let a message from n1 to n2 take this long, while both see that it makes progress."""
+    first, second = core_of(transcript, 1), core_of(transcript, 2)
+    for _ in range(2 * seconds):
+        feed(transcript, 1, InTransit(second.me.peer, inbound=False))
+        feed(transcript, 2, InTransit(first.me.peer, inbound=True))
+        do(transcript, "tick 0.5")
+    return first
+
+
+@rule(
+    "a large message in transit counts as contact on both sides, or every new leader would send it again",
+    bug("the leader counts it as silence", skips(leader.on_in_transit)),
+    bug(
+        "the follower's election timer keeps running",
+        edits(follower.on_in_transit, "core.reset_election_timer()", "pass"),
+    ),
+    bug(
+        "the follower's lease is not renewed",
+        edits(follower.on_in_transit, "core.follower.lease_start = core.now", "pass"),
+    ),
+)
+def large_message_does_not_depose_leader() -> None:
+    transcript = group(1, 2)
+    do(transcript, "submit 1 a")
+    first = send_slowly(transcript, 10)
+    assert first.is_leader
+    assert first.term == 1
+    second = core_of(transcript, 2)
+    assert second.leader_id == first.me
+    assert second.now < second.follower.lease_start + second.parameters.election_timeout
+    do(transcript, "deliver", "run 1")
+    assert first.commit_index == first.log.last_index
+
+
+def resets_election_timer(peer: int, *, sends: bool) -> bool:
+    """Return True if a large message from or to ``peer`` resets the election timer of n2, which follows n1."""
+    transcript = group(1, 2, 3)
+    second = core_of(transcript, 2)
+    before = second.election_deadline
+    feed(transcript, 2, InTransit(core_of(transcript, peer).me.peer, inbound=sends))
+    return second.election_deadline != before
+
+
+@rule(
+    "only the leader's large messages reset the election timer",
+    bug(
+        "any peer's large message does",
+        edits(follower.on_in_transit, " and leader.peer == peer", ""),
+    ),
+)
+def large_message_from_follower_does_not_renew_lease() -> None:
+    assert resets_election_timer(1, sends=True)
+    assert not resets_election_timer(3, sends=True)
+
+
+@rule(
+    "a peer that is only receiving does not prove that it still leads",
+    bug(
+        "an outbound message resets the timer too",
+        edits(step._handle, "if item.inbound:", "if True:"),
+    ),
+)
+def large_message_to_leader_does_not_renew_lease() -> None:
+    assert not resets_election_timer(1, sends=False)
+
+
+@rule(
+    "a lost message is resent once, not once for each later message that is rejected",
+    bug("every rejection starts a new probe", returns(leader._is_probing_at, False)),
+)
+def repeated_rejections_cause_one_probe() -> None:
+    transcript = group(1, 2)
+    do(transcript, "submit 1 a", "run 1", "submit 1 b", "drop 1>2")
+    sent = do(transcript, *["tick 0.25"] * 3, "deliver 1>2", "deliver 2>1")
+    assert len(matching(sent, "n2 > n1: AppendEntriesReply t1 refused")) > 1
+    assert len(entries_in_flight(transcript, 2)) == 1
+    do(transcript, "run 1")
+    assert core_of(transcript, 2).commit_index == core_of(transcript, 1).log.last_index
+
+
+@rule(
+    "a heartbeat does not resend an unanswered probe, or a slow link would never drain",
+    bug(
+        "every heartbeat resends it",
+        edits(
+            leader.heartbeat,
+            "    start_round(core)",
+            "    for progress in core.leader.progress.values():\n"
+            "        progress.probe_sent = False\n"
+            "    start_round(core)",
+        ),
+    ),
+)
+def heartbeat_does_not_repeat_probe() -> None:
+    transcript = group(1, 2)
+    do(transcript, "unbond 1 2", "submit 1 a", "bond 1 2")
+    send_slowly(transcript, 5)
+    assert len(entries_in_flight(transcript, 2)) == 1
+    do(transcript, "deliver", "run 1")
+    assert core_of(transcript, 2).commit_index == core_of(transcript, 1).log.last_index
+
+
+@rule(
+    "a member that missed the election is probed at the end of the log, because it usually lacks little",
+    bug(
+        "it is sent the whole log",
+        edits(leader.on_bonded, "if match_index else core.log.last_index", ""),
+    ),
+)
+def returning_member_is_probed_at_last_entry() -> None:
+    transcript = group(1, 2, 3)
+    do(
+        transcript,
+        *["submit 1 a"] * 5,
+        "run 1",
+        "crash 3",
+        "transfer 1 2",
+        "run 1",
+        "start 3",
+        "bond all",
+    )
+    core = core_of(transcript, 3)
+    last_index = core.log.last_index
+    assert last_index == 7
+    assert [message.prev_log.index for message in entries_in_flight(transcript, 3)] == [last_index]
+    do(transcript, "deliver")
+    assert core.log.last_index == last_index + 1
+
+
+@rule(
+    "the window limits bytes as well as messages, to bound memory use",
+    bug(
+        "only messages are counted",
+        edits(leader._is_window_full, " or progress.inflight_bytes >= window * size", ""),
+    ),
+)
+def window_limits_bytes_in_flight() -> None:
+    transcript = group(1, 2)
+    do(transcript, "submit 1 a", "run 1")
+    leader = core_of(transcript, 1)
+    window = leader.parameters.window * leader.parameters.message_bytes
+    long = "x" * (window // 4)
+    do(transcript, *[f"submit 1 {long}"] * 8)
+    assert len(entries_in_flight(transcript, 2)) == 4
+    do(transcript, "run 1")
+    assert core_of(transcript, 2).commit_index == leader.log.last_index
+
+
+@rule(
+    "the leader asks again for a missing status, because a removal counts only on peers that have "
+    "sent one",
+    bug("the status is requested only on a new bond", skips(leader._request_missing_statuses)),
+)
+def leader_requests_lost_status_again() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "run 1", "unbond 1 2", "run 0.1", "bond 1 2", "drop all")
+    assert "n3 reports: left" in do(transcript, "leave 3", "run 3")

@@ -1,0 +1,173 @@
+"""How a leader chooses a transfer target, and what happens if the target does not take over."""
+
+from __future__ import annotations
+
+from mosaik.consensus import step
+from mosaik.consensus.membership import (
+    reconfigure,
+)
+from mosaik.consensus.raft import election, transfer
+from tests.consensus.rules.helpers import core_of, do, group, matching
+from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, skips
+from tests.consensus.transcript import Transcript
+
+__all__: list[str] = []
+
+
+def with_target_that_never_campaigns(*numbers: int) -> Transcript:
+    """n2 replies like a healthy replica but never campaigns, as if its disk were full."""
+    transcript = group(*numbers)
+    core_of(transcript, 2).leave.has_left = True
+    return transcript
+
+
+@rule(
+    "a leaving leader keeps serving if no target takes over",
+    bug(
+        "it retries continuously and accepts no commands",
+        returns(transfer.has_failed_recently, False),
+    ),
+)
+def leader_serves_after_failed_transfer() -> None:
+    transcript = with_target_that_never_campaigns(1, 2)
+    do(transcript, "leave 1", "run 3")
+    assert matching(do(transcript, "submit 1 a"), "n1 answers: accepted")
+
+
+@rule(
+    "after a failed transfer, the leader tries another target",
+    bug(
+        "it chooses the same target again",
+        edits(transfer.choose_target, "-_last_failure(core, replica)", "0"),
+    ),
+)
+def next_target_is_tried_after_failure() -> None:
+    transcript = with_target_that_never_campaigns(1, 2, 3)
+    assert "n1 reports: left" in do(transcript, "leave 1", "run 20")
+    assert core_of(transcript, 3).is_leader
+
+
+@rule(
+    "a target that restarts during the transfer is tried again at once",
+    bug(
+        "the transfer times out and counts as a failure",
+        edits(transfer.tick, "if not core.is_bonded(target) and", "if False and"),
+        skips(transfer.on_bonded),
+    ),
+    bug(
+        "the target ignores TimeoutNow until it knows the leader",
+        edits(
+            election.on_timeout_now, "core.leader_id in (None, sender)", "core.leader_id == sender"
+        ),
+    ),
+)
+def target_that_restarts_during_transfer_is_retried() -> None:
+    transcript = group(1, 2)
+    do(transcript, "leave 1")
+    assert core_of(transcript, 1).transfer.timeout_now_sent
+    do(transcript, "crash 2", "drop all", "tick 0.05", "start 2", "bond all")
+    assert "n1 reports: left" in do(transcript, "run 2")
+
+
+@rule(
+    "a requested transfer reports its true result even if the bond with the target breaks briefly",
+    bug("the caller is refused at once", edits(transfer.tick, " and state.token is None", "")),
+)
+def requested_transfer_survives_broken_bond() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "transfer 1 2", "deliver 1>2", "deliver persist=2")
+    lines = do(transcript, "unbond 1 2", "run 0.1", "bond all", "run 1")
+    assert core_of(transcript, 2).is_leader
+    assert matching(lines, "n1 answers: done")
+
+
+@rule(
+    "if the only target does not take over, a member that joins later becomes the target",
+    bug(
+        "a leaving leader promotes no learner",
+        edits(
+            reconfigure.next_voter,
+            "return _best_learner(core)",
+            "return None if core.leave.tokens else _best_learner(core)",
+        ),
+    ),
+)
+def new_member_becomes_target() -> None:
+    transcript = with_target_that_never_campaigns(1, 2)
+    lines = do(transcript, "leave 1", "run 3", "node 3", "bond all", "run 60")
+    assert "n1 reports: left" in lines
+
+
+@rule(
+    "a voter that wants to leave while another is dead can do so once the dead one is replaced",
+    bug(
+        "a dead voter is never replaced among three",
+        replaces(reconfigure._can_spare_voter, lambda core: len(core.configuration.voters) >= 4),
+    ),
+)
+def leaver_waits_until_dead_voter_is_replaced() -> None:
+    for leaver in (1, 2):
+        transcript = group(1, 2, 3)
+        do(transcript, "submit 1 a", "run 1", "crash 3", "run 0.3", "node 4", "bond all")
+        assert f"n{leaver} reports: left" in do(transcript, "run 1.5", f"leave {leaver}", "run 60")
+
+
+@rule(
+    "a target that failed earlier is tried again as soon as it has restarted",
+    bug("the failure still counts", skips(transfer.on_bonded)),
+)
+def restart_clears_failed_transfer() -> None:
+    transcript = with_target_that_never_campaigns(1, 2)
+    do(transcript, "leave 1", "run 3")
+    assert core_of(transcript, 1).is_leader
+    assert "n1 reports: left" in do(transcript, "crash 2", "start 2", "bond all", "run 2")
+
+
+@rule(
+    "a voter that has not replied within an election timeout is not chosen as the target",
+    bug("a bond is enough", edits(transfer.choose_target, "progress.last_heard < since or ", "")),
+)
+def silent_voter_is_not_a_target() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "cut 2/1,3", "run 2", "transfer 1")
+    assert core_of(transcript, 1).transfer.target == core_of(transcript, 3).me
+
+
+@rule(
+    "a learner that has only just joined does not replace a leaving voter, because it may not last",
+    bug(
+        "any learner is promoted at once",
+        edits(
+            reconfigure.next_change,
+            "_append_barrier(core)",
+            "_append_barrier(core)\n"
+            "    if core.reconfigure.removals and core.configuration.learners:\n"
+            "        return promote(core, core.configuration.find(core.configuration.learners[0]))",
+        ),
+    ),
+)
+def removal_does_not_hasten_promotion() -> None:
+    transcript = group(1, 2)
+    do(transcript, "submit 1 a", "run 1", "node 3", "bond all", "run 0.3", "leave 2", "run 0.3")
+    leader = core_of(transcript, 1)
+    do(transcript, "crash 3", "run 5", "submit 1 b", "run 1")
+    assert leader.is_leader
+    assert leader.commit_index == leader.log.last_index
+
+
+@rule(
+    "a removal starts as soon as the remaining voters have stored the barrier, even if it is already "
+    "committed",
+    bug(
+        "it waits for the next heartbeat",
+        edits(step._conclude, "if core.reconfigure.removals:", "if False:"),
+    ),
+)
+def removal_starts_as_soon_as_barrier_is_stored() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "run 1", "leave 3", "deliver 3>1")
+    do(transcript, "deliver persist=1 1>3 persist=3 3>1")
+    leader = core_of(transcript, 1)
+    assert leader.commit_index == leader.log.last_index
+    do(transcript, "deliver 1>2 persist=2 2>1")
+    assert len(leader.configuration.voters) == 2
