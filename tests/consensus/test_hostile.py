@@ -122,7 +122,7 @@ def test_they_would_end_a_replica_or_spoil_its_log() -> None:
         assert follower.core is not None
         log = follower.log.last
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(follower, "_validate_entries", unseen)
+            patch.setattr("mosaik.consensus.raft.follower._validate_entries", unseen)
             try:
                 says(transcript, leader, follower, UNSOUND[wrong](follower))
             except (MosaikError, AssertionError):

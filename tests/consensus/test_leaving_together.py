@@ -34,7 +34,7 @@ def slowly(transcript: Transcript, seconds: float) -> list[str]:
         under_way = list(transcript._under_way)
         transcript._under_way.clear()
         for sender, outgoing in under_way:
-            transcript._pass_on(sender, outgoing)
+            transcript._deliver_one(sender, outgoing)
         transcript.run_until(transcript.now + HOP)
     return [line.strip() for line in transcript.lines]
 

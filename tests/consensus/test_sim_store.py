@@ -69,7 +69,7 @@ def test_what_does_not_fit_is_refused_and_changes_nothing(batch: WriteBatch[Any]
 def test_a_life_never_goes_back() -> None:
     store = filled()
     store.apply(WriteBatch(hard_state=HardState(store=STORE, incarnation=1), reset_to=LogId()))
-    with pytest.raises(Violation, match="life 0 after 1"):
+    with pytest.raises(Violation, match="incarnation went back from 1 to 0"):
         store.apply(WriteBatch(hard_state=hard()))
 
 

@@ -166,7 +166,7 @@ def test_a_tail_that_may_have_admitted_a_voter_is_not_cut() -> None:
     promoted = transcript._one("1").store.hard_state.configs[-1]
     do(transcript, "crash 1", f"corrupt 1 {promoted}", "start 1")
     lines = do(transcript, "submit 1 b", "deliver", "status")
-    assert "n1 answers: refused: this replica does not lead" in lines
+    assert "n1 answers: refused: this replica is not the leader" in lines
     assert any(line.startswith("n1: follower") for line in lines)
 
 

@@ -44,7 +44,7 @@ def asked_again_in_the_same_term() -> None:
     do(transcript, "crash 1", "start 1", "bond 1 3")
     lines = do(transcript, "deliver 3>1 persist=1 1>3")
     assert "n3 > n1: RequestVote t2 last=2/t1" in lines, lines
-    assert "n1 > n3: RequestVoteReply t2 denied (voted, or log is behind)" in lines, lines
+    assert "n1 > n3: RequestVoteReply t2 denied (already voted, or log is behind)" in lines, lines
 
 
 def test_3_4_one_vote_a_term_also_after_a_restart() -> None:
@@ -114,7 +114,7 @@ def test_4_2_1_a_learner_never_counts() -> None:
 def test_4_2_3_who_hears_a_leader_shields_it() -> None:
     transcript = group(1, 2, 3)
     lines = do(transcript, "campaign 3", "deliver 3>2 2>3 3>1 1>3", "status")
-    assert "n2 > n3: RequestVoteReply pre t1 denied (hears a leader)" in lines
+    assert "n2 > n3: RequestVoteReply pre t1 denied (the leader is alive)" in lines
     assert "n1: leader of A t1 last=2 commit=2 (n1 n2 n3)" in lines
 
 
@@ -151,4 +151,4 @@ def test_10_2_1_a_leader_replicates_while_its_own_disk_writes() -> None:
 def test_commands_wait_for_a_history_and_not_for_a_leader_elsewhere() -> None:
     transcript = group(1, 2, 3)
     lines = do(transcript, "submit 2 a")
-    assert lines == ["n2 answers: refused: this replica does not lead (leader n1)"]
+    assert lines == ["n2 answers: refused: this replica is not the leader (leader n1)"]

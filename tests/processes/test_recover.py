@@ -71,7 +71,7 @@ async def test_forced_new_cluster_admits_reset_nodes_and_rejects_old_voter(tmp_p
             await third.execute(Map.Insert("from", "the past"), timeout=4.0)
         assert await survivor.query(Map.Get("from")) is None
         await wait_for_log_line(
-            cluster.directory / f"{third.name}.log", "`mosaik recover` gave this replica up"
+            cluster.directory / f"{third.name}.log", "`mosaik recover` discarded this replica"
         )
 
 
