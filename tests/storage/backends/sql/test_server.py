@@ -103,11 +103,12 @@ def test_epoch_fences_first_writer_even_without_the_lock(
         monkeypatch.setattr(server, "try_lock", always)
     first = open_storage(url, peer=PEER)
     log = first.log(identity(peer=PEER))
-    monkeypatch.setattr(pool, "_table", {})  # as in another process
-    second = open_storage(url, peer=PEER)
-    with pytest.raises(StorageLocked):
-        log.append(entries(1))
-    second.close()
+    with monkeypatch.context() as patch:
+        patch.setattr(pool, "_table", {})  # as in another process
+        second = open_storage(url, peer=PEER)
+        with pytest.raises(StorageLocked):
+            log.append(entries(1))
+        second.close()
     first.close()
 
 
