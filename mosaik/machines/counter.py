@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from mosaik.errors import CodecError
 from mosaik.machines.machine import ApplyContext, StateMachine
+from mosaik.machines.subclasses import has_complete_snapshots
+from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
 
 __all__ = ["Counter"]
 
 _SIGNATURE: Final = Digest("mosaik.machines.Counter")
+_value_codec: Final[Codec[int]] = Codec(int)
 
 
 class _Increment(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
@@ -72,3 +77,17 @@ class Counter(StateMachine[_Increment | _Reset, _Value, int]):
 
     def reset(self) -> None:
         self._value = 0
+
+    def snapshot(self) -> Iterable[bytes]:
+        return [_value_codec.encode(self._value)]
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        values = [_value_codec.decode(chunk) for chunk in chunks]
+        if len(values) != 1:
+            raise CodecError(f"the snapshot of a Counter has one chunk, not {len(values)}")
+        self._value = values[0]
+
+    @property
+    def supports_snapshots(self) -> bool:
+        """False for a subclass that adds attributes or overrides `apply`, but not `snapshot`."""
+        return has_complete_snapshots(self, Counter, ("_value",))

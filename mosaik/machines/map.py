@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterable
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine import ApplyContext, StateMachine
+from mosaik.machines.map_snapshot import RemovalCount, decode_items, encode_items, free_items
+from mosaik.machines.subclasses import has_complete_snapshots
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.declared_types import require_round_trip
 from mosaik.primitives.encoding.fingerprint import describe_shape
@@ -21,6 +24,11 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 _SIGNATURE: Final = Digest("mosaik.machines.Map")
+#: The attributes that `Map.__init__` sets.
+_ATTRIBUTES: Final = (
+    *("_key", "_value", "_items", "_removals", "_signature"),
+    *("_copy_results", "_key_codec", "_value_codec", "_dict_codec"),
+)
 
 
 class _Insert(msgspec.Struct, Generic[K, V], frozen=True, array_like=True, tag=1):
@@ -138,6 +146,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
         self._key: Any = key
         self._value: Any = value
         self._items: dict[K, V] = {}
+        self._removals = RemovalCount()
         try:
             require_round_trip(_subscript(dict, self._key, self._value))
             unhashable_part = find_unhashable(self._key)
@@ -204,21 +213,32 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
             case _Insert():
                 before = self._items.get(command.key)
                 self._items[command.key] = command.value
-                return before
+                return self._result(before)
             case _Remove():
-                return self._items.pop(command.key, None)
+                return self._result(self._remove(command.key))
             case _Exchange():
                 return self._exchange(command)
             case _Clear():
                 count = len(self._items)
                 self._items.clear()
+                self._removals.value = 0
                 return count
+
+    def _remove(self, key: K) -> V | None:
+        self._removals.value += key in self._items
+        return self._items.pop(key, None)
+
+    def _result(self, value: V | None) -> Any:
+        # A replaced or removed value is copied too, because a snapshot in progress may still hold it.
+        if self._copy_results and value is not None:
+            return _copy(self._value_codec, value)
+        return value
 
     def _exchange(self, command: _Exchange[K, V]) -> bool:
         if not _equal(self._items.get(command.key), command.expected):
             return False
         if command.new is None:
-            self._items.pop(command.key, None)
+            self._remove(command.key)
         else:
             self._items[command.key] = command.new
         return True
@@ -231,18 +251,14 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
                     # Stored keys have been through the codec, which turns a UUID into a string, for
                     # example.
                     value = self._items.get(_copy(self._key_codec, query.key))
-                return (
-                    _copy(self._value_codec, value)
-                    if self._copy_results and value is not None
-                    else value
-                )
+                return self._result(value)
             case _Size():
                 return len(self._items)
             case _Items():
                 return (
                     _copy(self._dict_codec, self._items)
                     if self._copy_results
-                    else dict(self._items)
+                    else self._items.copy()
                 )
             case _:  # pyright: ignore[reportUnnecessaryComparison]  # untyped callers
                 raise CodecError(
@@ -251,3 +267,18 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
 
     def reset(self) -> None:
         self._items.clear()
+        self._removals.value = 0
+
+    def snapshot(self) -> Iterable[bytes]:
+        # A shallow copy is enough: stored values are replaced, never modified or handed out.
+        return encode_items(self._items, self._removals)
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        free_items(self._items)  # first, so that memory never holds both states
+        self._removals.value = 0
+        self._items = decode_items(chunks, self._key, self._value)
+
+    @property
+    def supports_snapshots(self) -> bool:
+        """False for a subclass that adds attributes or overrides `apply`, but not `snapshot`."""
+        return has_complete_snapshots(self, Map, _ATTRIBUTES)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final
 
 from mosaik.machines.machine import ApplyContext, StateMachine
+from mosaik.machines.subclasses import has_complete_snapshots
 from mosaik.primitives.ids import Digest
 
 __all__ = ["NoOp"]
@@ -38,3 +40,15 @@ class NoOp(StateMachine[None, None, None]):
 
     def reset(self) -> None:
         """Do nothing."""
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Return no chunks."""
+        return ()
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Do nothing."""
+
+    @property
+    def supports_snapshots(self) -> bool:
+        """False for a subclass that adds attributes or overrides `apply`, but not `snapshot`."""
+        return has_complete_snapshots(self, NoOp, ())

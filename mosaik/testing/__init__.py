@@ -4,6 +4,7 @@
   The pytest fixture `cluster` provides one.
 - `Recorder` records client operations, and `assert_nothing_lost` and `assert_replicas_agree` check
   the replicas afterwards.
+- `assert_snapshot_equivalent` checks a state machine's `snapshot` and `restore`.
 - `mosaik.testing.linearizability` checks a recorded history.
 - `mosaik.testing.faults` wraps a store to inject disk faults.
 - `mosaik.testing.storage` is the conformance kit for storage backends.
@@ -14,6 +15,7 @@ from __future__ import annotations
 
 from mosaik.testing.checks.agreement import ReplicasDiffer, assert_replicas_agree
 from mosaik.testing.checks.durability import AcknowledgedCommandLost, assert_nothing_lost
+from mosaik.testing.checks.snapshots import SnapshotDiffers, assert_snapshot_equivalent
 from mosaik.testing.offline import read_log
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.container import Container, containers
@@ -46,8 +48,10 @@ __all__ = [
     "Recorder",
     "ReplicasDiffer",
     "RequestFailed",
+    "SnapshotDiffers",
     "assert_nothing_lost",
     "assert_replicas_agree",
+    "assert_snapshot_equivalent",
     "containers",
     "free_ports",
     "read_log",

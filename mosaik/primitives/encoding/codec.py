@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
@@ -142,6 +142,10 @@ class Codec(Generic[T]):
         if encoded and (longest := max(map(len, encoded))) > self.limit:
             raise FrameTooLarge(f"a value takes {longest} bytes; the limit is {self.limit}")
         return encoded
+
+    def appender(self) -> Callable[[T, bytearray, int], None]:
+        """Return msgspec's `encode_into`, for tight loops. It applies no limit and wraps no error."""
+        return self._encoder.encode_into
 
     def validate(self, values: Iterable[T], encoded: Iterable[bytes]) -> None:
         """Check that each encoded value decodes to the value that it was made from.

@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from os.path import commonprefix
 from typing import Final
 
 from mosaik.storage.url import is_memory_url
-from mosaik.testing.checks.apply_trace import TraceRecord, read_query_mutations, read_traces
+from mosaik.testing.checks.apply_trace import (
+    RESTORED,
+    TraceRecord,
+    read_query_mutations,
+    read_traces,
+)
 from mosaik.testing.processes.node import ClusterNode
 
 __all__ = ["ReplicasDiffer", "assert_replicas_agree", "first_difference", "note_difference"]
@@ -45,14 +51,15 @@ async def assert_replicas_agree(nodes: Iterable[ClusterNode]) -> int:
 
     First wait until every running node has applied everything that any node has ever applied.
     Stopped nodes are compared as far as they got. A restarted node is also compared with its own
-    earlier runs: replaying the log must reproduce what was acknowledged.
+    earlier runs: replaying the log must reproduce what was acknowledged. A node that restored a
+    snapshot must have the state of the nodes that applied the snapshot's commands.
 
     Args:
         nodes: A `Cluster` created with `instrumented=True`, or some of its nodes. The `cluster`
             fixture is instrumented.
 
     Returns:
-        The number of commands that were compared on all running nodes.
+        The number of commands that all running nodes have applied or restored.
 
     Raises:
         ReplicasDiffer: Two replicas differ after an entry, one of them skipped it, or `query()`
@@ -74,15 +81,15 @@ async def assert_replicas_agree(nodes: Iterable[ClusterNode]) -> int:
         raise difference
     for error in errors:
         raise error
-    first, *others = [traces.get(node.name, {}) for node in running] or [dict[int, TraceRecord]()]
-    compared = [index for index in first if index <= last]
-    if not others or not compared:
+    compared = {index for trace in traces.values() for index in trace if RESTORED < index <= last}
+    if len(running) < 2 or not compared:
         raise ValueError(
             "nothing to compare: the check needs two running nodes that have applied a "
             "command. Create the cluster with instrumented=True, start it and execute a "
             "command."
         )
-    _require_comparable(first)
+    for trace in traces.values():
+        _require_comparable(trace)
     return len(compared)
 
 
@@ -173,11 +180,69 @@ def first_difference(
         reached: The index that some of the runs are known to have applied. The others end at their
             last record.
     """
+    differences = [
+        _first_command_difference(traces, reached or {}),
+        *(_restore_difference(name, traces, reached or {}) for name in traces),
+    ]
+    return min(filter(None, differences), key=lambda each: each.index, default=None)
+
+
+def _first_index(trace: Mapping[int, TraceRecord]) -> int | None:
+    return min((index for index in trace if index != RESTORED), default=None)
+
+
+def _restore_difference(
+    name: str, traces: Mapping[str, Mapping[int, TraceRecord]], reached: Mapping[str, int]
+) -> ReplicasDiffer | None:
+    """Compare a run's restored state with another run's state at the snapshot's last command.
+
+    That command is the one before the run's first. If the run applied none, it is the last one that
+    the run is known to have reached, or a later one. Only a run that has passed that point can tell.
+    """
+    restored, first = traces[name].get(RESTORED), _first_index(traces[name])
+    if restored is None or (first is None and name not in reached):
+        return None
+    for other, trace in traces.items():
+        if not (other in reached if first is None else first in trace):
+            continue
+        end = reached[name] if first is None else first - 1
+        index = max((each for each in trace if each <= end), default=RESTORED)
+        later = [record for at, record in trace.items() if at > end and first is None]
+        if index == RESTORED or any(not _differing_parts([restored, each]) for each in later):
+            continue
+        records = {name: restored, other: trace[index]}
+        if parts := _differing_parts(records.values()):
+            lines = [
+                f"{name} restored a snapshot that differs from the state of {other} after entry {index}",
+                *(
+                    f"  {run}: {part} = {text}"
+                    for part in parts
+                    for run, text in _excerpts(part, records).items()
+                ),
+                "snapshot() must copy the whole state at once, and restore() must replace all of it.",
+            ]
+            return ReplicasDiffer(index, parts, "\n".join(lines))
+    return None
+
+
+def _first_command_difference(
+    traces: Mapping[str, Mapping[int, TraceRecord]], reached: Mapping[str, int]
+) -> ReplicasDiffer | None:
     last_agreed = 0
-    ends = {**{name: max(trace, default=0) for name, trace in traces.items()}, **(reached or {})}
-    for index in sorted({index for trace in traces.values() for index in trace}):
+    # A restored run has not skipped the commands that its snapshot includes.
+    starts = {
+        name: _first_index(trace) or sys.maxsize
+        for name, trace in traces.items()
+        if RESTORED in trace
+    }
+    ends = {**{name: max(trace, default=0) for name, trace in traces.items()}, **reached}
+    for index in sorted({index for trace in traces.values() for index in trace} - {RESTORED}):
         records = {name: trace[index] for name, trace in traces.items() if index in trace}
-        skipped = [name for name, end in ends.items() if index <= end and name not in records]
+        skipped = [
+            name
+            for name, end in ends.items()
+            if starts.get(name, 0) <= index <= end and name not in records
+        ]
         if skipped:
             command = next(iter(records.values())).command
             message = (

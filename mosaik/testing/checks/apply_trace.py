@@ -3,13 +3,14 @@
 In an instrumented cluster a `TracingMachine` wraps each node's state machine. It writes one line
 per command: the index, the command, the result or exception, and a digest of the resulting state. A
 deterministic machine writes the same lines on every node and on every replay. Each run therefore
-has its own file, and is also compared with the node's earlier runs.
+has its own file, and is also compared with the node's earlier runs. A restore from a snapshot
+begins a new run, whose first line holds the restored state.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO, Final, cast
 
@@ -21,6 +22,7 @@ from mosaik.testing.checks.digest import digest_with_opaque, parts_of
 
 __all__ = [
     "MUTATIONS_FILE",
+    "RESTORED",
     "TRACE_FILE_PREFIX",
     "PartSnapshot",
     "QueryMutation",
@@ -35,6 +37,8 @@ __all__ = [
 TRACE_FILE_PREFIX: Final = "mosaik.trail."
 #: The file in the same directory that lists the queries that modified the state.
 MUTATIONS_FILE: Final = "mosaik.asked"
+#: The index under which a run records its restored state. A machine is not given the real index.
+RESTORED: Final = 0
 #: The maximum number of characters recorded of a command or a result.
 _MAX_SHOWN: Final = 200
 #: The same for a part of the state. It is larger so that the first difference can be located.
@@ -109,7 +113,7 @@ class TracingMachine(StateMachine[Any, Any, Any]):
         self._machine: Final = machine
         self._data_dir: Final = Path(data_dir)
         self._file: BinaryIO | None = None
-        self._last_state: Mapping[str, PartSnapshot] = self._snapshot_state()
+        self._last_state: Mapping[str, PartSnapshot] = self._describe_state()
         self._index = 0
 
     @property
@@ -140,7 +144,7 @@ class TracingMachine(StateMachine[Any, Any, Any]):
             self._require_unchanged(query)
 
     def _require_unchanged(self, query: Any) -> None:
-        after = self._snapshot_state()
+        after = self._describe_state()
         parts = tuple(
             name
             for name in {**self._last_state, **after}
@@ -158,7 +162,22 @@ class TracingMachine(StateMachine[Any, Any, Any]):
 
     def reset(self) -> None:
         self._machine.reset()
-        self._last_state = self._snapshot_state()
+        self._end_run()
+
+    @property
+    def supports_snapshots(self) -> bool:
+        return self._machine.supports_snapshots
+
+    def snapshot(self) -> Iterable[bytes]:
+        return self._machine.snapshot()
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        self._machine.restore(chunks)
+        self._end_run()
+        self._append(TraceRecord(RESTORED, "", self._last_state, "restore()", "None"))
+
+    def _end_run(self) -> None:
+        self._last_state = self._describe_state()
         self._index = 0
         if self._file is not None:
             self._file.close()
@@ -169,12 +188,12 @@ class TracingMachine(StateMachine[Any, Any, Any]):
         try:
             result = self._machine.apply(command, context)
         except Exception as error:  # Trace the application's error and pass it on.
-            self._write(text, context, error, self._snapshot_state(), raised=True)
+            self._write(text, context, error, self._describe_state(), raised=True)
             raise
-        self._write(text, context, result, self._snapshot_state())
+        self._write(text, context, result, self._describe_state())
         return result
 
-    def _snapshot_state(self) -> Mapping[str, PartSnapshot]:
+    def _describe_state(self) -> Mapping[str, PartSnapshot]:
         state: dict[str, PartSnapshot] = {}
         for name, part in parts_of(self._machine).items():
             digest, opaque = digest_with_opaque(part)
@@ -190,16 +209,19 @@ class TracingMachine(StateMachine[Any, Any, Any]):
         *,
         raised: bool = False,
     ) -> None:
-        if self._file is None:
-            number = len(_trace_files(self._data_dir)) + 1
-            self._file = (self._data_dir / f"{TRACE_FILE_PREFIX}{number}").open("xb", buffering=0)
         # An exception's message may contain a memory address, so only its class is compared.
         result_digest, _ = digest_with_opaque(type(result) if raised else result)
         self._index = context.cursor.index
         record = TraceRecord(self._index, result_digest, state, command, _safe_repr(result), raised)
-        self._file.write(_encode(record) + b"\n")
+        self._append(record)
         if state is not None:
             self._last_state = state
+
+    def _append(self, record: TraceRecord) -> None:
+        if self._file is None:
+            number = len(_trace_files(self._data_dir)) + 1
+            self._file = (self._data_dir / f"{TRACE_FILE_PREFIX}{number}").open("xb", buffering=0)
+        self._file.write(_encode(record) + b"\n")
 
 
 class _BatchTracingMachine(TracingMachine):
@@ -212,11 +234,11 @@ class _BatchTracingMachine(TracingMachine):
         except Exception as error:  # Trace the application's error and pass it on.
             # The failing command is unknown. Blame the first, so that the report points at this
             # batch.
-            self._write(*text[0], error, self._snapshot_state(), raised=True)
+            self._write(*text[0], error, self._describe_state(), raised=True)
             raise
         last = len(commands) - 1
         for number, ((command, context), result) in enumerate(zip(text, results, strict=True)):
-            state = self._snapshot_state() if number == last else None
+            state = self._describe_state() if number == last else None
             self._write(command, context, result, state)
         return results
 
@@ -252,7 +274,8 @@ def _trace_files(data_dir: Path) -> list[Path]:
 def read_traces(data_dir: str | os.PathLike[str]) -> list[dict[int, TraceRecord]]:
     """Return the trace of each run of a node, oldest first, as records by log index.
 
-    A new run begins when the node starts and whenever it reopens its store.
+    A new run begins when the node starts, reopens its store or restores a snapshot. A restored run
+    also has a record at the index `RESTORED`.
     """
     return [
         {record.index: record for record in map(_decode, _complete_lines(path))}
