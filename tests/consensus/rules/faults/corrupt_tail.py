@@ -37,7 +37,7 @@ __all__: list[str] = []
     ),
 )
 def tail_without_possible_majority_is_discarded() -> None:
-    """The leader tears the last of the entries that only it has. The other voter is behind and cannot lead."""
+    """The leader tears the last of the entries that only it has. The other voter is behind."""
     transcript = group(1, 2)
     do(transcript, "submit 1 a", "run 1", "submit 1 b", "deliver persist=1")
     do(transcript, "submit 1 c", "deliver persist=1", "crash 1", "drop all")
@@ -226,7 +226,7 @@ def repaired_tail_is_not_suspect_after_restart() -> None:
     ),
 )
 def tail_stays_suspect_until_repair_is_written() -> None:
-    """n1 resends what it had committed with n2, and dies. Then n3, which never had those entries, campaigns."""
+    """n1 resends what it had committed with n2, and dies. Then n3, which never had it, campaigns."""
     transcript = repaired_in_memory_only(1, 2, 3, behind="3")
     do(transcript, "crash 1", "drop 3>2 2>3", "campaign 3", "deliver 3>2", "deliver persist=2")
     do(transcript, "deliver persist=2", "crash 2", "start 2", "bond 2 3", "run 8")
@@ -305,7 +305,7 @@ def corrupt_configuration_stays_in_hard_state() -> None:
     ),
 )
 def overwritten_configuration_leaves_hard_state() -> None:
-    """Only n1 had its last change, which the next leader replaced with a no-op. n1 crashes after storing that."""
+    """The next leader replaces the last change of n1 with a no-op. n1 crashes after storing it."""
     transcript = group(1, 2, 3, more="message=1")
     do(transcript, "remove 1 3")
     replicate(transcript, 1, 2)
@@ -390,7 +390,7 @@ def corrupt_first_command_stays_in_hard_state() -> None:
     ),
 )
 def truncated_configuration_leaves_hard_state() -> None:
-    """Only n1 had a command and a change, and it has restarted since. The others have a no-op in their place."""
+    """Only n1 had a command and a change, and has restarted since. The others have a no-op instead."""
     transcript = group(1, 2, 3)
     do(transcript, "remove 1 3", "deliver 1>2 persist=2", "submit 1 a", "deliver persist=1")
     do(transcript, "drop 1>2 1>3", "deliver 2>1 persist=1 persist=1", "crash 1", "drop all")

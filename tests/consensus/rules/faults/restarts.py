@@ -1,4 +1,4 @@
-"""Restarts: which replica a message is for, what survives a restart, and when a voter's state counts as lost."""
+"""Restarts: which replica a message is for, what is persisted, and when a voter's state is lost."""
 
 from __future__ import annotations
 
@@ -435,8 +435,8 @@ def loss_is_rechecked_before_decision() -> None:
     bug("it accepts at once", returns(proposals._is_term_unconfirmed, False)),
 )
 def sole_voter_defers_commands_until_term_is_durable() -> None:
-    """An observer with a torn tail makes n1 start a new term. If that write failed, n1 would lead the same term
-    again and could accept two commands at one index.
+    """An observer with a torn tail makes n1 start a new term. If that write failed, n1 would lead the
+    same term again and could accept two commands at one index.
     """
     transcript = Transcript()
     do(transcript, "node 1 expect=1", "run 1", "node 2 observer", "bond 1 2", "run 2")

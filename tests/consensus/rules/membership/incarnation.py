@@ -1,4 +1,4 @@
-"""Replicas that erase their state: how their peers treat them, and what happens to their callers' requests."""
+"""Replicas that erase their state: how their peers treat them, and what their callers are told."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two clusters meet: which information is trusted, which cluster is abandoned, and what may follow ABANDON."""
+"""Two clusters meet: what is trusted, which one is abandoned, and what may follow ABANDON."""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ def large_message_does_not_depose_leader() -> None:
 
 
 def resets_election_timer(peer: int, *, sends: bool) -> bool:
-    """Return True if a large message from or to ``peer`` resets the election timer of n2, which follows n1."""
+    """Return True if a large message from or to ``peer`` resets the election timer of n2, a follower."""
     transcript = group(1, 2, 3)
     second = core_of(transcript, 2)
     before = second.election_deadline
