@@ -2,8 +2,8 @@
 
 A bug consists of one or more changes to the core:
 
-* `returns`, `skips` and `replaces` attach to a whole function, method or property by name. Prefer them: they
-  survive any change to that function's body.
+* `returns`, `skips`, `replaces` and `wraps` attach to a whole function, method or property by name. Prefer
+  them: they survive any change to that function's body.
 * `edits` replaces a piece of source text within one function. It is for a single clause or statement that
   has no name of its own. It raises `LookupError` if the text no longer matches.
 """
@@ -21,6 +21,8 @@ from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
 import pytest
 
+from mosaik.consensus import step
+
 __all__ = [
     "RULES",
     "Bug",
@@ -34,6 +36,7 @@ __all__ = [
     "returns",
     "rule",
     "skips",
+    "wraps",
 ]
 
 P = ParamSpec("P")
@@ -60,6 +63,9 @@ class Replacement(NamedTuple):
         owner: object = reduce(getattr, path, sys.modules[function.__module__])
         is_property = isinstance(self.target, property)
         patch.setattr(owner, name, property(self.substitute) if is_property else self.substitute)
+        for message_type, handler in step._HANDLERS.items():
+            if handler is function:
+                patch.setitem(step._HANDLERS, message_type, self.substitute)
 
 
 class Edit(NamedTuple):
@@ -91,6 +97,11 @@ Change = Replacement | Edit
 def replaces(target: Callable[P, R], substitute: Callable[P, R]) -> Replacement:
     """Replace a function with another of the same signature."""
     return Replacement(target, substitute)
+
+
+def wraps(target: Callable[P, R], wrap: Callable[[Callable[P, R]], Callable[P, R]]) -> Replacement:
+    """Replace a function with ``wrap(original)``, to falsify its arguments or its result."""
+    return Replacement(target, wrap(target))
 
 
 def returns(target: Target, value: object) -> Replacement:

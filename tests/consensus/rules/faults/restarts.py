@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import random
 from dataclasses import replace
 
-from mosaik.consensus import Bonded, step
+from msgspec import structs
+
+from mosaik.consensus import Bonded, Parameters, RecoveredState, step
 from mosaik.consensus.effects import Outgoing
 from mosaik.consensus.faults import rollback, volatile
 from mosaik.consensus.messages import (
@@ -19,10 +22,11 @@ from mosaik.consensus.messages import (
 from mosaik.consensus.raft import proposals
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.outbox import Outbox, SendContext
+from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.position import Cursor
 from tests.consensus.rules.helpers import core_of, do, group, inject, matching, mixed_group
 from tests.consensus.rules.membership.bootstrap_decision import proposal_without_third_voter
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule
+from tests.consensus.rules.registry import Replacement, bug, edits, replaces, returns, rule
 from tests.consensus.transcript import Transcript
 
 __all__: list[str] = []
@@ -97,6 +101,33 @@ def quarantined_replica_handles_no_message() -> None:
 # -- persistent state --------------------------------------------------------------------------------
 
 
+def not_read(**fields: object) -> Replacement:
+    """Make a replica start with these values instead of those in its stored hard state."""
+    original = Core.__init__
+
+    def init(
+        core: Core,
+        parameters: Parameters,
+        recovered: RecoveredState,
+        rng: random.Random,
+        now: float,
+    ) -> None:
+        hard_state = structs.replace(recovered.hard_state, **fields)
+        original(core, parameters, structs.replace(recovered, hard_state=hard_state), rng, now)
+
+    return Replacement(original, init)
+
+
+def not_written(**fields: object) -> Replacement:
+    """Make a replica write these values to its hard state instead of the true ones."""
+    original = Core._hard_state
+
+    def hard_state(core: Core, written: int) -> HardState:
+        return structs.replace(original(core, written), **fields)
+
+    return Replacement(original, hard_state)
+
+
 def with_quarantined_node() -> Transcript:
     """n2 lost entries that it had acknowledged, and was told so."""
     transcript = group(1, 2, 3)
@@ -108,10 +139,10 @@ def with_quarantined_node() -> Transcript:
 
 @rule(
     "acknowledged positions are persisted, so a replica detects a rollback after its own restart",
-    bug("they are not read", edits(Core.__init__, "dict(hard.acked_positions)", "{}")),
+    bug("they are not read", not_read(acked_positions=())),
     bug(
         "they are not written",
-        edits(Core._hard_state, "tuple(sorted(self.acked_positions.items()))", "()"),
+        not_written(acked_positions=()),
     ),
 )
 def acked_positions_survive_restart() -> None:
@@ -170,8 +201,8 @@ def acked_position_never_decreases() -> None:
 
 @rule(
     "quarantine is persisted, so a restart does not end it",
-    bug("it is not read", edits(Core.__init__, "hard.quarantine", "False")),
-    bug("it is not written", edits(Core._hard_state, "self.quarantined", "False")),
+    bug("it is not read", not_read(quarantine=False)),
+    bug("it is not written", not_written(quarantine=False)),
 )
 def quarantine_survives_restart() -> None:
     transcript = with_quarantined_node()
@@ -193,8 +224,8 @@ def after_merge() -> tuple[Transcript, int, bytes]:
 
 @rule(
     "the successor of an abandoned cluster is persisted, because lagging members may ask later",
-    bug("it is not read", edits(Core.__init__, "dict(hard.abandoned)", "{}")),
-    bug("it is not written", edits(Core._hard_state, "tuple(self.abandoned.items())", "()")),
+    bug("it is not read", not_read(abandoned=())),
+    bug("it is not written", not_written(abandoned=())),
 )
 def abandoned_clusters_survive_restart() -> None:
     transcript, loser, gone = after_merge()
@@ -205,7 +236,7 @@ def abandoned_clusters_survive_restart() -> None:
 
 @rule(
     "the incarnation is persisted, so a replica never acts as an earlier incarnation",
-    bug("every start uses incarnation 0", edits(Core.__init__, "hard.incarnation", "0")),
+    bug("every start uses incarnation 0", not_read(incarnation=0)),
 )
 def incarnation_survives_restart() -> None:
     transcript, loser, _ = after_merge()
@@ -219,13 +250,9 @@ def incarnation_survives_restart() -> None:
     "an accepted proposal is persisted, so an initial voter continues with it after a restart",
     bug(
         "it is not read",
-        edits(
-            Core.__init__,
-            "self.bootstrap_proposal = hard.bootstrap_proposal",
-            "self.bootstrap_proposal = None",
-        ),
+        not_read(bootstrap_proposal=None),
     ),
-    bug("it is not written", edits(Core._hard_state, "self.bootstrap_proposal", "None")),
+    bug("it is not written", not_written(bootstrap_proposal=None)),
 )
 def accepted_proposal_survives_restart() -> None:
     transcript = proposal_without_third_voter()

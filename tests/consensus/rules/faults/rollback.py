@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
+from msgspec import structs
 
-from mosaik.consensus import step
+from mosaik.consensus import EventKind, step
 from mosaik.consensus.faults import rollback
 from mosaik.consensus.membership import (
     bootstrap,
@@ -59,7 +59,10 @@ def rolled_back_to_sole_voter(before: Sequence[str] = (), after: Sequence[str] =
     "a store that was rolled back to a sole voter is quarantined when another leader contradicts it",
     bug(
         "it blames the other leader",
-        edits(rollback.on_safety_violation, "if core.is_sole_voter:", "if False:"),
+        replaces(
+            rollback.on_safety_violation,
+            lambda core, violation: core.report(EventKind.BUG, violation),
+        ),
     ),
     bug(
         "a second leader in its term is ignored",
@@ -100,7 +103,7 @@ def quarantined_replica_is_not_proposed_as_voter() -> None:
     transcript = Transcript()
     do(transcript, "node 1 2 3 expect=2", "crash 3")
     store = transcript._one("3").store
-    store.hard_state = msgspec.structs.replace(store.hard_state, quarantine=True)
+    store.hard_state = structs.replace(store.hard_state, quarantine=True)
     do(transcript, "start 3", "bond all", "run 30")
     assert core_of(transcript, 1).is_bootstrap_committed
     assert core_of(transcript, 2).is_bootstrap_committed

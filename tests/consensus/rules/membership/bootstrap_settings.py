@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from mosaik.consensus import BootstrapGate
+from mosaik.consensus import BootstrapGate, Parameters
 from mosaik.consensus.faults import volatile
 from mosaik.consensus.membership import (
     bootstrap,
     reconfigure,
 )
-from mosaik.consensus.parameters import Parameters
 from mosaik.primitives.membership import GroupSettings
 from tests.consensus.rules.helpers import core_of, do, feed, group
 from tests.consensus.rules.registry import bug, edits, replaces, rule, skips
@@ -39,7 +38,7 @@ def largest_bootstrap_expect_applies() -> None:
     "a peer's larger `bootstrap_expect` raises the proposer's `max_voters`",
     bug(
         "the proposer keeps its own limit",
-        edits(bootstrap._initial_settings, "_expected_voters(core)", "1"),
+        replaces(bootstrap._initial_settings, lambda core: core.settings),
     ),
 )
 def max_voters_makes_room_for_expected_voters() -> None:

@@ -12,7 +12,15 @@ from mosaik.consensus.membership import (
 )
 from mosaik.primitives.membership import Configuration
 from tests.consensus.rules.helpers import core_of, do, group, matching, mixed_group, voters
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, skips
+from tests.consensus.rules.registry import (
+    bug,
+    edits,
+    replaces,
+    returns,
+    rule,
+    skips,
+    wraps,
+)
 from tests.consensus.transcript import Transcript
 
 __all__: list[str] = []
@@ -58,14 +66,26 @@ def voter_restarted_in_memory_is_a_learner() -> None:
     "durable replicas bootstrap among themselves, and volatile ones wait for them",
     bug(
         "a volatile replica counts towards bootstrap_expect",
-        edits(durability.initial_voters, "return durable", "return candidates"),
+        wraps(
+            durability.initial_voters,
+            lambda original: (
+                lambda core, candidates: (
+                    original(core, candidates) if core.parameters.volatile else candidates
+                )
+            ),
+        ),
     ),
     bug(
         "volatile replicas bootstrap first",
-        edits(
+        wraps(
             durability.initial_voters,
-            "[] if durable else",
-            "[m for m in candidates if m.volatile] or",
+            lambda original: (
+                lambda core, candidates: (
+                    [each for each in candidates if each.volatile]
+                    if core.parameters.volatile
+                    else original(core, candidates)
+                )
+            ),
         ),
     ),
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import msgspec
+from msgspec import structs
 
 from mosaik.consensus import LAST_VOTER, step
 from mosaik.consensus.membership import (
@@ -22,7 +22,15 @@ from mosaik.consensus.state.membership import Removal
 from mosaik.consensus.state.roles import RaftRole
 from mosaik.primitives.position import Cursor
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching, replicate
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, skips
+from tests.consensus.rules.registry import (
+    bug,
+    edits,
+    replaces,
+    returns,
+    rule,
+    skips,
+    wraps,
+)
 from tests.consensus.transcript import Transcript
 
 __all__: list[str] = []
@@ -31,7 +39,7 @@ __all__: list[str] = []
 def end_cluster(transcript: Transcript, number: int) -> list[str]:
     """Ask a node to leave, and allow the cluster to end if it is the last voter."""
     item = transcript.workload.leave(transcript._one(str(number)))
-    return feed(transcript, number, msgspec.structs.replace(item, end_cluster=True))
+    return feed(transcript, number, structs.replace(item, end_cluster=True))
 
 
 @rule(
@@ -83,7 +91,15 @@ def transfer_to_named_peer_needs_that_peer() -> None:
 
 @rule(
     "the sole voter's request to leave is refused, and it keeps serving",
-    bug("it leaves", edits(leave.on_leave, "request.end_cluster and ", "")),
+    bug(
+        "it leaves",
+        wraps(
+            leave.on_leave,
+            lambda original: (
+                lambda core, request: original(core, structs.replace(request, end_cluster=True))
+            ),
+        ),
+    ),
     bug("the request gets no result", returns(leave._may_durable_learner_return, True)),
 )
 def last_voter_is_refused() -> None:
@@ -150,7 +166,15 @@ def leader_transfers_before_leaving() -> None:
 
 @rule(
     "an observer does not succeed the sole voter",
-    bug("it is promoted", edits(reconfigure.can_promote, "learner.observer or ", "")),
+    bug(
+        "it is promoted",
+        wraps(
+            reconfigure.can_promote,
+            lambda original: (
+                lambda core, learner: original(core, structs.replace(learner, observer=False))
+            ),
+        ),
+    ),
 )
 def observer_does_not_succeed_last_voter() -> None:
     transcript = group(1)
@@ -202,9 +226,7 @@ def replica_that_left_stays_inactive() -> None:
     ),
     bug(
         "a leader that steps down forwards only one request",
-        edits(
-            leave.forward_pending_removals, "cancel_removals(core)", "cancel_removals(core)[-1:]"
-        ),
+        wraps(reconfigure.cancel_removals, lambda original: lambda core: original(core)[-1:]),
     ),
 )
 def every_removal_request_gets_result() -> None:

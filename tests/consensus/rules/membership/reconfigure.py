@@ -5,16 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
-from mosaik.consensus.membership import (
-    reconfigure,
-)
+from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.messages import ClusterInfo, CommandStatus, JoinRequest
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Role
 from tests.consensus.rules.helpers import core_of, do, group, inject, kinds, replicate
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule
+from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, wraps
 from tests.consensus.transcript import Transcript
 
 __all__: list[str] = []
@@ -174,7 +173,12 @@ def removal_is_confirmed_after_commit() -> None:
     "a replica can request only its own admission",
     bug(
         "it can add other replicas",
-        edits(reconfigure.on_join_request, "if member.replica != sender:", "if False:"),
+        wraps(
+            reconfigure.on_join_request,
+            lambda original: (
+                lambda core, sender, request: original(core, request.member.replica, request)
+            ),
+        ),
     ),
 )
 def join_request_must_name_its_sender() -> None:
@@ -188,7 +192,15 @@ def join_request_must_name_its_sender() -> None:
 
 @rule(
     "an observer is never promoted",
-    bug("it is promoted", edits(reconfigure.can_promote, "learner.observer or ", "")),
+    bug(
+        "it is promoted",
+        wraps(
+            reconfigure.can_promote,
+            lambda original: (
+                lambda core, learner: original(core, structs.replace(learner, observer=False))
+            ),
+        ),
+    ),
 )
 def observer_is_not_promoted() -> None:
     transcript = group(1, 2)

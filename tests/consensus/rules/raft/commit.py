@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import structs
+
 from mosaik.consensus import step
 from mosaik.consensus.faults import rollback
 from mosaik.consensus.messages import (
@@ -18,7 +20,15 @@ from mosaik.consensus.state.outbox import Outbox
 from mosaik.primitives.hard_state import LogId
 from tests.consensus.rules.helpers import core_of, do, group, inject, matching
 from tests.consensus.rules.membership.bootstrap_proposal import two_uninitialized
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, skips
+from tests.consensus.rules.registry import (
+    bug,
+    edits,
+    replaces,
+    returns,
+    rule,
+    skips,
+    wraps,
+)
 from tests.consensus.simulation import Property
 from tests.consensus.transcript import Transcript
 
@@ -131,7 +141,14 @@ def rolled_back_candidate_is_ignored() -> None:
     "a reply with a later term makes the leader step down, and does not count (§3.3)",
     bug(
         "it counts",
-        edits(leader.on_append_entries_reply, "if reply.term > core.term:", "if False:"),
+        wraps(
+            leader.on_append_entries_reply,
+            lambda original: (
+                lambda core, sender, reply: original(
+                    core, sender, structs.replace(reply, term=min(reply.term, core.term))
+                )
+            ),
+        ),
     ),
 )
 def reply_of_later_term_deposes_leader() -> None:
@@ -151,7 +168,15 @@ def reply_of_later_term_deposes_leader() -> None:
 @rule(
     "an acknowledgement from a replica with a suspect tail does not count towards a commit",
     bug(
-        "it counts", edits(leader.on_append_entries_reply, "counted=reply.counted", "counted=True")
+        "it counts",
+        wraps(
+            leader.on_append_entries_reply,
+            lambda original: (
+                lambda core, sender, reply: original(
+                    core, sender, structs.replace(reply, counted=True)
+                )
+            ),
+        ),
     ),
 )
 def suspect_replica_commits_nothing() -> None:

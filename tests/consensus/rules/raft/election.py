@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import structs
+
 from mosaik.consensus import step
 from mosaik.consensus.faults import corrupt_tail
 from mosaik.consensus.membership import (
@@ -14,7 +16,7 @@ from mosaik.consensus.state.roles import RaftRole
 from mosaik.primitives.membership import Member, Role
 from mosaik.primitives.position import Cursor
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule
+from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, wraps
 from tests.consensus.transcript import Transcript
 
 __all__: list[str] = []
@@ -157,16 +159,22 @@ def learner_requires_entries_before_its_configuration() -> None:
     "term (§4.2.3)",
     bug(
         "only pre-votes are rejected",
-        edits(
+        wraps(
             election.reject_in_lease,
-            "if request.forced",
-            "if not request.pre_vote or request.forced",
+            lambda original: (
+                lambda core, sender, request: request.pre_vote and original(core, sender, request)
+            ),
         ),
     ),
     bug(
         "only real votes are rejected",
-        edits(
-            election.reject_in_lease, "if request.forced", "if request.pre_vote or request.forced"
+        wraps(
+            election.reject_in_lease,
+            lambda original: (
+                lambda core, sender, request: (
+                    not request.pre_vote and original(core, sender, request)
+                )
+            ),
         ),
     ),
     bug(
@@ -192,7 +200,13 @@ def follower_in_lease_rejects_votes() -> None:
 
 @rule(
     "a leader that has a quorum is not deposed by a replica that cannot hear it (§4.2.3)",
-    bug("the leader has no lease", edits(election.is_in_lease, "core.is_leader or ", "")),
+    bug(
+        "the leader has no lease",
+        wraps(
+            election.is_in_lease,
+            lambda original: lambda core: not core.is_leader and original(core),
+        ),
+    ),
 )
 def leader_rejects_votes() -> None:
     for pre in (False, True):
@@ -206,7 +220,14 @@ def leader_rejects_votes() -> None:
     "leader stickiness does not apply to a transfer target (§3.10)",
     bug(
         "a forced request is rejected too",
-        edits(election.reject_in_lease, "request.forced or ", ""),
+        wraps(
+            election.reject_in_lease,
+            lambda original: (
+                lambda core, sender, request: original(
+                    core, sender, structs.replace(request, forced=False)
+                )
+            ),
+        ),
     ),
 )
 def forced_vote_overrides_lease() -> None:
@@ -228,7 +249,13 @@ def lease_expires_after_election_timeout() -> None:
 
 @rule(
     "a bond that times out is no evidence that the leader died (§4.2.3)",
-    bug("any lost bond ends the lease", edits(step._on_unbonded, "item.died and ", "")),
+    bug(
+        "any lost bond ends the lease",
+        wraps(
+            step._on_unbonded,
+            lambda original: lambda core, item: original(core, structs.replace(item, died=True)),
+        ),
+    ),
 )
 def lost_bond_does_not_end_lease() -> None:
     transcript = group(1, 2, 3)
@@ -268,7 +295,14 @@ def stale_term_gets_no_vote() -> None:
     "a vote counts only in the term for which it was granted (§3.4)",
     bug(
         "it counts in later terms",
-        edits(election.on_request_vote_reply, " or reply.term != term", ""),
+        wraps(
+            election.on_request_vote_reply,
+            lambda original: (
+                lambda core, sender, reply: original(
+                    core, sender, structs.replace(reply, term=max(reply.term, core.term))
+                )
+            ),
+        ),
     ),
 )
 def stale_vote_is_not_counted() -> None:
@@ -287,7 +321,14 @@ def stale_vote_is_not_counted() -> None:
     "a non-voter replies to RequestVote, because the candidate may have a newer configuration (§4.2.2)",
     bug(
         "only voters grant votes",
-        edits(election.can_grant, "return log_ok", "return core.is_voter and log_ok"),
+        wraps(
+            election.can_grant,
+            lambda original: (
+                lambda core, candidate, request, log_ok: (
+                    core.is_voter and original(core, candidate, request, log_ok)
+                )
+            ),
+        ),
     ),
 )
 def learner_grants_vote_when_asked() -> None:
@@ -341,7 +382,12 @@ def voter_with_uncommitted_demotion_campaigns() -> None:
     "only the current leader may send TimeoutNow (§3.10)",
     bug(
         "any sender is obeyed",
-        edits(election.on_timeout_now, "core.leader_id in (None, sender) and ", ""),
+        wraps(
+            election.on_timeout_now,
+            lambda original: (
+                lambda core, sender, message: original(core, core.leader_id or sender, message)
+            ),
+        ),
     ),
 )
 def timeout_now_from_non_leader_is_ignored() -> None:
@@ -355,7 +401,15 @@ def timeout_now_from_non_leader_is_ignored() -> None:
 
 @rule(
     "TimeoutNow is valid only in its own term (§3.10)",
-    bug("any term is obeyed", edits(election.on_timeout_now, "message.term == core.term and ", "")),
+    bug(
+        "any term is obeyed",
+        wraps(
+            election.on_timeout_now,
+            lambda original: (
+                lambda core, sender, message: original(core, sender, TimeoutNow(core.term))
+            ),
+        ),
+    ),
 )
 def timeout_now_of_earlier_term_is_ignored() -> None:
     transcript = group(1, 2, 3)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from msgspec import structs
+
 from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
 from mosaik.consensus.raft import follower
 from mosaik.primitives.hard_state import LogId
 from tests.consensus.rules.helpers import core_of, do, group, inject
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule
+from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, wraps
 from tests.consensus.transcript import Transcript
 
 __all__: list[str] = []
@@ -28,7 +30,14 @@ def reply(
     "AppendEntries of an earlier term is rejected (§3.3)",
     bug(
         "it is accepted",
-        edits(follower.on_append_entries, "if message.term < core.term:", "if False:"),
+        wraps(
+            follower.on_append_entries,
+            lambda original: (
+                lambda core, sender, message: original(
+                    core, sender, structs.replace(message, term=max(message.term, core.term))
+                )
+            ),
+        ),
     ),
 )
 def stale_leader_is_rejected() -> None:

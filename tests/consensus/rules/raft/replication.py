@@ -7,7 +7,15 @@ from mosaik.consensus.messages import AppendEntries
 from mosaik.consensus.raft import follower, leader
 from mosaik.consensus.state.core import Core
 from tests.consensus.rules.helpers import core_of, do, feed, group, matching
-from tests.consensus.rules.registry import bug, edits, returns, rule, skips
+from tests.consensus.rules.registry import (
+    bug,
+    edits,
+    replaces,
+    returns,
+    rule,
+    skips,
+    wraps,
+)
 from tests.consensus.transcript import Transcript
 
 __all__: list[str] = []
@@ -70,7 +78,12 @@ def resets_election_timer(peer: int, *, sends: bool) -> bool:
     "only the leader's large messages reset the election timer",
     bug(
         "any peer's large message does",
-        edits(follower.on_in_transit, " and leader.peer == peer", ""),
+        wraps(
+            follower.on_in_transit,
+            lambda original: (
+                lambda core, peer: original(core, core.leader_id.peer if core.leader_id else peer)
+            ),
+        ),
     ),
 )
 def large_message_from_follower_does_not_renew_lease() -> None:
@@ -156,7 +169,10 @@ def returning_member_is_probed_at_last_entry() -> None:
     "the window limits bytes as well as messages, to bound memory use",
     bug(
         "only messages are counted",
-        edits(leader._is_window_full, " or progress.inflight_bytes >= window * size", ""),
+        replaces(
+            leader._is_window_full,
+            lambda core, progress: len(progress.inflights) >= core.parameters.window,
+        ),
     ),
 )
 def window_limits_bytes_in_flight() -> None:

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 from mosaik.consensus import step
-from mosaik.consensus.membership import (
-    reconfigure,
-)
+from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.raft import election, transfer
 from tests.consensus.rules.helpers import core_of, do, group, matching
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, skips
+from tests.consensus.rules.registry import (
+    bug,
+    edits,
+    replaces,
+    returns,
+    rule,
+    skips,
+    wraps,
+)
 from tests.consensus.transcript import Transcript
 
 __all__: list[str] = []
@@ -85,10 +91,9 @@ def requested_transfer_survives_broken_bond() -> None:
     "if the only target does not take over, a member that joins later becomes the target",
     bug(
         "a leaving leader promotes no learner",
-        edits(
+        wraps(
             reconfigure.next_voter,
-            "return _best_learner(core)",
-            "return None if core.leave.tokens else _best_learner(core)",
+            lambda original: lambda core: None if core.leave.tokens else original(core),
         ),
     ),
 )
