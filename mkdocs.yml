@@ -29,6 +29,7 @@ plugins:
         python:
           options:
             filters: public
+            inherited_members: true
             merge_init_into_class: true
             members_order: [__all__, source]
             separate_signature: true

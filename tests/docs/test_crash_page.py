@@ -71,9 +71,9 @@ def test_nondeterministic_machine_is_reported_with_the_diverging_entry(
     bank.write_text("import random\n\n" + text.replace(ORIGINAL, BROKEN))
     done = run(tmp_path, "-k", "balances_are_never_stale")
     assert done.returncode == 1, done.stdout
-    assert "the replicas part at entry " in done.stdout
+    assert "the replicas diverge at entry " in done.stdout
     assert "Pay(payer='bank', payee='account-" in done.stdout
-    assert "the answers agree, and the states differ in accounts" in done.stdout
+    assert "the results agree, and the states differ in accounts" in done.stdout
     shown = set(re.findall(r"    accounts = (\{.*\})$", done.stdout, re.MULTILINE))
     assert len(shown) > 1, "the states are shown, and differ"
 
@@ -90,4 +90,4 @@ def test_failed_assertion_gets_a_note_with_the_diverging_entry(tmp_path: Path) -
     done = run(tmp_path, "-k", "survive_a_killed_leader")
     assert done.returncode == 1, done.stdout
     assert re.search(r"^E +assert \d+ == 70$", done.stdout, re.MULTILINE)
-    assert re.search(r"^E +the replicas part at entry \d+, Pay\(", done.stdout, re.MULTILINE)
+    assert re.search(r"^E +the replicas diverge at entry \d+, Pay\(", done.stdout, re.MULTILINE)
