@@ -110,7 +110,7 @@ def test_variable_is_converted_to_the_type_of_the_setting() -> None:
         ),
         ("url = 'x'", r"'url' is outside a section"),
         ("[storage", r"is not TOML"),
-        pytest.param("[storage]\nurl = " + "[" * 5000, r"brackets in one another", id="deep"),
+        pytest.param("[storage]\nurl = " + "[" * 5000, r"nested too deeply", id="deep"),
     ],
 )
 def test_invalid_setting_in_file_is_refused_with_its_location(
