@@ -1,4 +1,4 @@
-"""Options and the report of the consensus tests."""
+"""Command-line options and the coverage report of the consensus tests."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite-transcripts",
         action="store_true",
-        help="write what happens now into the transcripts of the consensus core",
+        help="update the golden transcripts of the consensus core",
     )
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
-    """Says what the simulated seeds reached, wherever they ran."""
+    """Print the combined coverage of all simulated seeds, from all worker processes."""
     seeds, steps = 0, 0
     counts: Counter[str] = Counter()
     for reports in terminalreporter.stats.values():

@@ -1,4 +1,4 @@
-"""Each property that the simulator checks catches the bugs that it is meant for."""
+"""The consensus simulator detects every mutant, and every property detects some mutant."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from tests.consensus.simulation import Property, Simulation, Violation
 
 
 def first_violation(mutant: Mutant) -> tuple[int, Violation] | None:
-    """Return the first seed that exposes the mutant, with its violation."""
+    """Return the first seed that violates a property, with the violation."""
     for seed in range(mutant.seeds):
         try:
-            Simulation(seed, mutant.scenario, ignored=mutant.ignoring).storm()
+            Simulation(seed, mutant.scenario, ignored=mutant.ignoring).run_fault_phase()
         except Violation as violation:
             return seed, violation
     return None
@@ -20,19 +20,19 @@ def first_violation(mutant: Mutant) -> tuple[int, Violation] | None:
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_simulator_catches_mutant(mutant: Mutant) -> None:
+def test_mutant_is_detected(mutant: Mutant) -> None:
     with pytest.MonkeyPatch.context() as patch:
         mutant.plant(patch)
         exposed = first_violation(mutant)
-    assert exposed is not None, f"{mutant.seeds} seeds did not expose the mutant: {mutant.name}"
+    assert exposed is not None, f"not detected in {mutant.seeds} seeds: {mutant.name}"
     seed, violation = exposed
     assert violation.property in mutant.finds, str(violation)
-    # The correct core must survive the same seed.
-    Simulation(seed, mutant.scenario).storm()
+    # The correct core must pass the same seed.
+    Simulation(seed, mutant.scenario).run_fault_phase()
 
 
-#: Properties whose mutants are elsewhere: in `test_simulation`, which runs clusters until they
-#: converge, and in ``tests/testing/simulation``, which adds state machines and clients.
+#: These need the recovery phase (`test_simulation`), or state machines and clients
+#: (`tests/testing/simulation`).
 ELSEWHERE = {
     Property.LIVENESS,
     Property.LINEARIZABLE,
@@ -44,6 +44,6 @@ ELSEWHERE = {
 }
 
 
-def test_every_property_has_a_mutant() -> None:
+def test_every_property_detects_some_mutant() -> None:
     covered = {each for mutant in MUTANTS for each in mutant.finds} | ELSEWHERE
     assert covered == set(Property)

@@ -1,4 +1,4 @@
-"""Golden transcripts: each file is run, and its output is compared with the recorded one."""
+"""Golden transcripts: each script is run, and its output is compared with the recorded one."""
 
 from __future__ import annotations
 
@@ -21,5 +21,5 @@ def test_transcript_matches_recorded_output(path: Path, pytestconfig: pytest.Con
     assert actual == recorded, "review the difference, then rewrite with --rewrite-transcripts"
 
 
-def test_transcript_files_are_discovered() -> None:
+def test_transcripts_are_present() -> None:
     assert len(TRANSCRIPTS) >= 10

@@ -89,11 +89,9 @@ class Failure(NamedTuple):
 
     def __str__(self) -> str:
         lines = [
-            (
-                f"the operations on {self.key!r} are not linearizable: after "
-                f"{len(self.ordered)} of them the state is {self.state!r}, in which this "
-                "operation is illegal:"
-            ),
+            f"the operations on {self.key!r} are not linearizable: after "
+            f"{len(self.ordered)} of them the state is {self.state!r}, in which this "
+            "operation is illegal:",
             f"    {self.blocked}",
         ]
         if self.concurrent:

@@ -192,11 +192,11 @@ def a_proposal_is_left_before_abandon_commits(patch: pytest.MonkeyPatch) -> None
 
 def _wiped_keeps_id(patch: pytest.MonkeyPatch) -> None:
     def wipe(faults: Faults) -> None:
-        node: SimNode | None = faults._any()
+        node: SimNode | None = faults._random_node()
         if node is not None:
-            faults.simulation.crash(node, write_lands=False)
+            faults.simulation.crash(node, persist_write=False)
             node.store = PlainStore(node.store.hard_state.store)
-            faults._while(0.05, 0.5, lambda: faults.simulation.start(node))
+            faults._later(0.05, 0.5, lambda: faults.simulation.start(node))
 
     patch.setattr(Faults, "_wipe", wipe)
 
@@ -217,7 +217,7 @@ def a_wiped_store_keeps_its_id_during_bootstrap(patch: pytest.MonkeyPatch) -> No
     Property.ELECTION_SAFETY,
     Property.LEADER_COMPLETENESS,
     Property.DISJOINT_CLUSTERS,
-    scenario=replace(CHURN, faults={"wipe": 3, "isolate leader": 3, "crash leader": 2}),
+    scenario=replace(CHURN, faults={"disk wipe": 3, "isolate leader": 3, "crash leader": 2}),
     ignoring=(Property.ONE_CLUSTER, Property.SAFE_INCARNATION_END, Property.INCARNATION_INCREASES),
 )
 def a_wiped_store_keeps_its_id_in_raft(patch: pytest.MonkeyPatch) -> None:

@@ -31,7 +31,13 @@ CHURN = Scenario(
     seconds=10.0,
     fault_every=1.0,
     submit_every=0.1,
-    faults={"isolate leader": 6, "crash leader": 3, "slow disk": 2, "pause leader": 1, "poison": 1},
+    faults={
+        "isolate leader": 6,
+        "crash leader": 3,
+        "slow disk": 2,
+        "pause leader": 1,
+        "write failure": 1,
+    },
 )
 #: Simultaneous candidates and split votes.
 SPLIT = replace(CHURN, nodes=FIVE, jitter=0.0, quality=LinkQuality(seconds=(0.01, 0.1)))
@@ -44,9 +50,9 @@ GROWTH = replace(
     CHURN,
     nodes=FIVE,
     faults={
-        "newcomer": 6,
-        "wipe": 2,
-        "remove": 3,
+        "join": 6,
+        "disk wipe": 2,
+        "remove member": 3,
         "leave": 1,
         "crash leader": 2,
         "isolate leader": 2,
@@ -61,7 +67,7 @@ BOOTSTRAP = Scenario(
     fault_every=0.6,
     early_fault_every=0.12,
     submit_every=0.0,
-    faults={"partition": 3, "crash": 3, "wipe": 2, "break link": 3, "newcomer": 2},
+    faults={"partition": 3, "crash": 3, "disk wipe": 2, "connection reset": 3, "join": 2},
 )
 #: The last node sees only the third, which receives two proposals.
 OVERLAP = replace(
@@ -79,7 +85,7 @@ MERGE = Scenario(
     expect=1,
     seconds=9.0,
     fault_every=2.0,
-    faults={"crash": 2, "break link": 2, "isolate leader": 1},
+    faults={"crash": 2, "connection reset": 2, "isolate leader": 1},
     hidden=((0, 2), (0, 3), (1, 2), (1, 3)),
     hidden_until=2.0,
     submit_every=0.0,

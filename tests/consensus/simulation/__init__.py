@@ -1,4 +1,4 @@
-"""Whole groups of the real core under simulated networks, clocks and disks."""
+"""A fast simulator that runs the bare consensus core on simulated networks, clocks and disks."""
 
 from __future__ import annotations
 

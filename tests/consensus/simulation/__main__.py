@@ -1,4 +1,4 @@
-"""``python -m tests.consensus.simulation``: runs seeds and says what they came to."""
+"""Run seeds of the consensus simulator: `python -m tests.consensus.simulation`."""
 
 from __future__ import annotations
 
@@ -14,14 +14,16 @@ __all__ = ["main"]
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Runs the seeds asked for; the exit status is 1 when one broke a rule or all were too tame."""
+    """Run the requested seeds. Return 1 if a property was violated or coverage was too low."""
     parser = argparse.ArgumentParser(prog="python -m tests.consensus.simulation")
-    parser.add_argument("--seeds", type=int, help="how many; without, as many as --seconds allow")
-    parser.add_argument("--start", type=int, default=0, help="the first")
-    parser.add_argument("--seconds", type=float, help="start no seed after so many seconds")
+    parser.add_argument(
+        "--seeds", type=int, help="number of seeds; by default, as many as --seconds allows"
+    )
+    parser.add_argument("--start", type=int, default=0, help="the first seed")
+    parser.add_argument("--seconds", type=float, help="start no further seed after this time")
     parser.add_argument("--workers", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--hashes", action="store_true", help="print the hash of each seed's trace")
-    parser.add_argument("--trace", action="store_true", help="print everything that happens")
+    parser.add_argument("--trace", action="store_true", help="print every event")
     options = parser.parse_args(arguments)
     if options.seeds is None and options.seconds is None:
         options.seeds = 100

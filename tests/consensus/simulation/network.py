@@ -1,22 +1,22 @@
-"""Links between nodes that lose, delay, double and reorder what they carry, and that break."""
+"""A network that drops, delays, duplicates and reorders messages, and can be partitioned."""
 
 from __future__ import annotations
 
 import random
 from dataclasses import dataclass
 
-__all__ = ["PERFECT", "LinkQuality", "SimNetwork"]
+__all__ = ["RELIABLE", "LinkQuality", "SimNetwork"]
 
 
 @dataclass(frozen=True)
 class LinkQuality:
-    """How bad the links are.
+    """The latency and the error rates of all links.
 
     Attributes:
-        loss: share of messages that vanish.
-        duplicate: share that arrive twice.
-        slow: share that take up to ``slow_seconds``, and so are overtaken by later ones.
-        seconds: range of the ordinary delay.
+        loss: Fraction of messages that are dropped.
+        duplicate: Fraction of messages that arrive twice.
+        slow: Fraction of messages that are delayed by up to `slow_seconds`, and so reordered.
+        seconds: Minimum and maximum normal delay.
     """
 
     loss: float = 0.0
@@ -26,48 +26,49 @@ class LinkQuality:
     seconds: tuple[float, float] = (0.001, 0.01)
 
 
-PERFECT = LinkQuality()
+RELIABLE = LinkQuality()
 
 
 class SimNetwork:
-    """Decides what becomes of each message. Cuts are directed: one may speak and not hear.
+    """The delivery decisions for all messages. Each direction of a link can be blocked separately.
 
     Attributes:
-        cut: ``(from, to)`` pairs over which nothing passes, although both ends may believe it does.
+        cut: The blocked `(sender, receiver)` pairs. The two ends may still consider themselves
+            bonded.
     """
 
-    def __init__(self, quality: LinkQuality, chance: random.Random) -> None:
+    def __init__(self, quality: LinkQuality, rng: random.Random) -> None:
         self.quality = quality
-        self.chance = chance
+        self.rng = rng
         self.cut: set[tuple[bytes, bytes]] = set()
 
     def heal(self) -> None:
-        """Perfect links from now on."""
-        self.quality = PERFECT
+        """Heal all partitions and make the links reliable."""
+        self.quality = RELIABLE
         self.cut.clear()
 
-    def whole(self, a: bytes, b: bytes) -> bool:
-        """Whether a link between the two can be established."""
+    def is_connected(self, a: bytes, b: bytes) -> bool:
+        """Return whether both directions between two peers are open."""
         return (a, b) not in self.cut and (b, a) not in self.cut
 
     def isolate(self, inside: set[bytes], outside: set[bytes]) -> list[tuple[bytes, bytes]]:
-        """Cuts both ways between two groups; returns the cuts, for mending them."""
+        """Block both directions between two sets of peers. Return the pairs to pass to `repair`."""
         pairs = [(a, b) for a in sorted(inside) for b in sorted(outside)]
         cut = pairs + [(b, a) for a, b in pairs]
         self.cut.update(cut)
         return cut
 
     def repair(self, cut: list[tuple[bytes, bytes]]) -> None:
-        """Undoes cuts."""
+        """Unblock the given pairs."""
         self.cut.difference_update(cut)
 
     def delays(self, sender: bytes, receiver: bytes) -> tuple[float, ...]:
-        """After how many seconds each copy of a message arrives; empty when it is lost."""
+        """Return the delay in seconds of each copy of a message. A lost message has no copies."""
         if (sender, receiver) in self.cut:
             return ()
-        quality, roll = self.quality, self.chance.random
+        quality, roll = self.quality, self.rng.random
         low, high = quality.seconds
-        if quality is PERFECT:
+        if quality is RELIABLE:
             return (low + (high - low) * roll(),)
         if roll() < quality.loss:
             return ()

@@ -1,4 +1,4 @@
-"""One process of the simulation: a core, its disk, and the driver between them."""
+"""One simulated node: a consensus core and its disk."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ __all__ = ["SimNode"]
 
 
 class SimNode(MonitoredNode):
-    """A node, up or down.
+    """A node, running or not.
 
     Attributes:
-        bonds: peers that this end believes it can speak to.
-        writing: the write in flight.
-        paused: what happens is queued until it goes on.
-        left: it left the group for good.
+        bonds: The peers that this node considers connected.
+        writing: The write in flight.
+        paused: Whether inputs are queued until the node resumes.
+        left: Whether it has left the group permanently.
     """
 
     def __init__(self, name: str, peer: bytes, parameters: Parameters, store: PlainStore) -> None:
@@ -38,18 +38,18 @@ class SimNode(MonitoredNode):
     def up(self) -> bool:
         return self.core is not None
 
-    def start(self, now: float, chance: random.Random) -> None:
-        """Starts the process on whatever the disk holds."""
+    def start(self, now: float, rng: random.Random) -> None:
+        """Start the process on the current disk contents."""
         self.generation += 1
-        keep = chance.choice((0, 1, 8, 1000))
+        keep = rng.choice((0, 1, 8, 1000))
         recovered = self.store.recovered(self.peer, keep)
-        self.core = Consensus(self.parameters, recovered, random.Random(chance.random()), now)
-        self.clock_ms = chance.randrange(10_000)
+        self.core = Consensus(self.parameters, recovered, random.Random(rng.random()), now)
+        self.clock_ms = rng.randrange(10_000)
         self.wake_at = float("inf")
         self.cluster_id, self.commit = self.store.hard_state.cluster_id, 0
 
     def stop(self) -> Persist | None:
-        """Ends the process; answers the write that was in flight."""
+        """Stop the process and return the write that was in flight."""
         writing, self.writing = self.writing, None
         self.core = None
         self.paused = False
@@ -58,6 +58,6 @@ class SimNode(MonitoredNode):
         return writing
 
     def step(self, inputs: Sequence[Input], now: float) -> Effects:
-        """Steps the core."""
+        """Step the core."""
         assert self.core is not None
         return self.core.step(inputs, now, int(now * 1000) + self.clock_ms)

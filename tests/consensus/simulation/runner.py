@@ -1,4 +1,4 @@
-"""Seeds of the consensus simulator."""
+"""Run seeds of the consensus simulator."""
 
 from __future__ import annotations
 
@@ -20,28 +20,28 @@ __all__ = [
     "summary",
 ]
 
-#: What a run must reach once a seed, on average; less, and it proves too little.
+#: The minimum mean per seed of each coverage counter.
 MIN_COVERAGE: Final[Mapping[str, float]] = dict.fromkeys(
     ("elections", "truncations", "config changes", "restarts"), 1.0
 )
 
 
 def replay_command(seed: int) -> str:
-    """How a person sees one seed's trace."""
+    """Return the command that repeats a seed and prints its trace."""
     return f"python -m tests.consensus.simulation --start {seed} --seeds 1 --trace"
 
 
 def summary() -> Summary:
-    """One that nothing was added to."""
+    """Return an empty summary."""
     return Summary(MIN_COVERAGE, replay_command)
 
 
 def run_seed(seed: int, trace: TextIO | None = None) -> SeedResult:
-    """Runs one seed to its end."""
+    """Run one seed to completion."""
     simulation = Simulation(seed, trace=trace)
     violation = ""
     try:
         simulation.run()
-    except Violation as found:
-        violation = f"after {simulation.now:.3f} s: {found}"
+    except Violation as error:
+        violation = f"after {simulation.now:.3f} s: {error}"
     return SeedResult(seed, simulation.hash, simulation.steps, simulation.ledger.counts, violation)

@@ -1,4 +1,4 @@
-"""What a simulation is given: who there is, how bad the world is, and for how long."""
+"""The parameters of a run: nodes, workload, faults and duration."""
 
 from __future__ import annotations
 
@@ -8,40 +8,40 @@ from dataclasses import dataclass, field
 from itertools import combinations
 
 from mosaik.consensus import Parameters
-from tests.consensus.simulation.network import PERFECT, LinkQuality
+from tests.consensus.simulation.network import RELIABLE, LinkQuality
 
-__all__ = ["FAULTS", "GROUP", "NodePlan", "Scenario", "draw"]
+__all__ = ["FAULTS", "GROUP", "NodePlan", "Scenario", "draw_scenario"]
 
 GROUP = bytes(range(32))
 
-#: What may happen, and how often relative to the rest.
+#: Every fault type, with its relative frequency.
 FAULTS: Mapping[str, int] = {
     "crash": 4,
     "crash leader": 4,
-    "shut down": 3,
+    "shutdown": 3,
     "partition": 3,
     "isolate leader": 26,
-    "deafen": 2,
-    "break link": 2,
+    "one-way partition": 2,
+    "connection reset": 2,
     "pause": 2,
     "pause leader": 2,
     "slow disk": 2,
-    "poison": 1,
-    "wipe": 1,
-    "damage": 2,
-    "transfer": 2,
-    "remove": 1,
+    "write failure": 1,
+    "disk wipe": 1,
+    "corrupt tail": 2,
+    "leadership transfer": 2,
+    "remove member": 1,
     "leave": 1,
-    "newcomer": 3,
+    "join": 3,
 }
 
 
 @dataclass(frozen=True)
 class NodePlan:
-    """One node.
+    """The settings of one node.
 
     Attributes:
-        joins_at: when it is first started, seconds.
+        joins_at: The virtual time of its first start, in seconds.
     """
 
     joins_at: float = 0.0
@@ -52,21 +52,21 @@ class NodePlan:
 
 @dataclass(frozen=True)
 class Scenario:
-    """One run.
+    """The parameters of one run. All times are in virtual seconds.
 
     Attributes:
-        nodes: those that take part from the start; faults may add joiners.
-        expect: ``bootstrap_expect``.
-        seconds: how long faults and load last.
-        fault_every: mean seconds between faults; 0 for none.
-        early_fault_every: the same for the first two seconds, when histories begin; 0 for no more.
-        faults: their weights.
-        quality: of the links, while faults last.
-        hidden: pairs of nodes that do not see each other until ``hidden_until``.
-        submit_every: mean seconds between submissions.
-        message_bytes, write_bytes, tail_entries, tail_bytes, window: of `Parameters`.
-        joiners: at most so many.
-        jitter: of election timers, seconds; without, votes split.
+        nodes: The initial nodes. Faults may add joiners.
+        expect: The value of `bootstrap_expect`.
+        seconds: The duration of the fault phase.
+        fault_every: Mean time between faults, or 0 for none.
+        early_fault_every: Mean time between extra faults during the bootstrap, or 0 for none.
+        faults: The relative frequency of each fault type.
+        quality: The quality of the links during the fault phase.
+        hidden: Pairs of nodes that are partitioned from each other until `hidden_until`.
+        submit_every: Mean time between client requests.
+        message_bytes, write_bytes, tail_entries, tail_bytes, window: See `Parameters`.
+        joiners: Maximum number of nodes that join later.
+        jitter: The jitter of the election timeout. Without it, votes split.
     """
 
     nodes: tuple[NodePlan, ...] = (NodePlan(), NodePlan(), NodePlan())
@@ -75,7 +75,7 @@ class Scenario:
     fault_every: float = 1.5
     early_fault_every: float = 0.0
     faults: Mapping[str, int] = field(default_factory=lambda: FAULTS)
-    quality: LinkQuality = PERFECT
+    quality: LinkQuality = RELIABLE
     hidden: tuple[tuple[int, int], ...] = ()
     hidden_until: float = 0.0
     submit_every: float = 0.15
@@ -91,7 +91,7 @@ class Scenario:
     reset_on_state_loss: bool = False
 
     def parameters(self, plan: NodePlan) -> Parameters:
-        """The numbers that a node runs by: the usual ones, four times as fast."""
+        """Return the parameters of a node, with timeouts that are shorter than the defaults."""
         return Parameters(
             group=GROUP,
             heartbeat_interval=0.25,
@@ -113,10 +113,10 @@ class Scenario:
         )
 
 
-def draw(chance: random.Random) -> Scenario:
-    """A scenario by chance."""
-    count = chance.choice((3, 3, 3, 4, 5))
-    quality = chance.choice(
+def draw_scenario(rng: random.Random) -> Scenario:
+    """Draw a random scenario."""
+    count = rng.choice((3, 3, 3, 4, 5))
+    quality = rng.choice(
         (
             LinkQuality(),
             LinkQuality(loss=0.01, duplicate=0.01, slow=0.01),
@@ -124,54 +124,55 @@ def draw(chance: random.Random) -> Scenario:
             LinkQuality(loss=0.2, duplicate=0.1, slow=0.2, slow_seconds=0.5),
         )
     )
-    volatile = chance.random() < 0.1
+    volatile = rng.random() < 0.1
     nodes = tuple(
         NodePlan(
-            joins_at=chance.random() * 5 if chance.random() < 0.1 else 0.0,
-            observer=at >= 3 and chance.random() < 0.3,
+            joins_at=rng.random() * 5 if rng.random() < 0.1 else 0.0,
+            observer=at >= 3 and rng.random() < 0.3,
             volatile=volatile,
-            reluctance=chance.choice((1, 1, 1, 2)),
+            reluctance=rng.choice((1, 1, 1, 2)),
         )
         for at in range(count)
     )
     hidden: tuple[tuple[int, int], ...] = ()
     expect = count // 2 + 1
-    hidden_until = chance.uniform(1.0, 5.0)
+    hidden_until = rng.uniform(1.0, 5.0)
     submit_from = 0.0
     pairs = list(combinations(range(count), 2))
-    if chance.random() < 0.2:
-        # Histories that arise apart, and meet; most before anybody asks for anything.
-        expect = chance.choice((1, 1, 1, 2))
-        inside = chance.sample(range(count), chance.randrange(1, count))
+    if rng.random() < 0.2:
+        # Separate clusters bootstrap and meet later, usually before the first command.
+        expect = rng.choice((1, 1, 1, 2))
+        inside = rng.sample(range(count), rng.randrange(1, count))
         hidden = tuple(pair for pair in pairs if (pair[0] in inside) != (pair[1] in inside))
-        submit_from = chance.choice((0.0, hidden_until, hidden_until + 4.0, hidden_until + 6.0))
-    elif chance.random() < 0.1:
-        # Attempts that overlap: who stands between two proposers hears of both.
+        submit_from = rng.choice((0.0, hidden_until, hidden_until + 4.0, hidden_until + 6.0))
+    elif rng.random() < 0.1:
+        # Overlapping proposals: a node that sees two proposers receives both.
         expect = 2
-        hidden = tuple(pair for pair in pairs if chance.random() < 0.5)
+        hidden = tuple(pair for pair in pairs if rng.random() < 0.5)
     else:
-        expect = chance.choice((1, 2, 3, 3, 3, 3, 3, expect))
-    # Fewer kinds of faults at a time reach further than all of them together ("swarm testing").
-    faults = {name: weight for name, weight in FAULTS.items() if chance.random() < 0.6}
+        expect = rng.choice((1, 2, 3, 3, 3, 3, 3, expect))
+    # A random subset of the fault types reaches more states than all of them at once (swarm
+    # testing).
+    faults = {name: weight for name, weight in FAULTS.items() if rng.random() < 0.6}
     faults["isolate leader"] = FAULTS["isolate leader"]
     observers = sum(1 for node in nodes if node.observer)
     return Scenario(
         nodes=nodes,
         expect=min(expect, count - observers),
-        seconds=chance.uniform(12.0, 22.0),
-        fault_every=chance.choice((0.8, 1.2, 1.8)),
-        early_fault_every=chance.choice((0.0, 0.0, 0.1, 0.3)),
+        seconds=rng.uniform(12.0, 22.0),
+        fault_every=rng.choice((0.8, 1.2, 1.8)),
+        early_fault_every=rng.choice((0.0, 0.0, 0.1, 0.3)),
         faults=faults,
         quality=quality,
         hidden=hidden,
         hidden_until=hidden_until,
-        submit_every=chance.choice((0.05, 0.1, 0.2)),
+        submit_every=rng.choice((0.05, 0.1, 0.2)),
         submit_from=submit_from,
-        message_bytes=chance.choice((100, 300, 256 * 1024)),
-        write_bytes=chance.choice((1, 300, *[1024 * 1024] * 4)),
-        tail_entries=chance.choice((4, 32, 16_384)),
-        tail_bytes=chance.choice((200, 16 * 1024 * 1024)),
-        window=chance.choice((1, 4, 64)),
-        max_voters=chance.choice((3, 5, 5)),
-        reset_on_state_loss=chance.random() < 0.5,
+        message_bytes=rng.choice((100, 300, 256 * 1024)),
+        write_bytes=rng.choice((1, 300, *[1024 * 1024] * 4)),
+        tail_entries=rng.choice((4, 32, 16_384)),
+        tail_bytes=rng.choice((200, 16 * 1024 * 1024)),
+        window=rng.choice((1, 4, 64)),
+        max_voters=rng.choice((3, 5, 5)),
+        reset_on_state_loss=rng.random() < 0.5,
     )

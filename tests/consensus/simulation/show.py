@@ -1,4 +1,4 @@
-"""Messages, writes and answers in a few words, for traces and transcripts."""
+"""Compact text for messages, writes and results, used in traces and transcripts."""
 
 from __future__ import annotations
 
@@ -15,22 +15,25 @@ __all__ = ["Names", "Show"]
 
 
 class Names:
-    """Short names: ``n1`` for a peer, ``n1.2`` in its life 2, ``n1'`` on its second store; ``A``, ``B``
-    for histories in the order in which they are first spoken of."""
+    """Short names for replicas and clusters.
+
+    `n1` is a peer, `n1.2` its incarnation 2, and `n1'` its second store. Clusters are named `A`,
+    `B` and so on, in order of first appearance.
+    """
 
     def __init__(self) -> None:
         self.peers: dict[bytes, str] = {}
         self._stores: dict[bytes, list[bytes]] = {}
-        self._histories: dict[bytes, str] = {}
+        self._clusters: dict[bytes, str] = {}
 
     def cluster_id(self, cluster_id: bytes) -> str:
         if not cluster_id:
             return "-"
-        return self._histories.setdefault(cluster_id, chr(ord("A") + len(self._histories) % 26))
+        return self._clusters.setdefault(cluster_id, chr(ord("A") + len(self._clusters) % 26))
 
     def replica(self, replica: Replica | None) -> str:
         if replica is None:
-            return "nobody"
+            return "none"
         stores = self._stores.setdefault(replica.peer, [])
         if replica.store not in stores:
             stores.append(replica.store)
@@ -39,7 +42,7 @@ class Names:
 
 
 class Show:
-    """Puts things into words."""
+    """A formatter that uses these short names."""
 
     def __init__(self, names: Names) -> None:
         self.names = names
@@ -64,7 +67,7 @@ class Show:
         return f"{text}/t{entry.term}"
 
     def batch(self, batch: WriteBatch[Any]) -> str:
-        """What a write changes."""
+        """Describe what a write changes."""
         parts: list[str] = []
         hard = batch.hard_state
         if hard is not None:
@@ -133,13 +136,13 @@ def _vote_reply(show: Show, body: m.RequestVoteReply) -> str:
     return f"{' pre' if body.pre_vote else ''} t{body.term} {body.vote.name.lower()}{reason}"
 
 
-def _propose(show: Show, body: m.BootstrapRequest) -> str:
-    giving_up = " cancel" if body.cancel else ""
-    founders = show.configuration(body.proposal.initial_config)
-    return f" {show.names.cluster_id(body.proposal.cluster_id)}{founders}{giving_up}"
+def _bootstrap_request(show: Show, body: m.BootstrapRequest) -> str:
+    cancel = " cancel" if body.cancel else ""
+    initial_voters = show.configuration(body.proposal.initial_config)
+    return f" {show.names.cluster_id(body.proposal.cluster_id)}{initial_voters}{cancel}"
 
 
-def _propose_reply(show: Show, body: m.BootstrapReply) -> str:
+def _bootstrap_reply(show: Show, body: m.BootstrapReply) -> str:
     return f" {show.names.cluster_id(body.cluster_id)} {body.verdict.name.lower()}"
 
 
@@ -166,7 +169,7 @@ def _rolled_back(show: Show, body: m.RolledBack) -> str:
     return f" acked={body.acked.index}/t{body.acked.term} incarnation={body.incarnation}"
 
 
-def _dissolved(show: Show, body: m.AbandonedNotice) -> str:
+def _abandoned(show: Show, body: m.AbandonedNotice) -> str:
     return f" {show.names.cluster_id(body.cluster_id)} into {show.names.cluster_id(body.successor)}"
 
 
@@ -176,13 +179,13 @@ _BODIES: Final[dict[type, Callable[[Show, Any], str]]] = {
     m.AppendEntriesReply: _append_reply,
     m.RequestVote: _vote,
     m.RequestVoteReply: _vote_reply,
-    m.BootstrapRequest: _propose,
-    m.BootstrapReply: _propose_reply,
+    m.BootstrapRequest: _bootstrap_request,
+    m.BootstrapReply: _bootstrap_reply,
     m.ClusterInfo: _info,
     m.JoinReply: _join_reply,
     m.LeaveRequest: _leave,
     m.LeaveReply: _leave_reply,
     m.RolledBack: _rolled_back,
-    m.AbandonedNotice: _dissolved,
+    m.AbandonedNotice: _abandoned,
     m.ReadIndexReply: lambda show, body: f" index={body.index}",
 }

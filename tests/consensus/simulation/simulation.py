@@ -1,14 +1,14 @@
-"""A whole group under faults, as one function of its seed.
+"""One deterministic run of a group of consensus cores.
 
 Theory of operation
 -------------------
-Everything that happens is an event in one heap, ordered by virtual time and then by the order in which
-it was made; every choice comes from one generator that is seeded once. Nodes are real cores
-(`mosaik.consensus.Consensus`) with a simulated disk, simulated links and a driver that does what the
-real driver does: it carries out effects and reports what became of them.
+All events are in one heap, ordered by virtual time and then by creation. Every random choice comes
+from one seeded generator. Each node is a real `mosaik.consensus.Consensus` with a simulated disk
+and simulated links. The simulation acts as the driver: it performs the core's effects and reports
+their results.
 
-After each step and each completed write `watch` checks the rules. When the scenario's time is up, the
-world heals, and within a bounded virtual time the group must be live again (`settle`).
+`monitor` checks the safety properties after each step and each completed write. When the scenario's
+time is up, all faults end and the group must recover within a bounded virtual time (`recovery`).
 """
 
 from __future__ import annotations
@@ -40,25 +40,25 @@ from mosaik.testing.simulation.checks.violation import Property, Violation
 from tests.consensus.simulation.faults import Faults
 from tests.consensus.simulation.network import SimNetwork
 from tests.consensus.simulation.node import SimNode
-from tests.consensus.simulation.scenario import NodePlan, Scenario, draw
-from tests.consensus.simulation.settle import Settling
+from tests.consensus.simulation.recovery import Recovery
+from tests.consensus.simulation.scenario import NodePlan, Scenario, draw_scenario
 from tests.consensus.simulation.show import Names, Show
 from tests.consensus.simulation.workload import Workload
 
 __all__ = ["Simulation"]
 
-#: Virtual seconds between attempts to bond those who are not.
-DIAL_EVERY = 0.25
+#: Virtual seconds between attempts to connect unbonded nodes.
+DIAL_SECONDS = 0.25
 
 
 class Simulation:
     """One run.
 
     Args:
-        seed: decides everything.
-        scenario: what to run; drawn from the seed when absent.
-        ignored: rules that are not checked.
-        trace: where to write every event.
+        seed: Determines every random choice.
+        scenario: Overrides the scenario that the seed draws.
+        ignored: Properties that are not checked.
+        trace: A stream that receives every event.
     """
 
     def __init__(
@@ -70,14 +70,14 @@ class Simulation:
         trace: TextIO | None = None,
     ) -> None:
         self.seed = seed
-        self.chance = random.Random(seed)
-        self.scenario = scenario or draw(self.chance)
+        self.rng = random.Random(seed)
+        self.scenario = scenario or draw_scenario(self.rng)
         self.now = 0.0
         self.hash = 0
         self.steps = 0
         self.ledger = Ledger(ignored)
         self.workload = Workload(self.ledger)
-        self.network = SimNetwork(self.scenario.quality, self.chance)
+        self.network = SimNetwork(self.scenario.quality, self.rng)
         self.nodes: dict[bytes, SimNode] = {}
         self.faults = Faults(self)
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
@@ -88,17 +88,17 @@ class Simulation:
     # -- running ------------------------------------------------------------------------------------
 
     def run(self) -> Simulation:
-        """Runs to the end.
+        """Run the fault phase and the recovery phase.
 
         Raises:
-            Violation: a rule was broken, or the group did not come back to life.
+            Violation: A safety property was violated, or the group did not recover.
         """
-        self.storm()
-        Settling(self).run()
+        self.run_fault_phase()
+        Recovery(self).run()
         return self
 
-    def storm(self) -> None:
-        """Runs the scenario, without asking afterwards whether the group comes back to life."""
+    def run_fault_phase(self) -> None:
+        """Run only the fault phase."""
         self._begin()
         self.run_until(self.scenario.seconds)
 
@@ -111,10 +111,10 @@ class Simulation:
         self.network.cut.update(both_ways)
         self.at(self.scenario.hidden_until, partial(self.network.repair, both_ways))
         self.at(0.01, self._dial)
-        self.faults.begin()
+        self.faults.start()
 
     def run_until(self, time: float) -> None:
-        """Handles every event up to a virtual time."""
+        """Run all events up to a virtual time."""
         heap = self._heap
         while heap and heap[0][0] <= time:
             self.now, _, event = heapq.heappop(heap)
@@ -122,16 +122,16 @@ class Simulation:
         self.now = time
 
     def at(self, time: float, event: Callable[[], None]) -> None:
-        """Has something happen at a virtual time."""
+        """Schedule an event at a virtual time."""
         self._order += 1
         heapq.heappush(self._heap, (max(time, self.now), self._order, event))
 
     def after(self, seconds: float, event: Callable[[], None]) -> None:
-        """Has something happen so many virtual seconds from now."""
+        """Schedule an event after a delay in virtual seconds."""
         self.at(self.now + seconds, event)
 
-    def note(self, line: str) -> None:
-        """Takes an event into the trace and its hash."""
+    def trace_event(self, line: str) -> None:
+        """Append an event to the trace and update the hash."""
         self.hash = crc32(line.encode(), self.hash)
         if self._trace is not None:
             print(f"{self.now:9.4f} {line}", file=self._trace)
@@ -139,10 +139,10 @@ class Simulation:
     # -- nodes --------------------------------------------------------------------------------------
 
     def add(self, plan: NodePlan) -> SimNode:
-        """Makes a node and has it started when its plan says."""
+        """Create a node and schedule its first start."""
         number = len(self.nodes) + 1
-        # Ranks go by peer id, so that the order of ids must not be the order of numbers.
-        peer = bytes([self.chance.randrange(1, 250), number]) * 16
+        # Nodes are ranked by peer id, so the ids must not simply follow the node numbers.
+        peer = bytes([self.rng.randrange(1, 250), number]) * 16
         node = SimNode(
             f"n{number}", peer, self.scenario.parameters(plan), PlainStore(self.new_store_id())
         )
@@ -152,44 +152,46 @@ class Simulation:
         return node
 
     def new_store_id(self) -> bytes:
-        return self.chance.randbytes(16)
+        return self.rng.randbytes(16)
 
     def start(self, node: SimNode) -> None:
-        """Starts a node that is down."""
+        """Start a node, unless it is running or has left."""
         if node.up or node.left:
             return
         if node.generation:
             self.ledger.counts["restarts"] += 1
             if node.parameters.volatile:
                 node.store = PlainStore(self.new_store_id())
-        self.note(f"{node.name} starts")
-        node.start(self.now, self.chance)
+        self.trace_event(f"{node.name} starts")
+        node.start(self.now, self.rng)
         self.step(node, ())
 
     def crash(
-        self, node: SimNode, *, write_lands: bool | None = None, goodbye: bool = False
+        self, node: SimNode, *, persist_write: bool | None = None, goodbye: bool = False
     ) -> None:
-        """Ends a process: what was not written is gone, and the write in flight lands or not.
+        """Kill a process. The write in flight may or may not reach the disk.
 
-        With ``goodbye`` the peers that see its connections close also hear a goodbye.
+        With `goodbye`, the peers that see its connections close also receive a goodbye.
         """
         if not node.up:
             return
         writing = node.stop()
-        lands = self.chance.random() < 0.5 if write_lands is None else write_lands
-        self.note(f"{node.name} crashes{', its write lands' if writing and lands else ''}")
-        if writing is not None and lands:
+        persists = self.rng.random() < 0.5 if persist_write is None else persist_write
+        self.trace_event(
+            f"{node.name} crashes{', its last write persists' if writing and persists else ''}"
+        )
+        if writing is not None and persists:
             self.commit(node, writing)
-        died = self.chance.random() < 0.7
+        died = self.rng.random() < 0.7
         for other in self.nodes.values():
             if other.up and node.peer in other.bonds:
-                delay = self.chance.random() * (0.02 if died else 1.5)
+                delay = self.rng.random() * (0.02 if died else 1.5)
                 self.after(delay, partial(self.unbond, other, node.peer, died, died and goodbye))
 
     # -- stepping -----------------------------------------------------------------------------------
 
     def step(self, node: SimNode, inputs: Sequence[Input]) -> None:
-        """Gives a node inputs and carries out what it wants."""
+        """Step a node with the given inputs and perform its effects."""
         if not node.up:
             return
         if node.paused:
@@ -203,20 +205,20 @@ class Simulation:
             effects = node.step(inputs, self.now)
         except Violation:
             raise
-        except Exception as error:  # the core raises nothing, so whatever it is is a finding
+        except Exception as error:  # the core must never raise
             raise Violation(Property.NO_BUG_REPORTED, f"{node.name} raises {error!r}") from error
         committed = node.commit
         view = monitor.after_step(self.ledger, node, effects, before)
-        self.note(
+        self.trace_event(
             f"{node.name} {view.role} t{view.term} i{view.last_index} c{view.commit_index} "
             f"#{node.log.last.checksum:08x} {len(effects.send)}"
         )
         self.observe(node, inputs, before, effects)
-        self._carry_out(node, effects)
+        self._perform(node, effects)
         if node.commit > committed:
-            self.workload.progressed(node)
+            self.workload.on_commit(node)
 
-    def _carry_out(self, node: SimNode, effects: Effects) -> None:
+    def _perform(self, node: SimNode, effects: Effects) -> None:
         if effects.write is not None:
             self.write(node, effects.write)
         for outgoing in effects.send:
@@ -224,22 +226,25 @@ class Simulation:
         for fetch in effects.fetch:
             self._fetch(node, fetch)
         for answer in effects.results:
-            self.workload.answered(node, answer)
+            self.workload.on_result(node, answer)
         while self.workload.gone:
-            self.faults.leave_for_good(self.workload.gone.pop())
+            self.faults.on_left(self.workload.gone.pop())
         self._wake(node, effects.deadline)
 
     def _wake(self, node: SimNode, deadline: float) -> None:
-        """Steps a node at its deadline; a deadline that moved later is looked at when the old one
-        comes, so that there are few events."""
+        """Schedule a step at the node's deadline.
+
+        If the deadline has moved later, the pending timer is kept and rescheduled when it fires.
+        That keeps the number of events small.
+        """
         node.deadline = deadline
         if deadline >= node.wake_at or deadline == float("inf"):
             return
         node.wake_at = deadline
-        incarnation = node.generation
+        generation = node.generation
 
         def wake() -> None:
-            if node.generation != incarnation or not node.up or node.wake_at > self.now:
+            if node.generation != generation or not node.up or node.wake_at > self.now:
                 return
             node.wake_at = float("inf")
             if node.deadline <= self.now:
@@ -249,20 +254,20 @@ class Simulation:
 
         self.at(deadline, wake)
 
-    # -- the disk -----------------------------------------------------------------------------------
+    # -- disk --------------------------------------------------------------------------------------
 
     def write(self, node: SimNode, write: Persist) -> None:
         node.writing = write
         low, high = node.disk_seconds
-        incarnation = node.generation
+        generation = node.generation
 
         def done() -> None:
-            if node.generation == incarnation and node.writing is write:
+            if node.generation == generation and node.writing is write:
                 node.writing = None
                 self.commit(node, write)
                 self.step(node, (Persisted(write.sequence),))
 
-        self.after(low + (high - low) * self.chance.random(), done)
+        self.after(low + (high - low) * self.rng.random(), done)
 
     def commit(self, node: SimNode, write: Persist) -> None:
         monitor.before_write(self.ledger, node, write.batch)
@@ -270,15 +275,15 @@ class Simulation:
         monitor.after_write(self.ledger, node, write.batch)
 
     def _fetch(self, node: SimNode, fetch: Fetch) -> None:
-        incarnation = node.generation
+        generation = node.generation
 
         def done() -> None:
-            if node.generation != incarnation or not node.up:
+            if node.generation != generation or not node.up:
                 return
-            found = node.store.fetch(fetch.first, fetch.last, fetch.limit)
-            self.step(node, (Fetched(fetch.first, found),))
+            entries = node.store.fetch(fetch.first, fetch.last, fetch.limit)
+            self.step(node, (Fetched(fetch.first, entries),))
 
-        self.after(0.001 + 0.01 * self.chance.random(), done)
+        self.after(0.001 + 0.01 * self.rng.random(), done)
 
     # -- links --------------------------------------------------------------------------------------
 
@@ -295,12 +300,12 @@ class Simulation:
             self.step(receiver, received)
 
     def _dial(self) -> None:
-        """Bonds everybody who can be reached and is not bonded, at both ends."""
-        self.after(DIAL_EVERY, self._dial)
+        """Bond every pair of running nodes that can reach each other."""
+        self.after(DIAL_SECONDS, self._dial)
         nodes = list(self.nodes.values())
         for at, one in enumerate(nodes):
             for other in nodes[at + 1 :]:
-                if not (one.up and other.up and self.network.whole(one.peer, other.peer)):
+                if not (one.up and other.up and self.network.is_connected(one.peer, other.peer)):
                     continue
                 if other.peer in one.bonds and one.peer in other.bonds:
                     continue
@@ -310,23 +315,23 @@ class Simulation:
                 self.bond(other, one)
 
     def bond(self, node: SimNode, other: SimNode) -> None:
-        """One end of a new bond; a stale one is given up first."""
+        """Create one end of a new bond, replacing a stale one."""
         self.unbond(node, other.peer, died=True)
         node.bonds.add(other.peer)
         self.step(node, (Bonded(other.peer),))
 
     def unbond(self, node: SimNode, peer: bytes, died: bool, goodbye: bool = False) -> None:
-        """One end of a bond notices that it is gone."""
+        """Close one end of a bond."""
         if node.up and peer in node.bonds:
             node.bonds.discard(peer)
             self.step(node, (Unbonded(peer, died, goodbye),))
 
-    # -- explaining ---------------------------------------------------------------------------------
+    # -- tracing -----------------------------------------------------------------------------------
 
     def observe(
         self, node: SimNode, inputs: Sequence[Input], before: View, effects: Effects
     ) -> None:
-        """Sees every step; here, for the trace."""
+        """Write the inputs and effects of a step to the trace. Subclasses override this hook."""
         del before
         if self._trace is None:
             return

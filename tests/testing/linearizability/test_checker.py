@@ -139,8 +139,7 @@ def test_checker_handles_ten_thousand_operations_on_hundred_keys() -> None:
     assert failure.blocked.output == -1
 
 
-# -- comparison with a brute-force oracle
-# ---------------------------------------------------------------
+# -- comparison with a brute-force oracle ----------------------------------------------------------
 
 
 def oracle(history: list[Operation]) -> bool:

@@ -147,8 +147,7 @@ def test_loop_reports_unhandled_exception(scheduler: Scheduler) -> None:
     assert isinstance(errors[0], ZeroDivisionError)
 
 
-# -- network
-# ----------------------------------------------------------------------------------------
+# -- network ---------------------------------------------------------------------------------------
 
 
 class Connection:

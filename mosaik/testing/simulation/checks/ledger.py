@@ -55,6 +55,7 @@ class ClusterLedger:
         leaders: The leader of each term.
         votes: By term: the candidate that each replica voted for.
         acked: By term: the highest index that each replica acknowledged.
+        proposal: The bootstrap proposal that created the cluster.
         accepted: The initial voters that have durably accepted the bootstrap proposal.
         bootstrapped: Whether the `BOOTSTRAPPED` entry is committed.
         dead: Whether an initial voter has declared that it can never accept the proposal.
@@ -72,7 +73,7 @@ class ClusterLedger:
     )
     acked: dict[int, dict[Replica, int]] = field(default_factory=dict[int, dict[Replica, int]])
     accepted: set[Replica] = field(default_factory=set[Replica])
-    attempt: BootstrapProposal | None = None
+    proposal: BootstrapProposal | None = None
     bootstrapped: bool = False
     has_command: bool = False
     dead: bool = False

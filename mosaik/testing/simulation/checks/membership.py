@@ -61,7 +61,7 @@ def on_hard_state_persisted(ledger: Ledger, node: MonitoredNode, hard_state: Har
         and hard_state.bootstrap_proposal.cluster_id == hard_state.cluster_id
     ):
         cluster = ledger.cluster(hard_state.cluster_id)
-        cluster.attempt = hard_state.bootstrap_proposal
+        cluster.proposal = hard_state.bootstrap_proposal
         check_durable_voters(ledger, cluster, node, hard_state.bootstrap_proposal.initial_config)
         if node.store.last:
             cluster.accepted.add(node.replica)
@@ -74,8 +74,7 @@ def _check_incarnation_end(ledger: Ledger, node: MonitoredNode, ended: Replica) 
         return
     cluster = ledger.cluster(cluster_id)
     is_needed = ended in cluster.accepted or (
-        # A replica that was rolled back to before its first entry cannot know that it acknowledged
-        # any.
+        # A replica that was rolled back to before its first entry does not know that it had one.
         ended not in ledger.rolled_back and any(ended in acked for acked in cluster.acked.values())
     )
     ledger.require(
@@ -101,11 +100,9 @@ def check_identity_is_durable(ledger: Ledger, node: MonitoredNode, envelope: Env
     if not durable or term > hard_state.term:
         ledger.fail(
             Property.DURABLE_TERM,
-            (
-                f"{node.name} sent a message as incarnation {sender.incarnation} of "
-                f"{envelope.cluster_id[:3].hex()} in term {term}, but its disk has "
-                f"{hard_state.incarnation}, {hard_state.cluster_id[:3].hex()}, {hard_state.term}"
-            ),
+            f"{node.name} sent a message as incarnation {sender.incarnation} of "
+            f"{envelope.cluster_id[:3].hex()} in term {term}, but its disk has "
+            f"{hard_state.incarnation}, {hard_state.cluster_id[:3].hex()}, {hard_state.term}",
         )
 
 
@@ -121,10 +118,10 @@ def _check_acceptance_is_durable(ledger: Ledger, node: MonitoredNode, cluster_id
     ledger.require(
         node.replica in cluster.accepted and node.store.hard_state.cluster_id == cluster_id,
         Property.DURABLE_ACCEPT,
-        (f"{node.name} announced that it accepted {cluster.name}, but that is not on its disk"),
+        f"{node.name} announced that it accepted {cluster.name}, but that is not on its disk",
     )
-    if cluster.attempt is not None:
-        raft.check_one_vote(ledger, cluster, 1, node.replica, cluster.attempt.proposer)
+    if cluster.proposal is not None:
+        raft.check_one_vote(ledger, cluster, 1, node.replica, cluster.proposal.proposer)
 
 
 def on_bootstrap_reply(ledger: Ledger, node: MonitoredNode, envelope: Envelope, _: bytes) -> None:
@@ -138,7 +135,7 @@ def on_bootstrap_reply(ledger: Ledger, node: MonitoredNode, envelope: Envelope, 
         hard_state = node.store.hard_state
         listed = [
             voter.incarnation
-            for voter in (cluster.attempt.initial_config.voters if cluster.attempt else ())
+            for voter in (cluster.proposal.initial_config.voters if cluster.proposal else ())
             if (voter.peer, voter.store) == (node.peer, hard_state.store)
         ]
         cannot_accept = bool(listed) and (
@@ -147,10 +144,7 @@ def on_bootstrap_reply(ledger: Ledger, node: MonitoredNode, envelope: Envelope, 
         ledger.require(
             cannot_accept,
             Property.DURABLE_ACCEPT,
-            (
-                f"{node.name} declared {cluster.name} dead, but could still accept it "
-                "after a restart"
-            ),
+            f"{node.name} declared {cluster.name} dead, but could still accept it after a restart",
         )
         if cluster.abandoned_for is None and not cluster.dead:
             cluster.dead = True
@@ -171,13 +165,13 @@ def _check_dead_proposal(ledger: Ledger, cluster: ClusterLedger) -> None:
 def check_unanimous_bootstrap(ledger: Ledger, cluster: ClusterLedger, node: MonitoredNode) -> None:
     """Require that `BOOTSTRAPPED` is appended only after every initial voter has accepted."""
     initial_voters: set[Replica] = (
-        set(cluster.attempt.initial_config.voters) if cluster.attempt else set()
+        set(cluster.proposal.initial_config.voters) if cluster.proposal else set()
     )
     missing = initial_voters - cluster.accepted
     ledger.require(
         bool(initial_voters) and not missing,
         Property.UNANIMOUS_BOOTSTRAP,
-        (f"{node.name} bootstrapped {cluster.name} without {len(missing)} of its initial voters"),
+        f"{node.name} bootstrapped {cluster.name} without {len(missing)} of its initial voters",
     )
 
 
@@ -185,14 +179,14 @@ def check_durable_voters(
     ledger: Ledger, cluster: ClusterLedger, node: MonitoredNode, configuration: Configuration
 ) -> None:
     """Require that a durable group has only durable voters, and that no group changes its durability."""
-    if cluster.attempt is None:
+    if cluster.proposal is None:
         return
-    durable = any(not member.volatile for member in cluster.attempt.initial_config.members)
+    durable = any(not member.volatile for member in cluster.proposal.initial_config.members)
     voters = [member for member in configuration.members if member.role is Role.VOTER]
     ledger.require(
         not (durable and any(voter.volatile for voter in voters)),
         Property.DURABLE_VOTERS,
-        (f"{node.name} made a volatile replica a voter in the durable cluster {cluster.name}"),
+        f"{node.name} made a volatile replica a voter in the durable cluster {cluster.name}",
     )
     ledger.require(
         configuration.durable == durable,
@@ -228,9 +222,9 @@ def on_entry_committed(ledger: Ledger, cluster: ClusterLedger, entry: Entry[Any]
 def _check_disjoint_clusters(ledger: Ledger) -> None:
     """Require that no two active clusters have an initial voter's store in common."""
     active = [
-        (cluster, {voter[:2] for voter in cluster.attempt.initial_config.voters})
+        (cluster, {voter[:2] for voter in cluster.proposal.initial_config.voters})
         for cluster in ledger.clusters.values()
-        if cluster.bootstrapped and cluster.abandoned_for is None and cluster.attempt is not None
+        if cluster.bootstrapped and cluster.abandoned_for is None and cluster.proposal is not None
     ]
     for (one, stores), (other, others) in combinations(active, 2):
         shared = stores & others

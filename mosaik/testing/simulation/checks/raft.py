@@ -58,7 +58,7 @@ def check_one_vote(
         ledger.require(
             chosen == candidate or (other.peer, other.store) != (voter.peer, voter.store),
             Property.ONE_VOTE,
-            (f"{voter} voted for both {candidate} and {chosen} in term {term} of {cluster.name}"),
+            f"{voter} voted for both {candidate} and {chosen} in term {term} of {cluster.name}",
         )
 
 
@@ -72,10 +72,8 @@ def check_vote_is_durable(
     ledger.require(
         (hard.cluster_id, hard.term, hard.voted_for) == (envelope.cluster_id, body.term, candidate),
         Property.DURABLE_VOTE,
-        (
-            f"{node.name} sent a vote for {candidate} in term {body.term}, but its disk has "
-            f"term {hard.term} and a vote for {hard.voted_for}"
-        ),
+        f"{node.name} sent a vote for {candidate} in term {body.term}, but its disk has "
+        f"term {hard.term} and a vote for {hard.voted_for}",
     )
 
 
@@ -156,10 +154,8 @@ def check_later_leaders(
         ledger.require(
             same,
             Property.LEADER_COMPLETENESS,
-            (
-                f"{committed} was committed in term {term}, but the leader of term {later} "
-                "was elected without it"
-            ),
+            f"{committed} was committed in term {term}, but the leader of term {later} "
+            "was elected without it",
         )
 
 
@@ -190,7 +186,7 @@ def check_leader_append_only(ledger: Ledger, node: MonitoredNode, leader: Leader
     if last < length or node.checksum(length) != leader.log[-1][1]:
         ledger.fail(
             Property.LEADER_APPEND_ONLY,
-            (f"{node.name} changed its log while leading: it had {length} entries and has {last}"),
+            f"{node.name} changed its log while leading: it had {length} entries and has {last}",
         )
 
 
@@ -228,10 +224,8 @@ def on_append_reply(ledger: Ledger, node: MonitoredNode, envelope: Envelope, pee
     if not same:
         ledger.fail(
             Property.DURABLE_ACK,
-            (
-                f"{node.name} acknowledged index {body.match_index} in term {body.term}, but its "
-                f"disk ends at {node.store.last} and has {stored} there"
-            ),
+            f"{node.name} acknowledged index {body.match_index} in term {body.term}, but its "
+            f"disk ends at {node.store.last} and has {stored} there",
         )
     if body.counted:
         acked = cluster.acked.setdefault(body.term, {})
@@ -249,10 +243,8 @@ def check_state_machine_safety(
     if committed.checksum != entry.checksum:
         ledger.fail(
             Property.STATE_MACHINE_SAFETY,
-            (
-                f"{node.name} committed {entry}, but {committed} is committed at that index "
-                f"in {cluster.name}"
-            ),
+            f"{node.name} committed {entry}, but {committed} is committed at that index "
+            f"in {cluster.name}",
         )
 
 
@@ -261,7 +253,7 @@ def check_commit_rule(ledger: Ledger, node: MonitoredNode, term: int, newest: En
     ledger.require(
         newest.term == term,
         Property.COMMIT_RULE,
-        (f"{node.name} committed the older entry {newest} by counting replicas in term {term}"),
+        f"{node.name} committed the older entry {newest} by counting replicas in term {term}",
     )
 
 
@@ -338,8 +330,7 @@ def on_vote_persisted(ledger: Ledger, node: MonitoredNode, hard: HardState) -> N
         )
 
 
-# -- order of entries
-# -------------------------------------------------------------------------------
+# -- order of entries ------------------------------------------------------------------------------
 
 
 def check_bootstrap_first(
@@ -354,10 +345,8 @@ def check_bootstrap_first(
     ledger.require(
         0 < leader.bootstrapped <= commit,
         Property.BOOTSTRAP_FIRST,
-        (
-            f"{node.name} appended {entry} at commit index {commit}, with BOOTSTRAPPED at "
-            f"{leader.bootstrapped}"
-        ),
+        f"{node.name} appended {entry} at commit index {commit}, with BOOTSTRAPPED at "
+        f"{leader.bootstrapped}",
     )
 
 

@@ -67,8 +67,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         #: The monotonic clock read `_base_time` at virtual time `_base_now`, and runs at `_rate`.
         self._base_now, self._base_time, self._rate = scheduler.now, scheduler.now, 1.0
 
-    # -- clocks
-    # -------------------------------------------------------------------------------------
+    # -- clocks ------------------------------------------------------------------------------------
 
     def time(self) -> float:
         return self._base_time + (self.scheduler.now - self._base_now) * self._rate
@@ -82,8 +81,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         """Return the process's wall-clock time in milliseconds since 1970."""
         return self.wall_offset_ms + int(self.time() * 1000)
 
-    # -- callbacks
-    # ----------------------------------------------------------------------------------
+    # -- callbacks ---------------------------------------------------------------------------------
 
     def call_soon(  # type: ignore[override]  # typeshed ties the arguments to the callback
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
@@ -229,8 +227,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.pop(task, None)
 
-    # -- process control
-    # ----------------------------------------------------------------------------
+    # -- process control ---------------------------------------------------------------------------
 
     def pause(self) -> None:
         """Pause the process, as SIGSTOP does. Its events are queued until `resume`."""

@@ -346,7 +346,7 @@ def rebuilt_core_requests_statuses() -> None:
     first = transcript._one("1")
     bonds = set(first.bonds)
     first.stop()  # Its store failed and is reopened.
-    first.start(transcript.now, transcript.chance)
+    first.start(transcript.now, transcript.rng)
     first.bonds |= bonds
     transcript.step(first, tuple(Bonded(peer) for peer in bonds))
     do(transcript, "deliver")

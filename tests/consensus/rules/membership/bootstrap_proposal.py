@@ -212,7 +212,7 @@ def proposal_for_earlier_incarnation_is_rejected() -> None:
     proposal = draft.proposal(core)
     cancel = BootstrapRequest(proposal, cancel=True)
     # The simulator must know the proposal, as if n2 had accepted it.
-    transcript.ledger.cluster(proposal.cluster_id).attempt = proposal
+    transcript.ledger.cluster(proposal.cluster_id).proposal = proposal
     inject(transcript, 2, 1, cancel)
     assert core.me.incarnation == 1
     answers = inject(transcript, 2, 1, BootstrapRequest(proposal), incarnation=0)
@@ -255,7 +255,7 @@ def incarnation_accepts_one_proposal() -> None:
     first = draft.proposal(core)
     second = replace(draft, proposer=draft.members[0].replica).proposal(core)
     for proposal in (first, second):
-        transcript.ledger.cluster(proposal.cluster_id).attempt = proposal
+        transcript.ledger.cluster(proposal.cluster_id).proposal = proposal
     inject(transcript, 2, 1, BootstrapRequest(first))
     answers = inject(transcript, 2, 1, BootstrapRequest(second))
     assert BootstrapReply(second.cluster_id, BootstrapVerdict.REJECTED) in answers

@@ -196,9 +196,9 @@ def commit_requires_all_voters(patch: pytest.MonkeyPatch) -> None:
     """The group stalls as soon as one voter fails."""
 
     def committed_index(
-        voters: Collection[Replica], held: Mapping[Replica, int], before: Collection[Replica] = ()
+        voters: Collection[Replica], match: Mapping[Replica, int], before: Collection[Replica] = ()
     ) -> int:
-        return min(held.get(voter, 0) for voter in {*voters, *before})
+        return min(match.get(voter, 0) for voter in {*voters, *before})
 
     patch.setattr(leader, "committed_index", committed_index)
 
@@ -223,12 +223,12 @@ def minority_continues_after_quorum_loss(patch: pytest.MonkeyPatch) -> None:
         return quorum.VoteResult.WON if injected else original_vote_result(voters, votes)
 
     def committed_index(
-        voters: Collection[Replica], held: Mapping[Replica, int], before: Collection[Replica] = ()
+        voters: Collection[Replica], match: Mapping[Replica, int], before: Collection[Replica] = ()
     ) -> int:
         return (
-            max(held.values(), default=0)
+            max(match.values(), default=0)
             if injected
-            else original_committed_index(voters, held, before)
+            else original_committed_index(voters, match, before)
         )
 
     def has_quorum(core: Core) -> bool:
@@ -282,11 +282,11 @@ def commit_requires_all_voters_but_one(patch: pytest.MonkeyPatch) -> None:
 
     def committed_index(
         voters: Collection[Replica],
-        held: Mapping[Replica, int],
+        match: Mapping[Replica, int],
         before: Collection[Replica] = (),
     ) -> int:
         indices = [
-            sorted(held.get(voter, 0) for voter in group)[min(1, (len(group) - 1) // 2)]
+            sorted(match.get(voter, 0) for voter in group)[min(1, (len(group) - 1) // 2)]
             for group in (voters, before)
             if group
         ]

@@ -1,6 +1,6 @@
-"""An answer is about the very question that was asked, and proves what it seems to prove.
+"""A reply counts only for the request, term and round that it belongs to.
 
-Each case is also played with the bug in place, to see that the test would tell.
+Most cases also run with a planted bug, to show that they can fail.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ def do(transcript: Transcript, *commands: str) -> list[str]:
 
 
 def group(*numbers: int, more: str = "") -> Transcript:
-    """A founded group with a leader, n1."""
+    """Return a bootstrapped group that n1 leads."""
     transcript = Transcript()
     names = " ".join(map(str, numbers))
     do(transcript, f"node {names} expect={len(numbers)} {more}", "bond all", "run 1")
     return transcript
 
 
-def differs(case: Callable[[], object], plant: Plant) -> None:
-    """The case comes out well, and not so with the bug in place."""
+def assert_detects_bug(case: Callable[[], object], plant: Plant) -> None:
+    """Assert that the case passes, and that it fails with the planted bug."""
     assert case()
     with pytest.MonkeyPatch.context() as patch:
         plant(patch)
@@ -47,8 +47,8 @@ def differs(case: Callable[[], object], plant: Plant) -> None:
 # -- reads ------------------------------------------------------------------------------------------
 
 
-def an_older_round() -> bool:
-    """A read is not answered by answers to a round that began before it was asked."""
+def read_ignores_older_round() -> bool:
+    """Return whether a read ignores the replies to a heartbeat round that began before it."""
     transcript = group(1, 2, 3)
     do(transcript, "tick 0.26", "deliver 1>2 1>3")
     lines = do(transcript, "read 1", "deliver 2>1 3>1")
@@ -57,20 +57,20 @@ def an_older_round() -> bool:
     return not answered
 
 
-def any_round_will_do(patch: pytest.MonkeyPatch) -> None:
+def counts_any_round(patch: pytest.MonkeyPatch) -> None:
     def on_append_reply(core: Core, sender: Replica, reply: AppendEntriesReply) -> None:
-        before(core, sender, msgspec.structs.replace(reply, round=core.leader.round))
+        original(core, sender, msgspec.structs.replace(reply, round=core.leader.round))
 
-    before = step._HANDLERS[AppendEntriesReply]
+    original = step._HANDLERS[AppendEntriesReply]
     patch.setitem(step._HANDLERS, AppendEntriesReply, on_append_reply)
 
 
-def test_6_4_only_a_later_round_confirms_a_read() -> None:
-    differs(an_older_round, any_round_will_do)
+def test_6_4_read_is_confirmed_only_by_later_round() -> None:
+    assert_detects_bug(read_ignores_older_round, counts_any_round)
 
 
-def an_earlier_process() -> bool:
-    """A restarted process does not take the answer to its predecessor's read for one to its own."""
+def read_ignores_earlier_process() -> bool:
+    """Return whether a restarted process ignores the read index that its predecessor requested."""
     transcript = group(1, 2, 3)
     do(transcript, "submit 1 a", "deliver", "run 0.5", "read 2", "deliver 2>1", "drop 1>2 1>3")
     do(transcript, "crash 2", "start 2", "bond 1 2", "bond 2 3", "deliver 2>1 1>2")
@@ -80,27 +80,27 @@ def an_earlier_process() -> bool:
     return "n2 answers: may read at 3" not in lines
 
 
-def tokens_as_nonces(patch: pytest.MonkeyPatch) -> None:
+def uses_tokens_as_nonces(patch: pytest.MonkeyPatch) -> None:
     def on_read(core: Core, token: int) -> None:
         if core.is_leader or core.leader_id is None:
-            before(core, token)
+            original(core, token)
             return
         core.reads.forwarded[token] = ForwardedRead(token, core.leader_id)
         core.send(core.leader_id, ReadIndex(token))
 
-    before = read_index.on_read
+    original = read_index.on_read
     patch.setattr(read_index, "on_read", on_read)
 
 
-def test_a_read_is_not_confirmed_by_an_answer_to_an_earlier_process() -> None:
-    differs(an_earlier_process, tokens_as_nonces)
+def test_read_ignores_reply_to_previous_process() -> None:
+    assert_detects_bug(read_ignores_earlier_process, uses_tokens_as_nonces)
 
 
 # -- commits ----------------------------------------------------------------------------------------
 
 
-def an_earlier_term() -> bool:
-    """An acknowledgement from an earlier term says nothing of the log of this one."""
+def commit_ignores_earlier_term() -> bool:
+    """Return whether the leader ignores an acknowledgement from an earlier term."""
     transcript = group(1, 2, 3)
     do(transcript, "cut 1/2,3", "submit 1 a b", "run 3", "heal", "bond all", "run 3")
     leader = next(
@@ -117,23 +117,23 @@ def an_earlier_term() -> bool:
     return leader.core.view.commit_index < core.log.last_index
 
 
-def every_term_counts(patch: pytest.MonkeyPatch) -> None:
+def counts_any_term(patch: pytest.MonkeyPatch) -> None:
     def on_append_reply(core: Core, sender: Replica, reply: AppendEntriesReply) -> None:
-        before(core, sender, msgspec.structs.replace(reply, term=max(reply.term, core.term)))
+        original(core, sender, msgspec.structs.replace(reply, term=max(reply.term, core.term)))
 
-    before = step._HANDLERS[AppendEntriesReply]
+    original = step._HANDLERS[AppendEntriesReply]
     patch.setitem(step._HANDLERS, AppendEntriesReply, on_append_reply)
 
 
-def test_3_5_an_acknowledgement_of_an_earlier_term_is_not_counted() -> None:
-    differs(an_earlier_term, every_term_counts)
+def test_3_5_leader_ignores_acknowledgement_from_earlier_term() -> None:
+    assert_detects_bug(commit_ignores_earlier_term, counts_any_term)
 
 
 # -- requests ---------------------------------------------------------------------------------------
 
 
-def before_the_founding() -> bool:
-    """Commands that arrive before the history is founded are taken once it is."""
+def command_waits_for_bootstrap() -> bool:
+    """Return whether a command that arrives during the bootstrap is accepted afterwards."""
     transcript = Transcript()
     do(transcript, "node 1 2 expect=2", "bond all", "tick 1")
     do(transcript, "deliver persist=1 1>2 persist=2 2>1")
@@ -149,19 +149,19 @@ def before_the_founding() -> bool:
     return any(line.startswith("n1 answers: accepted at") for line in lines)
 
 
-def forgetful(patch: pytest.MonkeyPatch) -> None:
+def drops_queued_commands(patch: pytest.MonkeyPatch) -> None:
     def resubmit(core: Core) -> None:
         core.proposals.deferred = []
 
     patch.setattr(proposals, "retry_deferred", resubmit)
 
 
-def test_commands_wait_for_the_founding() -> None:
-    differs(before_the_founding, forgetful)
+def test_command_during_bootstrap_is_queued() -> None:
+    assert_detects_bug(command_waits_for_bootstrap, drops_queued_commands)
 
 
-def test_the_removal_of_another_is_not_taken_for_ones_own() -> None:
-    """n2 asks for n4's removal and then for its own; the answer to the first says nothing of the second."""
+def test_leave_is_not_confirmed_by_removal_of_another_replica() -> None:
+    """n2 requests the removal of n4 and then its own. The first reply must not confirm the second."""
     transcript = group(1, 2, 3, 4)
     do(transcript, "remove 2 4", "deliver 2>1", "tick 0.01", "leave 2", "deliver 2>1")
     lines = do(transcript, "deliver persist=1 1>3 1>2 persist=3 persist=2 3>1 2>1 1>2")

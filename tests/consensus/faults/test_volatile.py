@@ -1,4 +1,4 @@
-"""When a volatile history is given up, and when not yet."""
+"""A volatile cluster is declared lost only if no reachable replica can still continue it."""
 
 from __future__ import annotations
 
@@ -16,9 +16,12 @@ def do(transcript: Transcript, *commands: str) -> list[str]:
     return [line.strip() for command in commands for line in transcript.execute(command)]
 
 
-def grown(cut: int | None) -> tuple[Transcript, int]:
-    """n1 founds alone and takes n3 and then n2 in as voters. After so many twentieths of a second n3 is
-    cut off. Answers after how many n2 was promoted."""
+def grown_group(cut: int | None) -> tuple[Transcript, int]:
+    """Bootstrap n1 alone, then add n3 and n2 as voters.
+
+    n3 is partitioned after `cut` steps of 0.05 s. Return the group and the step at which n2 was
+    promoted.
+    """
     transcript = Transcript()
     do(transcript, "node 1 expect=1 volatile", "run 1", "node 3 volatile", "bond all", "run 4")
     do(transcript, "node 2 volatile", "bond all")
@@ -33,10 +36,13 @@ def grown(cut: int | None) -> tuple[Transcript, int]:
     raise AssertionError("n2 is never promoted")
 
 
-def is_kept() -> bool:
-    """n3 has not heard of the promotion, nor of a command that n1 and n2 committed; n1 restarts. Two of
-    three voters still know everything."""
-    transcript, _ = grown(grown(None)[1])
+def survives_with_lagging_voter() -> bool:
+    """Return whether the cluster survives a restart of n1 while n3 lags.
+
+    n3 has missed the promotion of n2 and a committed command. In the current configuration, a
+    majority can still recover everything.
+    """
+    transcript, _ = grown_group(grown_group(None)[1])
     do(transcript, "run 0.1", "submit 1 a", "run 0.1")
     cluster_id, _, payload = transcript.workload.acknowledged[-1]
     assert payload == b"a"
@@ -46,41 +52,44 @@ def is_kept() -> bool:
     return core.view.cluster_id == cluster_id and not core.view.lost and core.view.commit_index >= 7
 
 
-def test_one_that_lags_does_not_give_up_what_others_still_hold() -> None:
-    assert is_kept()
+def test_lagging_replica_does_not_declare_recoverable_cluster_lost() -> None:
+    assert survives_with_lagging_voter()
 
 
-def nobody(*_: object) -> bool:
+def never(*_: object) -> bool:
     return False
 
 
-def at_once(patch: pytest.MonkeyPatch) -> None:
-    """Nobody waits for anybody."""
-    patch.setattr(volatile, "_is_configuration_uncertain", nobody)
-    consider = volatile.on_status
+def decides_immediately(patch: pytest.MonkeyPatch) -> None:
+    """Declare the loss without waiting for any peer."""
+    patch.setattr(volatile, "_is_configuration_uncertain", never)
+    original = volatile.on_status
 
-    def judge(core: Core) -> None:
-        consider(core)
+    def decide_now(core: Core) -> None:
+        original(core)
         if core.state_loss.check is not None:
             core.state_loss.check.decide_at = core.now
 
-    patch.setattr(volatile, "on_status", judge)
+    patch.setattr(volatile, "on_status", decide_now)
 
 
-def nobody_is_asked(patch: pytest.MonkeyPatch) -> None:
-    """The verdict waits, but not for what others say."""
-    patch.setattr(volatile, "_may_be_ahead", nobody)
+def ignores_peers(patch: pytest.MonkeyPatch) -> None:
+    """Wait before declaring the loss, but ignore what the peers report."""
+    patch.setattr(volatile, "_may_be_ahead", never)
 
 
-def test_it_would_at_once_by_its_own_old_configuration() -> None:
+def test_planted_bug_declares_loss_from_stale_configuration() -> None:
     with pytest.MonkeyPatch.context() as patch:
-        at_once(patch)
-        assert not is_kept()
+        decides_immediately(patch)
+        assert not survives_with_lagging_voter()
 
 
-def is_kept_for_strangers() -> bool:
-    """n3 does not know that n4 and n5 are voters: they came when it was cut off. Then n1 and n2 forget, and
-    n3 meets everybody but the leader."""
+def survives_with_unknown_voters() -> bool:
+    """Return whether the cluster survives when n3 does not know its remaining voters.
+
+    n4 and n5 joined while n3 was partitioned. n1 and n2 then lose their state, and n3 reconnects to
+    every node but the leader.
+    """
     transcript = Transcript()
     do(transcript, "node 1 expect=1 volatile", "run 1", "node 2 3 volatile", "bond all", "run 6")
     do(transcript, "submit 1 a", "run 0.5")
@@ -102,18 +111,18 @@ def is_kept_for_strangers() -> bool:
     return core.view.commit_index > 0 and not core.view.lost
 
 
-def test_one_that_lags_asks_those_whom_it_does_not_know_as_members() -> None:
-    assert is_kept_for_strangers()
+def test_lagging_replica_consults_peers_outside_its_configuration() -> None:
+    assert survives_with_unknown_voters()
 
 
-def test_it_would_give_up_what_they_hold() -> None:
+def test_planted_bug_declares_loss_without_consulting_peers() -> None:
     with pytest.MonkeyPatch.context() as patch:
-        nobody_is_asked(patch)
-        assert not is_kept_for_strangers()
+        ignores_peers(patch)
+        assert not survives_with_unknown_voters()
 
 
-def begins_anew() -> bool:
-    """Two founders accept an attempt, and one of them forgets before it is founded."""
+def bootstraps_again() -> bool:
+    """Return whether two nodes bootstrap after one of them lost a proposal that both had accepted."""
     transcript = Transcript()
     do(
         transcript,
@@ -123,31 +132,31 @@ def begins_anew() -> bool:
         "deliver 1>2 2>1 persist=1",
     )
     do(transcript, "deliver 1>2 persist=2", "drop all")
-    attempts = [transcript._one(name).store.hard_state.bootstrap_proposal for name in "12"]
-    assert attempts[0] is not None
-    assert attempts[0] == attempts[1]
+    proposals = [transcript._one(name).store.hard_state.bootstrap_proposal for name in "12"]
+    assert proposals[0] is not None
+    assert proposals[0] == proposals[1]
     do(transcript, "crash 2", "start 2", "bond all", "run 20")
     views = [node.core.view for node in transcript.nodes.values() if node.core is not None]
     return len({view.cluster_id for view in views}) == 1 and all(view.online for view in views)
 
 
-def test_an_attempt_whose_founders_forgot_is_given_up() -> None:
-    assert begins_anew()
+def test_proposal_is_dropped_when_initial_voter_loses_state() -> None:
+    assert bootstraps_again()
 
 
-def test_it_would_be_held_for_ever() -> None:
-    def founded_only(core: Core) -> None:
+def test_planted_bug_keeps_dead_proposal_forever() -> None:
+    def only_if_bootstrapped(core: Core) -> None:
         if core.is_bootstrapped:
-            consider(core)
+            original(core)
 
-    consider = volatile.on_status
+    original = volatile.on_status
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(volatile, "on_status", founded_only)
-        assert not begins_anew()
+        patch.setattr(volatile, "on_status", only_if_bootstrapped)
+        assert not bootstraps_again()
 
 
-def test_learners_that_know_no_more_let_a_lost_history_go() -> None:
-    """The only voter forgot, and nobody was promoted: those who remain begin anew, with n1."""
+def test_learners_bootstrap_again_after_only_voter_loses_state() -> None:
+    """No learner was promoted, so they discard the cluster and form a new one with n1."""
     transcript = Transcript()
     do(transcript, "node 1 expect=1 volatile", "run 1", "node 2 3 volatile", "bond all", "run 1.5")
     core = transcript._one("1").core
@@ -161,13 +170,13 @@ def test_learners_that_know_no_more_let_a_lost_history_go() -> None:
     assert all(view.online for view in views)
 
 
-@pytest.mark.parametrize("forget", [False, True])
-def test_a_learner_that_got_half_of_a_lost_history_does_not_hold_the_others_up(
-    forget: bool,
+@pytest.mark.parametrize("reset", [False, True])
+def test_learner_with_partial_log_detects_lost_cluster(
+    reset: bool,
 ) -> None:
-    """It has not heard of the entry that admits it, and never will."""
+    """It has not received the entry that admits it, and never will."""
     transcript = Transcript()
-    transcript.scenario = replace(transcript.scenario, reset_on_state_loss=forget, window=1)
+    transcript.scenario = replace(transcript.scenario, reset_on_state_loss=reset, window=1)
     do(transcript, "node 1 expect=1 volatile message=1", "run 1")
     do(
         transcript,
@@ -183,6 +192,6 @@ def test_a_learner_that_got_half_of_a_lost_history_does_not_hold_the_others_up(
         do(transcript, "deliver 1>2 persist=2", "deliver 2>1 persist=1", "tick 0.01")
     assert learner.log.last_index >= 5
     assert learner.configuration.find(learner.me) is None
-    said = do(transcript, "crash 1", "start 1", "bond all", "run 30")
-    assert forget or any("n2 reports: cluster lost" in line for line in said)
-    assert core_of(transcript, 1).is_bootstrapped is forget
+    lines = do(transcript, "crash 1", "start 1", "bond all", "run 30")
+    assert reset or any("n2 reports: cluster lost" in line for line in lines)
+    assert core_of(transcript, 1).is_bootstrapped is reset

@@ -1,4 +1,4 @@
-"""The log in memory, against a plain list: what it cuts off, keeps and hands out."""
+"""The in-memory log, compared with a plain list."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from mosaik.primitives.hard_state import LogId
 KEEP_ENTRIES, KEEP_BYTES = 8, 600
 
 
-def run_of(entries: list[Entry[Any]], limit: int) -> list[Entry[Any]]:
-    """At most so many bytes, and at least one entry."""
+def prefix_within(entries: list[Entry[Any]], limit: int) -> list[Entry[Any]]:
+    """Return the longest prefix within `limit` bytes, but at least one entry."""
     run: list[Entry[Any]] = []
     size = 0
     for entry in entries:
@@ -27,7 +27,7 @@ def run_of(entries: list[Entry[Any]], limit: int) -> list[Entry[Any]]:
 
 
 class Model:
-    """A log beside the list of all that is in it, some of which is durable."""
+    """A log together with the list of all its entries, of which a prefix is durable."""
 
     def __init__(self) -> None:
         self.log = Log(LogId(), LogId(), [], [], keep_entries=KEEP_ENTRIES, keep_bytes=KEEP_BYTES)
@@ -47,8 +47,8 @@ class Model:
     def truncate(self, count: int) -> None:
         at = max(1, len(self.all) + 1 - count)
         before = self.all[at - 2] if at > 1 else None
-        anchor = LogId(1, before.index, before.checksum) if before else LogId()
-        self.log.truncate(at, anchor)
+        previous = LogId(1, before.index, before.checksum) if before else LogId()
+        self.log.truncate(at, previous)
         del self.all[at - 1 :]
         self.taken = min(self.taken, at - 1)
 
@@ -56,7 +56,7 @@ class Model:
         if self.busy:
             return
         _, _, entries = self.log.take_pending(limit)
-        assert entries == run_of(self.all[self.taken :], limit)
+        assert entries == prefix_within(self.all[self.taken :], limit)
         self.taken += len(entries)
         self.busy = True
 
@@ -68,23 +68,25 @@ class Model:
 
     def check(self) -> None:
         log = self.log
-        held = [entry for entry in self.all if log.entry(entry.index) is not None]
-        assert held == self.all[len(self.all) - len(held) :], "a tail, without holes"
-        assert all(entry.index <= log.stable for entry in self.all[: -len(held) or None])
+        cached = [entry for entry in self.all if log.entry(entry.index) is not None]
+        assert cached == self.all[len(self.all) - len(cached) :], (
+            "the cache must be a suffix without gaps"
+        )
+        assert all(entry.index <= log.stable for entry in self.all[: -len(cached) or None])
         assert log.last_index == len(self.all)
         for first in range(1, len(self.all) + 2):
             for limit in (1, 150, 10_000):
                 run = log.entries_from(first, limit)
-                assert run is None or run == run_of(self.all[first - 1 :], limit)
-                assert (run is not None) == bool(held and first >= held[0].index)
-        size = sum(len(entry.sealed) for entry in held)
-        unwritten = [entry for entry in held if entry.index > log.stable]
+                assert run is None or run == prefix_within(self.all[first - 1 :], limit)
+                assert (run is not None) == bool(cached and first >= cached[0].index)
+        size = sum(len(entry.sealed) for entry in cached)
+        unwritten = [entry for entry in cached if entry.index > log.stable]
         if len(unwritten) <= 1:
-            assert len(held) <= KEEP_ENTRIES or len(held) == 1
-            assert size <= KEEP_BYTES or len(held) == 1
+            assert len(cached) <= KEEP_ENTRIES or len(cached) == 1
+            assert size <= KEEP_BYTES or len(cached) == 1
 
 
-MOVES = st.one_of(
+ACTIONS = st.one_of(
     st.tuples(st.just("append"), st.lists(st.integers(0, 200), min_size=1, max_size=6)),
     st.tuples(st.just("truncate"), st.integers(1, 12)),
     st.tuples(st.just("take"), st.integers(1, 400)),
@@ -93,10 +95,10 @@ MOVES = st.one_of(
 
 
 @settings(deadline=None)
-@given(st.lists(MOVES, max_size=40))
-def test_it_is_a_bounded_tail_of_a_list(moves: list[tuple[str, Any]]) -> None:
+@given(st.lists(ACTIONS, max_size=40))
+def test_log_caches_bounded_suffix_of_entries(actions: list[tuple[str, Any]]) -> None:
     model = Model()
-    for name, argument in moves:
+    for name, argument in actions:
         if name == "settle":
             model.settle()
         else:
@@ -104,13 +106,13 @@ def test_it_is_a_bounded_tail_of_a_list(moves: list[tuple[str, Any]]) -> None:
         model.check()
 
 
-def test_a_large_tail_is_forgotten_in_steps() -> None:
+def test_log_evicts_large_tail_incrementally() -> None:
     model = Model()
     model.append([0] * 10_000)
     model.take(10**9)
     model.settle()
-    held = [entry for entry in model.all if model.log.entry(entry.index) is not None]
-    assert 1 < len(held) < 10_000
+    cached = [entry for entry in model.all if model.log.entry(entry.index) is not None]
+    assert 1 < len(cached) < 10_000
     for _ in range(3):
         model.append([0])
     assert model.log.entry(9_000) is None

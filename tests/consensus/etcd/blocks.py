@@ -1,4 +1,4 @@
-"""Cases that others recorded, as kept with etcd's Raft: where they are, and how they are read."""
+"""A parser for the data-driven test files of etcd's Raft library."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import pytest
 
-__all__ = ["Block", "blocks", "needed"]
+__all__ = ["Block", "blocks", "require_data"]
 
 ROOT = Path(__file__).resolve().parent.parent.parent.parent
 ETCD: Final = (
@@ -17,21 +17,21 @@ ETCD: Final = (
 
 
 class Block(NamedTuple):
-    """One command of a data-driven file, and what etcd answered.
+    """One command of a data-driven file, with its expected output.
 
     Attributes:
-        file: the file's name.
-        line: where the command stands, from 1.
-        command: its first line.
-        given: its further lines.
-        answer: the lines below the dashes.
+        file: The name of the file.
+        line: The line number of the command, starting at 1.
+        command: The first line of the command.
+        arguments: Its remaining lines.
+        expected: The lines below the dashes.
     """
 
     file: str
     line: int
     command: str
-    given: tuple[str, ...]
-    answer: tuple[str, ...]
+    arguments: tuple[str, ...]
+    expected: tuple[str, ...]
 
     @property
     def where(self) -> str:
@@ -39,13 +39,13 @@ class Block(NamedTuple):
 
 
 def blocks(directory: str) -> list[Block]:
-    """Every command of every file there, in order; none when the data is not on this machine."""
+    """Return all blocks of all files in a directory. Return none if the data is not on this machine."""
     return [block for path in sorted((ETCD / directory).glob("*.txt")) for block in _read(path)]
 
 
 def _read(path: Path) -> list[Block]:
     lines = path.read_text().splitlines()
-    found: list[Block] = []
+    parsed: list[Block] = []
     for at in (number for number, line in enumerate(lines) if line == "----"):
         begin = at
         while begin and lines[begin - 1].strip() and not lines[begin - 1].startswith("#"):
@@ -53,15 +53,17 @@ def _read(path: Path) -> list[Block]:
         end = at + 1
         while end < len(lines) and lines[end].strip():
             end += 1
-        # A command or an answer that is not there would mean that the format is another one.
+        # A missing command or output would mean that the file format has changed.
         assert begin < at < end - 1, f"{path.name}:{at + 1}"
-        command, *given = lines[begin:at]
-        found.append(Block(path.name, begin + 1, command, tuple(given), tuple(lines[at + 1 : end])))
-    return found
+        command, *arguments = lines[begin:at]
+        parsed.append(
+            Block(path.name, begin + 1, command, tuple(arguments), tuple(lines[at + 1 : end]))
+        )
+    return parsed
 
 
-def needed(directory: str) -> None:
-    """Skips a test that would have no cases; fails where they have to be there."""
+def require_data(directory: str) -> None:
+    """Skip the test if the data is missing, or fail if `MOSAIK_REQUIRE` demands it."""
     if not (ETCD / directory).is_dir():
         assert "shared-data" not in os.environ.get("MOSAIK_REQUIRE", "").split(",")
-        pytest.skip("the recorded cases are not on this machine; MOSAIK_SHARED_DATA names them")
+        pytest.skip("etcd's test data is missing; set MOSAIK_SHARED_DATA to its location")

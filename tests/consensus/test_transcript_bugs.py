@@ -1,7 +1,7 @@
-"""Planted bugs that chance seldom brings to their end: a transcript leads there.
+"""Planted bugs whose consequences random simulation rarely reaches.
 
-The transcript itself shows what the correct core does; here it is played with the bug in place, and
-with the rule that would see the bug at once left out, until a promise is broken.
+A golden transcript leads to the critical state. Here it runs with the bug planted and with the
+earliest check disabled, and must then violate a Raft guarantee.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ TRANSCRIPTS = Path(__file__).with_name("transcripts")
 
 
 def play(name: str, ignored: frozenset[Property]) -> Property | None:
-    """The rule that is broken first, if any."""
+    """Run a transcript and return the first violated property, or None."""
     transcript = Transcript(ignored)
     try:
         for command in commands_of((TRANSCRIPTS / f"{name}.txt").read_text()):
@@ -31,18 +31,18 @@ def play(name: str, ignored: frozenset[Property]) -> Property | None:
     return None
 
 
-def forgets_what_was_seen(patch: pytest.MonkeyPatch) -> None:
-    def below_floor(*_: object) -> bool:
+def ignores_acked_positions(patch: pytest.MonkeyPatch) -> None:
+    def is_below_acked(*_: object) -> bool:
         return False
 
-    patch.setattr(rollback, "is_below_acked", below_floor)
+    patch.setattr(rollback, "is_below_acked", is_below_acked)
 
 
-def trusts_a_damaged_tail(patch: pytest.MonkeyPatch) -> None:
-    def able(core: Core) -> bool:
+def trusts_suspect_tail(patch: pytest.MonkeyPatch) -> None:
+    def is_store_intact(core: Core) -> bool:
         return not core.quarantined
 
-    patch.setattr(Core, "is_store_intact", property(able))
+    patch.setattr(Core, "is_store_intact", property(is_store_intact))
 
 
 CASES: list[tuple[str, Callable[[pytest.MonkeyPatch], None], Property, Property]] = [
@@ -60,13 +60,13 @@ CASES: list[tuple[str, Callable[[pytest.MonkeyPatch], None], Property, Property]
     ),
     (
         "13_rolled_back_voter",
-        forgets_what_was_seen,
+        ignores_acked_positions,
         Property.LIVENESS,
         Property.LEADER_COMPLETENESS,
     ),
     (
         "15_suspect_voter",
-        trusts_a_damaged_tail,
+        trusts_suspect_tail,
         Property.LIVENESS,
         Property.LEADER_COMPLETENESS,
     ),
@@ -74,12 +74,12 @@ CASES: list[tuple[str, Callable[[pytest.MonkeyPatch], None], Property, Property]
 
 
 @pytest.mark.parametrize(
-    ("name", "plant", "early", "promise"), CASES, ids=[case[0] for case in CASES]
+    ("name", "plant", "early", "guarantee"), CASES, ids=[case[0] for case in CASES]
 )
-def test_the_bug_breaks_a_promise(
-    name: str, plant: Callable[[pytest.MonkeyPatch], None], early: Property, promise: Property
+def test_planted_bug_violates_guarantee_in_transcript(
+    name: str, plant: Callable[[pytest.MonkeyPatch], None], early: Property, guarantee: Property
 ) -> None:
     assert play(name, frozenset()) is None
     with pytest.MonkeyPatch.context() as patch:
         plant(patch)
-        assert play(name, frozenset({early})) is promise
+        assert play(name, frozenset({early})) is guarantee

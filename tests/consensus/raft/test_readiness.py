@@ -10,7 +10,7 @@ from tests.consensus.transcript import Transcript
 
 
 class Targets(Transcript):
-    """Records each catch-up index that a node shows in term 2."""
+    """A transcript that records each catch-up index that a node reports in term 2."""
 
     def __init__(self) -> None:
         super().__init__()

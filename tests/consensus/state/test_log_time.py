@@ -16,7 +16,7 @@ TODAY = 56 * YEAR
 
 
 class Clocks(Transcript):
-    """Three voters whose wall clocks are right until the test sets them. Node 1 leads."""
+    """Three voters whose wall clocks are correct until the test changes them. Node 1 leads."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -40,7 +40,7 @@ class Clocks(Transcript):
         ]
 
     def error(self, leader: int = 1) -> int:
-        """The time of a new command minus the true time, in milliseconds."""
+        """Return the timestamp of a new command minus the true time, in milliseconds."""
         self.do(f"submit {leader} x", "deliver")
         core = self._one(str(leader)).core
         assert core is not None
@@ -69,7 +69,7 @@ def test_log_time_is_the_wall_clock_when_clocks_are_right() -> None:
 @pytest.mark.parametrize(
     ("jump", "word"), [(YEAR, "ahead of"), (-YEAR, "behind"), (-2 * TODAY, "behind")]
 )
-def test_jump_of_the_leader_s_clock_is_reported_and_not_followed(jump: int, word: str) -> None:
+def test_leader_clock_jump_is_reported_and_not_followed(jump: int, word: str) -> None:
     group = Clocks()
     group.errors["n1"] = jump
     assert group.error() == about(0)
@@ -82,7 +82,7 @@ def test_jump_of_the_leader_s_clock_is_reported_and_not_followed(jump: int, word
 
 
 @pytest.mark.parametrize("jump", [YEAR, -YEAR])
-def test_new_leader_with_a_wrong_clock_continues_its_predecessor_s_time(jump: int) -> None:
+def test_new_leader_with_wrong_clock_continues_previous_log_time(jump: int) -> None:
     group = Clocks()
     group.errors["n2"] = jump
     group.do("run 20", "crash 2", "start 2", "bond all", "run 1", "transfer 1 2", "deliver")

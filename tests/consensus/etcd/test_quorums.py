@@ -1,9 +1,9 @@
-"""etcd's data-driven cases for majorities, put to our quorum.
+"""etcd's data-driven cases for quorums, run against mosaik's quorum functions.
 
-An index below a new configuration needs both majorities, so the joint cases for commits apply as well. Those
-for votes do not, but for the ones whose second half is absent: a candidate here asks the voters of one
-configuration, as a group changes one replica at a time (thesis §4.1). Nor does the empty majority, which
-agrees to everything: it only stands for an absent half, and no configuration of ours is without voters.
+The joint commit cases apply, because an index below a new configuration needs both majorities. The
+joint vote cases apply only if their second half is empty, because a group changes one replica at a
+time and a candidate uses a single configuration (thesis §4.1). The cases with an empty majority are
+skipped too. etcd uses it for an absent half, and mosaik has no configuration without voters.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import pytest
 from mosaik.consensus.state.quorum import VoteResult, committed_index, vote_result
 from mosaik.primitives.membership import Replica
 
-ROOT = Path(__file__).resolve().parent.parent.parent
+ROOT = Path(__file__).resolve().parents[3]
 SHARED = Path(os.environ.get("MOSAIK_SHARED_DATA", ROOT.parent / "shared" / "data"))
 QUORUM = SHARED / "etcd-raft" / "quorum"
 OUTCOMES: Final = {
@@ -29,20 +29,20 @@ OUTCOMES: Final = {
 }
 
 
-#: How many cases there are: for commits, for votes, and of these how many for joint majorities.
-COMMITS, ASKED, JOINT = 65, 59, 35
+#: The expected number of commit cases, of vote cases, and of joint vote cases.
+COMMIT_CASES, VOTE_CASES, JOINT_VOTE_CASES = 65, 59, 35
 
 
 class Case(NamedTuple):
-    """One command and what it should answer.
+    """One command and its expected result.
 
     Attributes:
-        where: file and line.
-        command: ``committed`` or ``vote``.
-        voters: the configuration.
-        joint: the other half of a joint one; nobody without one.
-        values: what each voter holds, or how it voted; ``_`` where nothing is known.
-        answer: the last line of the expected output.
+        where: The file and line.
+        command: `committed` or `vote`.
+        voters: The configuration.
+        joint: The other half of a joint configuration, or empty.
+        values: The match index or the vote of each voter. `_` means unknown.
+        answer: The last line of the expected output.
     """
 
     where: str
@@ -62,15 +62,15 @@ def cases(name: str) -> Iterator[Case]:
         if line != "----":
             continue
         begin = next(n for n in range(at - 1, -1, -1) if re.match(r"committed|vote", lines[n]))
-        # An answer ends with a blank line, or with the next comment or command.
+        # The expected output ends at a blank line.
         end = next((n for n in range(at + 1, len(lines)) if not lines[n].strip()), len(lines))
         command = " ".join(lines[begin:at])
         arguments: dict[str, str] = dict(re.findall(r"(\w+)=\(([^)]*)\)", command))
         if not arguments.get("cfg"):
             continue
         voters, joint = _numbers(arguments["cfg"]), _numbers(arguments.get("cfgj", ""))
-        given = arguments.get("idx", arguments.get("votes", ""))
-        values = tuple(each.strip() for each in given.split(",") if each.strip())
+        text = arguments.get("idx", arguments.get("votes", ""))
+        values = tuple(each.strip() for each in text.split(",") if each.strip())
         yield Case(
             f"{name}:{begin + 1}", command.split()[0], voters, joint, values, lines[end - 1].strip()
         )
@@ -85,7 +85,7 @@ def replica(number: int) -> Replica:
 
 
 def known(case: Case) -> dict[Replica, str]:
-    """What is known of each voter, in the order in which the configuration names them."""
+    """Return the known value of each voter. Values are listed in configuration order."""
     ordered = dict.fromkeys((*case.voters, *case.joint))
     return {
         replica(voter): value
@@ -99,19 +99,19 @@ VOTES = [*cases("majority_vote.txt"), *cases("joint_vote.txt")]
 NOT_APPLICABLE = [case for case in VOTES if case.joint]
 
 
-def test_the_cases_are_here_where_they_have_to_be() -> None:
+def test_etcd_cases_are_present_when_required() -> None:
     if not QUORUM.is_dir():
         assert "shared-data" not in os.environ.get("MOSAIK_REQUIRE", "").split(",")
-        pytest.skip("the recorded cases are not on this machine; MOSAIK_SHARED_DATA names them")
-    assert len(COMMITTED) == COMMITS
-    assert len(VOTES) == ASKED
-    assert len(NOT_APPLICABLE) == JOINT
+        pytest.skip("etcd's test data is missing; set MOSAIK_SHARED_DATA to its location")
+    assert len(COMMITTED) == COMMIT_CASES
+    assert len(VOTES) == VOTE_CASES
+    assert len(NOT_APPLICABLE) == JOINT_VOTE_CASES
     assert {case.answer for case in VOTES} == OUTCOMES.keys()
 
 
 @pytest.mark.parametrize("case", COMMITTED, ids=lambda case: case.where)
-def test_the_same_index_is_committed(case: Case) -> None:
-    match = {who: int(value) for who, value in known(case).items()}
+def test_committed_index_matches_etcd(case: Case) -> None:
+    match = {voter: int(value) for voter, value in known(case).items()}
     new, old = ({replica(each) for each in voters} for voters in (case.voters, case.joint))
     assert committed_index(new, match, old) == int(case.answer)
 
@@ -121,6 +121,6 @@ def test_the_same_index_is_committed(case: Case) -> None:
     [case for case in VOTES if case not in NOT_APPLICABLE],
     ids=lambda case: case.where,
 )
-def test_the_same_vote_is_won(case: Case) -> None:
-    votes = {who: value == "y" for who, value in known(case).items()}
+def test_vote_outcome_matches_etcd(case: Case) -> None:
+    votes = {voter: value == "y" for voter, value in known(case).items()}
     assert vote_result({replica(voter) for voter in case.voters}, votes) is OUTCOMES[case.answer]

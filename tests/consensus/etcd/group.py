@@ -1,11 +1,12 @@
-"""A group of real cores, to which recorded wishes are put.
+"""A group of real cores that runs etcd's configuration change requests.
 
-Nobody commands a group of ours from outside: whoever wants to count is started and asks, and whoever
-wants to be rid of it leaves. So a wish becomes what its node would do:
+In mosaik, no outside caller sets the configuration. Each node asks for its own change, so a request
+is translated into an action of its node:
 
-``v1``  its process is started, as one that can vote; if it runs, it is started again and asks once more
-``l1``  the same as an observer, which is what stays a learner here
-``r1``  it leaves; if it is no member, it asks once more to be removed, as after a lost answer
+- `v1`: start the node as a potential voter. If it is running, restart it and repeat its join
+  request.
+- `l1`: do the same with an observer, which is the only kind of replica that stays a learner.
+- `r1`: leave the group. A non-member repeats its leave request, as it would after a lost reply.
 """
 
 from __future__ import annotations
@@ -32,29 +33,29 @@ from mosaik.consensus.messages import (
     Target,
 )
 from mosaik.primitives.membership import Configuration, Member, Replica, Role
-from tests.consensus.recorded.changes import State
+from tests.consensus.etcd.changes import State
 from tests.consensus.simulation import Property
 from tests.consensus.simulation.node import SimNode
 from tests.consensus.transcript import Transcript
 
-__all__ = ["NO_HISTORY", "Group"]
+__all__ = ["NO_CLUSTER", "Group"]
 
-#: Virtual seconds within which everything that is wished has come about: to be promoted takes ten
-#: heartbeats of 0.25 s, and whoever is left out asks to join again after 2 s.
-LONG: Final = 6.0
+#: Virtual seconds within which every request takes effect. A promotion takes ten heartbeats of 0.25
+#: s, and a join request is retried after 2 s.
+SETTLE_SECONDS: Final = 6.0
 
-#: What came of a wish that nobody answers.
-NO_HISTORY: Final = "no history was founded"
+#: The failure reasons of requests that get no explicit rejection.
+NO_CLUSTER: Final = "no cluster was bootstrapped"
 NOT_ADMITTED: Final = "it was not admitted"
-OTHER_ROLE: Final = "it is a member, and not what it wished to be"
-UNANSWERED: Final = "there was no answer"
+OTHER_ROLE: Final = "it is a member with another role"
+UNANSWERED: Final = "there was no reply"
 
 
 class Group(Transcript):
-    """Real cores, disks that work, and links that lose nothing; see `Transcript`.
+    """Real cores with reliable disks and links. See `Transcript`.
 
     Attributes:
-        configurations: each that was in force at a leader, in order.
+        configurations: Every configuration that a leader has used, in order.
     """
 
     def __init__(self, ignored: frozenset[Property] = frozenset()) -> None:
@@ -62,7 +63,7 @@ class Group(Transcript):
         self.configurations: list[Configuration] = []
         self._answers: list[tuple[SimNode, object]] = []
         self._sent: list[Outgoing] = []
-        #: Who was there once, by number.
+        #: The replicas of former members, by node number.
         self._gone: dict[int, Replica] = {}
 
     def observe(
@@ -76,14 +77,14 @@ class Group(Transcript):
         self._answers += [(node, answer) for answer in effects.results]
         self._sent += effects.send
 
-    # -- what there is --------------------------------------------------------------------------------
+    # -- state -------------------------------------------------------------------------------------
 
     def _running(self) -> list[tuple[SimNode, View]]:
         return [(node, node.core.view) for node in self.nodes.values() if node.core is not None]
 
     @property
     def _leader(self) -> SimNode | None:
-        """Whoever leads, in the highest term."""
+        """The leader of the highest term."""
         leading = [(view.term, node) for node, view in self._running() if view.is_leader]
         return max(leading, key=lambda pair: pair[0])[1] if leading else None
 
@@ -96,17 +97,17 @@ class Group(Transcript):
 
     @property
     def state(self) -> State:
-        """The configuration in force at the leader."""
+        """The leader's configuration."""
         return State(
             frozenset(replica.peer[0] for replica in self._configuration.voters),
             frozenset(replica.peer[0] for replica in self._configuration.learners),
         )
 
     @property
-    def settled(self) -> bool:
-        """Whether that configuration is committed, and is what every running member knows.
+    def has_converged(self) -> bool:
+        """Whether the leader's configuration is committed and every running member has it.
 
-        Without a leader, whether nobody believes in any.
+        Without a leader, this is whether no node has a configuration.
         """
         leader, configuration = self._leader, self._configuration
         if leader is not None and leader.core is not None:
@@ -123,20 +124,20 @@ class Group(Transcript):
     def _member(self, number: int) -> Member | None:
         return self._configuration.of_peer(peer_of(number))
 
-    # -- how it begins --------------------------------------------------------------------------------
+    # -- setup -------------------------------------------------------------------------------------
 
-    def found(self, state: State, waiting: frozenset[int] = frozenset()) -> None:
-        """Makes a group that is in this state.
+    def bootstrap(self, state: State, waiting: frozenset[int] = frozenset()) -> None:
+        """Create a group with the given configuration.
 
         Args:
-            state: the founders, and who joined as a learner after them.
-            waiting: learners that will be voters as soon as they kept up for ten heartbeats.
+            state: The initial voters, and the learners that join afterwards.
+            waiting: Learners that are promoted once they have been caught up for ten heartbeats.
         """
         if not state.voters:
             return
-        founders = " ".join(map(str, sorted(state.voters)))
-        self._do(f"node {founders} expect={len(state.voters)}", "bond all", "run 2")
-        # Those that wait come last: by then, the others are where they stay.
+        initial_voters = " ".join(map(str, sorted(state.voters)))
+        self._do(f"node {initial_voters} expect={len(state.voters)}", "bond all", "run 2")
+        # Start these last, so that they are not promoted while the others join.
         for learner in sorted(state.learners, key=lambda number: (number in waiting, number)):
             self._start(learner, observer=learner not in waiting)
             self._do("run 1")
@@ -149,52 +150,54 @@ class Group(Transcript):
         kind = " observer" if observer else ""
         self._do(f"node {number} expect=1{kind}", "bond all")
 
-    # -- wishes ---------------------------------------------------------------------------------------
+    # -- requests ----------------------------------------------------------------------------------
 
-    def wish(self, *wishes: str) -> list[str]:
-        """Puts wishes to the group, all of them before anything comes of one.
+    def request(self, *requests: str) -> list[str]:
+        """Issue all requests at once and let them take effect.
 
         Returns:
-            Why something that was wished did not come about; nothing for what did.
+            The reason for each request that failed.
         """
         self._answers, self._sent = [], []
-        asked = [self._express(wish[0], int(wish[1:])) for wish in wishes]
-        self._do(f"run {LONG}")
-        return [reason for outcome in asked if (reason := outcome())]
+        outcomes = [self._issue(request[0], int(request[1:])) for request in requests]
+        self._do(f"run {SETTLE_SECONDS}")
+        return [reason for outcome in outcomes if (reason := outcome())]
 
-    def _express(self, kind: str, number: int) -> Callable[[], str]:
-        """Asks; what is returned tells, once time has passed, why it was in vain."""
+    def _issue(self, kind: str, number: int) -> Callable[[], str]:
+        """Issue one request. Return a function that later gives its failure reason, or an empty string."""
         member = self._member(number)
         if kind == "r" and member is not None:
             self._do(f"leave {number}")
             self._gone[number] = member.replica
-            return lambda: self._reason_of_leave(number)
+            return lambda: self._leave_failure(number)
         if kind == "r":
             replica = self._gone.get(number, Replica(peer_of(number), bytes(16), 0))
-            return self._tell(replica, LeaveRequest(replica))
+            return self._deliver_to_leader(replica, LeaveRequest(replica))
         if member is None:
             self._start(number, observer=kind == "l")
-            return lambda: self._reason_of_absence(number, kind)
+            return lambda: self._join_failure(number, kind)
         waits = member.role is Role.LEARNER and not member.observer
         assert kind == "l" or member.role is Role.VOTER or waits, "an observer never votes"
         if kind == "v" and waits:
-            return lambda: self._reason_of_absence(number, kind)
-        return self._ask_again(number, kind, member)
+            return lambda: self._join_failure(number, kind)
+        return self._repeat_join(number, kind, member)
 
-    def _ask_again(self, number: int, kind: str, member: Member) -> Callable[[], str]:
-        """Starts a member again, which then asks for what it has."""
-        self._do(f"crash {number}", f"start {number}", "bond all", f"run {LONG}")
+    def _repeat_join(self, number: int, kind: str, member: Member) -> Callable[[], str]:
+        """Restart a member and repeat its join request."""
+        self._do(f"crash {number}", f"start {number}", "bond all", f"run {SETTLE_SECONDS}")
         leader = self._leader
         if leader is None or leader.peer == member.replica.peer:
-            # A leader has nobody to ask.
-            return lambda: self._reason_of_absence(number, kind)
+            # A leader sends no join request.
+            return lambda: self._join_failure(number, kind)
         role = Role.VOTER if kind == "v" else Role.LEARNER
-        return self._tell(
+        return self._deliver_to_leader(
             member.replica, JoinRequest(Member(member.replica, role, observer=kind == "l"))
         )
 
-    def _tell(self, replica: Replica, body: JoinRequest | LeaveRequest) -> Callable[[], str]:
-        """Has the leader hear this of a replica, whether or not that one is there."""
+    def _deliver_to_leader(
+        self, replica: Replica, body: JoinRequest | LeaveRequest
+    ) -> Callable[[], str]:
+        """Deliver a message from `replica` to the leader, even if that replica is not running."""
         leader = self._leader
         assert leader is not None
         assert leader.core is not None
@@ -207,16 +210,16 @@ class Group(Transcript):
         if not bonded:
             self._do("run 1")
             self.step(leader, (Unbonded(replica.peer),))
-        return lambda: self._reason_of_reply(replica)
+        return lambda: self._reply_failure(replica)
 
-    def _reason_of_leave(self, number: int) -> str:
-        given = [answer for node, answer in self._answers if node.peer == peer_of(number)]
-        if not given:
+    def _leave_failure(self, number: int) -> str:
+        results = [answer for node, answer in self._answers if node.peer == peer_of(number)]
+        if not results:
             return UNANSWERED
-        (answer,) = given
+        (answer,) = results
         return answer.reason if isinstance(answer, Refused) else ""
 
-    def _reason_of_reply(self, replica: Replica) -> str:
+    def _reply_failure(self, replica: Replica) -> str:
         replies = [
             outgoing.envelope.body
             for outgoing in self._sent
@@ -228,13 +231,13 @@ class Group(Transcript):
         (reply,) = replies
         return "" if reply.index else reply.reason
 
-    def _reason_of_absence(self, number: int, kind: str) -> str:
+    def _join_failure(self, number: int, kind: str) -> str:
         member = self._member(number)
         if member is None:
-            return NOT_ADMITTED if self._leader is not None else NO_HISTORY
+            return NOT_ADMITTED if self._leader is not None else NO_CLUSTER
         return "" if member.role is (Role.VOTER if kind == "v" else Role.LEARNER) else OTHER_ROLE
 
 
 def peer_of(number: int) -> bytes:
-    """The peer that `Transcript` makes for a number."""
+    """Return the peer id that `Transcript` assigns to a node number."""
     return bytes([number]) * 32

@@ -1,4 +1,4 @@
-"""The correct core under every fault that the simulator knows."""
+"""The correct core passes the consensus simulator, and the simulator detects liveness bugs."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ from tests.consensus.simulation.runner import (
     summary as new_summary,
 )
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
-#: Real seconds for all parts together, which run two at a time.
+#: The real time in seconds for all parts together. They run two at a time.
 BUDGET = float(os.environ.get("MOSAIK_SIM_SECONDS", "26"))
 PARTS = 4
 
@@ -41,12 +41,14 @@ PARTS = 4
 @pytest.mark.slow
 @pytest.mark.timeout(BUDGET + 60)
 @pytest.mark.parametrize("part", range(PARTS))
-def test_no_seed_breaks_a_rule(part: int, record_property: Callable[[str, object], None]) -> None:
+def test_correct_core_passes_random_scenarios(
+    part: int, record_property: Callable[[str, object], None]
+) -> None:
     summary, began = new_summary(), time.monotonic()
-    for outcome in run_seeds(
+    for result in run_seeds(
         run_seed, part * 1_000_000, None, seconds=2 * BUDGET / PARTS, workers=1
     ):
-        summary.add(outcome)
+        summary.add(result)
     summary.seconds = time.monotonic() - began
     record_property("simulation", (summary.seeds, summary.steps, dict(summary.counts)))
     assert summary.passed, "\n".join(summary.lines())
@@ -56,22 +58,22 @@ SPECIAL = {
     "churn": scenarios.CHURN,
     "split votes": scenarios.SPLIT,
     "growth": scenarios.GROWTH,
-    "genesis": scenarios.BOOTSTRAP,
-    "overlapping attempts": scenarios.OVERLAP,
-    "meeting": replace(scenarios.MERGE, submit_every=0.1, submit_from=7.0),
-    "meeting under load": scenarios.MERGE_UNDER_LOAD,
+    "bootstrap": scenarios.BOOTSTRAP,
+    "overlapping proposals": scenarios.OVERLAP,
+    "merge": replace(scenarios.MERGE, submit_every=0.1, submit_from=7.0),
+    "merge under load": scenarios.MERGE_UNDER_LOAD,
 }
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("scenario", SPECIAL.values(), ids=SPECIAL)
-def test_no_special_scenario_breaks_a_rule(scenario: Scenario) -> None:
+def test_correct_core_passes_special_scenario(scenario: Scenario) -> None:
     for seed in range(12):
         Simulation(seed, scenario).run()
 
 
 @pytest.mark.slow
-def test_a_seed_gives_one_trace_whatever_the_hash_seed() -> None:
+def test_trace_does_not_depend_on_python_hash_seed() -> None:
     def hashes(hash_seed: str) -> str:
         command = [sys.executable, "-m", "tests.consensus.simulation", "--hashes"]
         return subprocess.run(
@@ -86,10 +88,10 @@ def test_a_seed_gives_one_trace_whatever_the_hash_seed() -> None:
     first = hashes("1")
     assert len(first.splitlines()) == 5
     assert first == hashes("2")
-    assert len(set(first.split()[1::2])) == 5, "different seeds, different traces"
+    assert len(set(first.split()[1::2])) == 5, "different seeds must give different traces"
 
 
-def test_a_failing_seed_says_how_to_see_it_again() -> None:
+def test_summary_shows_replay_command_of_failing_seed() -> None:
     with pytest.MonkeyPatch.context() as patch:
         counts_old_terms(patch)
         patch.setattr(Core, "_forget_leader_match", nothing)
@@ -105,7 +107,7 @@ def test_a_failing_seed_says_how_to_see_it_again() -> None:
 
 
 @pytest.mark.parametrize("missing", MIN_COVERAGE)
-def test_a_run_that_reaches_too_little_fails(missing: str) -> None:
+def test_summary_fails_if_counter_is_below_minimum(missing: str) -> None:
     summary = new_summary()
     for seed in range(MIN_SEEDS):
         reached = Counter({name: 1 for name in MIN_COVERAGE if name != missing or seed})
@@ -114,29 +116,29 @@ def test_a_run_that_reaches_too_little_fails(missing: str) -> None:
     assert any(missing in line for line in summary.lines() if "low coverage" in line)
 
 
-def test_a_group_that_stays_dead_is_noticed() -> None:
+def test_liveness_is_violated_if_no_node_campaigns() -> None:
     quiet = replace(scenarios.CHURN, seconds=3.0, faults={"crash leader": 1})
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(election, "start_pre_vote", Core.reset_election_timer)
-        found: list[Property] = []
+        violated: list[Property] = []
         for seed in range(5):
             try:
                 Simulation(seed, quiet).run()
             except Violation as violation:
-                found.append(violation.property)
-    assert Property.LIVENESS in found
+                violated.append(violation.property)
+    assert Property.LIVENESS in violated
 
 
 @pytest.mark.slow
-def test_a_repaired_tail_that_never_catches_up_is_noticed() -> None:
-    """What a suspect replica confirms does not count, but has to make room in the leader's window."""
-    damage = replace(
+def test_liveness_is_violated_if_suspect_replica_never_catches_up() -> None:
+    """A suspect replica's acknowledgement is not counted, but must free space in the leader's window."""
+    scenario = replace(
         scenarios.CHURN,
         seconds=6.0,
         fault_every=0.6,
         window=1,
         message_bytes=100,
-        faults={"damage": 1},
+        faults={"corrupt tail": 1},
     )
 
     def acknowledge(progress: Progress, match: int, *, counted: bool) -> bool:
@@ -145,13 +147,13 @@ def test_a_repaired_tail_that_never_catches_up_is_noticed() -> None:
     before = Progress.acknowledge
 
     def stuck() -> list[Property]:
-        found: list[Property] = []
+        violated: list[Property] = []
         for seed in range(6):
             try:
-                Simulation(seed, damage).run()
+                Simulation(seed, scenario).run()
             except Violation as violation:
-                found.append(violation.property)
-        return found
+                violated.append(violation.property)
+        return violated
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Progress, "acknowledge", acknowledge)
@@ -164,7 +166,7 @@ def churn(seeds: range) -> None:
         Simulation(seed, replace(scenarios.CHURN, seconds=32.0)).run()
 
 
-def test_a_command_that_is_neither_taken_nor_refused_is_noticed() -> None:
+def test_unanswered_command_is_detected() -> None:
     def submit(core: Core, item: Submit) -> None:
         if item.token % 7:
             before(core, item)
@@ -172,5 +174,6 @@ def test_a_command_that_is_neither_taken_nor_refused_is_noticed() -> None:
     before = proposals.on_submit
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(proposals, "on_submit", submit)
-        with pytest.raises(Violation, match="neither taken nor refused"):
-            churn(range(5))  # some of it comes when nobody leads, and is refused before this
+        with pytest.raises(Violation, match="neither accepted nor rejected"):
+            # some commands arrive without a leader and are rejected before they reach the bug
+            churn(range(5))

@@ -1,4 +1,4 @@
-"""When a replica whose tail was damaged may vote and count again."""
+"""When a replica with a suspect tail may vote and count toward the quorum again."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ def do(transcript: Transcript, *commands: str) -> list[str]:
     return [line.strip() for command in commands for line in transcript.execute(command)]
 
 
-def trusted_at() -> int:
-    """Up to which index a damaged replica holds the log when it begins to count again.
+def last_index_when_counted() -> int:
+    """Return the last index of a repaired replica at the moment when it counts again.
 
-    n3 acknowledged the entries 3 and 4 of the present term and cannot read them any more; its
-    acknowledgement may be on its way to the leader still. A message carries one entry.
+    n3 acknowledged entries 3 and 4 of the current term and can no longer read them. Its
+    acknowledgement may still be in flight to the leader. Each message carries one entry.
     """
     transcript = Transcript()
     do(
@@ -44,11 +44,11 @@ def trusted_at() -> int:
     raise AssertionError("never")
 
 
-def test_not_while_the_leader_may_count_what_is_missing() -> None:
-    assert trusted_at() == 4
+def test_suspect_replica_counts_only_after_regaining_acknowledged_entries() -> None:
+    assert last_index_when_counted() == 4
 
 
-def test_it_is_trusted_too_early_where_the_term_of_the_damage_is_ignored() -> None:
+def test_planted_bug_that_ignores_suspect_term_counts_too_early() -> None:
     def regain(core: Core) -> None:
         core.recovery.ack_term = -1
         before(core)
@@ -56,28 +56,28 @@ def test_it_is_trusted_too_early_where_the_term_of_the_damage_is_ignored() -> No
     before = corrupt_tail.check_repaired
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(corrupt_tail, "check_repaired", regain)
-        assert trusted_at() < 4
+        assert last_index_when_counted() < 4
 
 
-# -- whom it may vote for ------------------------------------------------------------------------------
+# -- voting ----------------------------------------------------------------------------------------
 
 
-def two_of_which_one_is_damaged() -> list[str]:
-    """Both restart, and n2 cannot read the newest entry, which n1 has."""
+def two_voters_one_corrupt() -> list[str]:
+    """Restart both voters, with the last entry corrupt on n2 and intact on n1. Return the output."""
     transcript = Transcript()
     do(transcript, "node 1 2 expect=2", "bond all", "run 1", "submit 1 a", "run 0.6")
     do(transcript, "crash 1", "crash 2", "corrupt 2 3", "start 1", "start 2", "bond all")
     return do(transcript, "run 8", "submit 1 b", "run 1", "status")
 
 
-def test_it_votes_for_one_whose_log_reaches_as_far_as_its_own_once_did() -> None:
-    lines = two_of_which_one_is_damaged()
+def test_suspect_replica_votes_for_candidate_that_covers_its_lost_tail() -> None:
+    lines = two_voters_one_corrupt()
     assert "n2 reports: suspect tail" in lines
     assert any(line.startswith("n1: leader") and "commit=5" in line for line in lines), lines
     assert any(line.startswith("n2: follower") and "commit=5" in line for line in lines), lines
 
 
-def test_two_voters_of_which_one_is_damaged_are_lost_where_it_never_votes(
+def test_planted_bug_that_never_votes_stalls_two_voters(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def silent(core: Core, candidate: Replica, request: RequestVote, log_ok: bool) -> bool:
@@ -85,35 +85,35 @@ def test_two_voters_of_which_one_is_damaged_are_lost_where_it_never_votes(
 
     before = election.can_grant
     monkeypatch.setattr(election, "can_grant", silent)
-    assert not any(line.startswith("n1: leader") for line in two_of_which_one_is_damaged())
+    assert not any(line.startswith("n1: leader") for line in two_voters_one_corrupt())
 
 
-def without_the_first(transcript: Transcript) -> None:
-    """A command is committed by n1 and n3; n1 is gone, and n3 cannot read it any more. n2 never saw it."""
+def lose_both_copies(transcript: Transcript) -> None:
+    """Commit a command on n1 and n3 without n2, then stop n1 and corrupt the command on n3."""
     do(transcript, "node 1 2 3 expect=3", "bond all", "run 1", "cut 1/2", "submit 1 a", "run 0.3")
     do(transcript, "crash 1", "crash 3", "corrupt 3 3", "heal", "start 3", "bond 2 3", "run 8")
 
 
-def test_it_does_not_vote_for_one_that_may_lack_what_it_acknowledged() -> None:
+def test_suspect_replica_denies_vote_to_candidate_that_may_lack_its_tail() -> None:
     transcript = Transcript()
-    without_the_first(transcript)
+    lose_both_copies(transcript)
     assert not any("leader" in line for line in do(transcript, "status"))
 
 
-def test_the_planted_bug_that_votes_as_if_the_tail_had_never_been_loses_a_command(
+def test_planted_bug_that_ignores_suspect_tail_loses_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def as_if_whole(core: Core, _: Replica, request: RequestVote) -> bool:
+    def ignore_lost_tail(core: Core, _: Replica, request: RequestVote) -> bool:
         return not request.last.is_behind(core.log.last_cursor)
 
-    monkeypatch.setattr(corrupt_tail, "is_log_acceptable", as_if_whole)
-    with pytest.raises(Violation) as found:
-        without_the_first(Transcript())
-    assert found.value.property is Property.LEADER_COMPLETENESS
+    monkeypatch.setattr(corrupt_tail, "is_log_acceptable", ignore_lost_tail)
+    with pytest.raises(Violation) as raised:
+        lose_both_copies(Transcript())
+    assert raised.value.property is Property.LEADER_COMPLETENESS
 
 
-def regained_early(transcript: Transcript) -> None:
-    """n3 lost what it acknowledged, and hears from the next leader, entry by entry."""
+def repair_from_next_leader(transcript: Transcript) -> None:
+    """Let n3 lose acknowledged entries and receive them from the next leader, one at a time."""
     do(
         transcript,
         "node 1 2 3 4 5 expect=5 message=1",
@@ -131,27 +131,27 @@ def regained_early(transcript: Transcript) -> None:
     assert third.store.entries[-1].term == third.core.view.term if third.core else False
 
 
-def test_it_counts_again_with_an_entry_of_the_leaders_own_term() -> None:
-    regained_early(Transcript())
+def test_suspect_replica_counts_again_with_entry_of_leader_term() -> None:
+    repair_from_next_leader(Transcript())
 
 
-def test_the_planted_bug_that_counts_with_any_entry_is_caught(
+def test_planted_bug_that_counts_after_any_entry_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def trusting(core: Core) -> None:
         if core.suspect and min(core.follower.match_index, core.log.stable):
-            core.clear_suspect("the leader said something")
+            core.clear_suspect("planted bug")
 
     monkeypatch.setattr(corrupt_tail, "check_repaired", trusting)
     with pytest.raises(AssertionError):
-        regained_early(Transcript())
+        repair_from_next_leader(Transcript())
 
 
-# -- what may be cut, and who may begin anew ----------------------------------------------------------
+# -- truncation and reset --------------------------------------------------------------------------
 
 
-def test_a_tail_that_may_have_admitted_a_voter_is_not_cut() -> None:
-    """n1 was alone, promoted n2, and cannot read that any more: what n2 and it committed must stay."""
+def test_tail_that_may_contain_promotion_is_not_truncated() -> None:
+    """n1 promoted n2 and can no longer read that entry. What they committed together must be kept."""
     transcript = Transcript()
     do(
         transcript,
@@ -170,7 +170,7 @@ def test_a_tail_that_may_have_admitted_a_voter_is_not_cut() -> None:
     assert any(line.startswith("n1: follower") for line in lines)
 
 
-def test_a_tail_that_a_learner_may_hold_is_not_cut() -> None:
+def test_tail_that_learner_may_have_is_not_truncated() -> None:
     transcript = Transcript()
     do(transcript, "node 1 expect=1", "run 1", "node 2 observer", "bond all", "run 1")
     do(
@@ -188,8 +188,8 @@ def test_a_tail_that_a_learner_may_hold_is_not_cut() -> None:
     assert second.last == 5
 
 
-def test_a_member_that_was_always_alone_cuts_its_tail_and_goes_on() -> None:
-    """There was no other copy, so the loss is named and not prevented: the rules would object."""
+def test_only_member_truncates_its_tail_and_continues() -> None:
+    """There is no other copy, so the loss is reported, not prevented. Two checks must be disabled."""
     transcript = Transcript(
         frozenset({Property.LEADER_COMPLETENESS, Property.STATE_MACHINE_SAFETY})
     )
@@ -199,8 +199,8 @@ def test_a_member_that_was_always_alone_cuts_its_tail_and_goes_on() -> None:
     assert "n1 answers: accepted at 4 in t2" in lines
 
 
-def test_a_replica_whose_whole_log_is_damaged_does_not_begin_a_new_life() -> None:
-    """It joined, so it may begin anew as long as it acknowledged nothing; but it did."""
+def test_replica_with_entirely_corrupt_log_keeps_its_incarnation() -> None:
+    """A joiner may reset only if it has acknowledged nothing, and this one has."""
     transcript = Transcript()
     do(
         transcript,
@@ -216,7 +216,7 @@ def test_a_replica_whose_whole_log_is_damaged_does_not_begin_a_new_life() -> Non
     assert transcript._one("2").store.hard_state.incarnation == 0
 
 
-def test_a_suspect_that_was_removed_meanwhile_asks_to_come_back() -> None:
+def test_removed_suspect_replica_rejoins() -> None:
     transcript = Transcript()
     do(transcript, "node 1 2 3 4 expect=4", "bond all", "run 1", "submit 1 a", "deliver")
     do(transcript, "crash 4", "corrupt 4 3", "remove 1 4", "run 1", "start 4", "bond all", "run 30")

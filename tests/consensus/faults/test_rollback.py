@@ -1,4 +1,4 @@
-"""What a peer does that knows a store was rolled back, and other lessons of lone exchanges."""
+"""The detection of rolled-back stores by their peers, and two related edge cases."""
 
 from __future__ import annotations
 
@@ -21,8 +21,11 @@ def play(transcript: Transcript, *commands: str) -> str:
 
 
 def rolled_back_candidate() -> Transcript:
-    """The third never held what the first two committed, and knows that the second confirmed it. The second's
-    disk is rolled back; the third says so, and that is lost; then the second stands for election."""
+    """Return a group in which the rolled-back n2 has just started to campaign.
+
+    n3 lacks an entry that n1 and n2 committed, but knows that n2 acknowledged it. The rollback
+    notice from n3 to n2 is lost.
+    """
     transcript = Transcript()
     play(
         transcript,
@@ -35,25 +38,25 @@ def rolled_back_candidate() -> Transcript:
     return transcript
 
 
-def test_a_store_that_is_known_to_be_rolled_back_gets_no_vote() -> None:
+def test_voter_denies_vote_to_rolled_back_candidate() -> None:
     transcript = rolled_back_candidate()
-    said = play(transcript, *["deliver 2>3 persist=3 3>2 persist=2"] * 8)
-    assert "n2 is leader" not in said
-    assert "RolledBack" in said
-    assert "quarantined" in said or "rolled back" in said
+    output = play(transcript, *["deliver 2>3 persist=3 3>2 persist=2"] * 8)
+    assert "n2 is leader" not in output
+    assert "RolledBack" in output
+    assert "quarantined" in output or "rolled back" in output
 
 
-def test_the_planted_bug_that_grants_it_loses_what_was_committed() -> None:
-    def trusts(core: Core, replica: object) -> bool:
+def test_planted_bug_that_grants_vote_loses_committed_entry() -> None:
+    def never_suspects(core: Core, replica: object) -> bool:
         return False
 
     transcript = rolled_back_candidate()
     rounds = ["deliver 2>3 persist=3 3>2 persist=2"] * 8
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(rollback, "is_suspected", trusts)
-        with pytest.raises(Violation) as found:
+        patch.setattr(rollback, "is_suspected", never_suspects)
+        with pytest.raises(Violation) as raised:
             play(transcript, *rounds)
-    assert found.value.property is Property.LEADER_COMPLETENESS
+    assert raised.value.property is Property.LEADER_COMPLETENESS
 
 
 def only_voter_with_a_dead_learner() -> Transcript:
@@ -66,28 +69,28 @@ def only_voter_with_a_dead_learner() -> Transcript:
     return transcript
 
 
-def test_the_only_voter_does_not_leave_the_history_to_a_dead_learner() -> None:
+def test_only_voter_cannot_leave_if_learner_is_down() -> None:
     transcript = only_voter_with_a_dead_learner()
-    said = play(transcript, "leave 1", "run 1")
-    assert "last voter" in said.lower() or "refused" in said.lower(), said
-    assert "commits" in play(transcript, "submit 1 b", "run 1"), "it still serves"
+    output = play(transcript, "leave 1", "run 1")
+    assert "last voter" in output.lower() or "refused" in output.lower(), output
+    assert "commits" in play(transcript, "submit 1 b", "run 1"), "the group must still commit"
 
 
-def test_the_planted_bug_that_does_leaves_nobody_who_can_commit() -> None:
+def test_planted_bug_that_promotes_dead_learner_stalls_group() -> None:
     transcript = only_voter_with_a_dead_learner()
 
-    def anybody(core: Core, *_: object, **__: object) -> list[object]:
+    def any_learner(core: Core, *_: object, **__: object) -> list[object]:
         return [m for m in core.configuration.members if m.role is Role.LEARNER]
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(leave, "_eligible_learners", anybody)
-        patch.setattr(reconfigure, "is_caught_up", anybody)
+        patch.setattr(leave, "_eligible_learners", any_learner)
+        patch.setattr(reconfigure, "is_caught_up", any_learner)
         play(transcript, "leave 1", "run 3")
         assert "commits" not in play(transcript, "submit 1 b", "run 3")
 
 
-def nothing_yet() -> Status:
-    """What a pristine replica says of itself."""
+def uninitialized_status() -> Status:
+    """Return the status of an uninitialized replica."""
     return Status(
         phase=Phase.UNINITIALIZED,
         term=0,
@@ -102,23 +105,26 @@ def nothing_yet() -> Status:
     )
 
 
-def test_a_status_that_names_no_history_ends_no_life() -> None:
-    """A pristine replica has no history, and so has a line that somebody made up."""
+def test_status_with_empty_abandoned_cluster_id_is_ignored() -> None:
+    """The empty id in a forged status must not match the empty id of an uninitialized replica."""
     transcript = Transcript()
     play(transcript, "node 1 2 expect=2", "bond all", "drop all")
     node, other = transcript._one("1"), transcript._one("2")
     assert other.core is not None
-    made_up = msgspec.structs.replace(nothing_yet(), abandoned=((b"", b""),))
+    forged = msgspec.structs.replace(uninitialized_status(), abandoned=((b"", b""),))
     before = node.store.hard_state.incarnation
-    envelope = Envelope(b"", other.core.replica, Target(b"", 0), made_up)
+    envelope = Envelope(b"", other.core.replica, Target(b"", 0), forged)
     transcript.step(node, (Received(envelope),))
     transcript._persist(node)
     assert node.store.hard_state.incarnation == before
 
 
-def back_in_an_earlier_life() -> Transcript:
-    """Both propose where the other does not hear it, give that up, and found in their second lives. Then the
-    second's disk is put back as it was in its first: before it hears of that, it asks to join."""
+def rolled_back_incarnation() -> Transcript:
+    """Return a group in which the disk of n2 is rolled back to an earlier incarnation.
+
+    Both nodes propose a bootstrap while partitioned, withdraw it, and bootstrap in their second
+    incarnations. After the rollback, n2 asks to join before it learns of that.
+    """
     transcript = Transcript(frozenset({Property.INCARNATION_INCREASES, Property.ONE_CLUSTER}))
     play(
         transcript,
@@ -137,8 +143,8 @@ def back_in_an_earlier_life() -> Transcript:
     return transcript
 
 
-def test_a_store_back_in_an_earlier_life_takes_no_part() -> None:
-    transcript = back_in_an_earlier_life()
+def test_store_rolled_back_to_earlier_incarnation_is_quarantined() -> None:
+    transcript = rolled_back_incarnation()
     play(transcript, "run 2")
     core = transcript._one("2").core
     assert core is not None
@@ -147,14 +153,14 @@ def test_a_store_back_in_an_earlier_life_takes_no_part() -> None:
     assert transcript._one("2").store.hard_state.quarantine
 
 
-def test_nobody_sees_that_by_its_log_alone() -> None:
-    def unseen(core: Core, replica: object) -> int:
+def test_planted_bug_that_ignores_incarnation_misses_rollback() -> None:
+    def no_incarnation(core: Core, replica: object) -> int:
         del core, replica
         return 0
 
-    transcript = back_in_an_earlier_life()
+    transcript = rolled_back_incarnation()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(rollback, "latest_incarnation", unseen)
+        patch.setattr(rollback, "latest_incarnation", no_incarnation)
         play(transcript, "run 2")
         core = transcript._one("2").core
         assert core is not None
