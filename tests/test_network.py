@@ -249,7 +249,7 @@ async def test_incoming_link_goes_to_the_handler_of_its_protocol() -> None:
             one.register("mine/1", links.append)
         link = await two.transport.dial(one.addresses[0], "mine/1", expect=one.peer)
         assert [accepted.binding for accepted in links] == [link.binding]
-        unknown = await two.transport.dial(one.addresses[0], "nobody's/1")
+        unknown = await two.transport.dial(one.addresses[0], "unknown/1")
         assert await ending(unknown) == CloseReason.INVALID_PROTOCOL
 
 

@@ -139,8 +139,7 @@ class BlockingRunner(Protocol):
     def __call__(self, work: Callable[[], T], /) -> Awaitable[T]: ...
 
 
-# -- encoding
-# ---------------------------------------------------------------------------------------
+# -- encoding --------------------------------------------------------------------------------------
 
 
 def _frame(kind: int, body: bytes) -> bytes:
@@ -312,8 +311,7 @@ def _publish(descriptor: int, partial: Path, path: Path) -> None:
     sync_directory(path.parent)
 
 
-# -- decoding
-# ---------------------------------------------------------------------------------------
+# -- decoding --------------------------------------------------------------------------------------
 
 Piece = BackupHeader | LogHeader | list[Entry[Any]] | BackupTrailer
 

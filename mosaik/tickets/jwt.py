@@ -291,8 +291,7 @@ class Jwt:
     def _with(self, **changes: Any) -> Self:
         return type(self)(self._keys, self._sets, msgspec.structs.replace(self._policy, **changes))
 
-    # -- validation
-    # ---------------------------------------------------------------------------------
+    # -- validation --------------------------------------------------------------------------------
 
     def validate(self, data: bytes, entry: PeerEntry, now: float) -> Expiration:
         """Validate a ticket and return its expiration.

@@ -60,15 +60,15 @@ def test_lock_is_acquired_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.Mon
 
 def _forked() -> int:
     """Fork a long-running child. Return its pid once its fork handlers have run."""
-    ready, told = os.pipe()
+    ready, notify = os.pipe()
     pid = os.fork()
     if pid == 0:
-        os.write(told, b"x")
+        os.write(notify, b"x")
         signal.pause()
         os._exit(0)
     os.read(ready, 1)
     os.close(ready)
-    os.close(told)
+    os.close(notify)
     return pid
 
 

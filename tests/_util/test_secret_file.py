@@ -31,7 +31,7 @@ def test_secret_accessible_to_other_users_is_refused(tmp_path: Path, mode: int) 
     with pytest.raises(ConfigError, match=f"mode {mode:04o}.*chmod 600 {path}"):
         read_secret_file(path, "test key", limit=100)
     kept = KeyFile(path, "test key", limit=100)
-    assert kept.content == b"secret", "what is no secret may be read by anybody"
+    assert kept.content == b"secret", "a public file needs no private mode"
     assert repr(kept) == f"KeyFile({path}, mode={mode:04o}, 6 bytes)"
 
 

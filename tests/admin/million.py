@@ -133,8 +133,7 @@ def _verify(name: str, url: str, length: int) -> None:
     _report(name, f"verified in {took:.1f} s, with {len(seen)} reports of progress")
 
 
-# -- open time
-# --------------------------------------------------------------------------------------
+# -- open time -------------------------------------------------------------------------------------
 
 
 def _opens_too_slowly(name: str, url: str, empty: str, length: int) -> bool:

@@ -327,8 +327,7 @@ def test_backup_path_generates_a_name_in_a_directory(tmp_path: Path) -> None:
     assert named.name.startswith("mosaik-7070707070-")
 
 
-# -- restore
-# ----------------------------------------------------------------------------------------
+# -- restore ---------------------------------------------------------------------------------------
 
 
 async def test_restored_log_gets_new_store_id_and_no_vote(

@@ -101,8 +101,7 @@ class Transcript(Simulation):
         self._commands[word](words)
         return self.lines
 
-    # -- output
-    # -------------------------------------------------------------------------------------
+    # -- output ------------------------------------------------------------------------------------
 
     def _print(self, line: str) -> None:
         self.lines.append(line)
@@ -138,8 +137,7 @@ class Transcript(Simulation):
             return not body.success
         return not isinstance(body, m.Status | m.JoinRequest | m.ClusterInfo | m.RolledBack)
 
-    # -- disks and network
-    # --------------------------------------------------------------------------
+    # -- disks and network -------------------------------------------------------------------------
 
     def write(self, node: SimNode, write: Persist) -> None:
         node.writing = write

@@ -125,8 +125,7 @@ async def test_corrupt_address_book_is_ignored(
     assert "ignoring the address book" in caplog.text
 
 
-# -- wrong clocks
-# -----------------------------------------------------------------------------------
+# -- wrong clocks ----------------------------------------------------------------------------------
 
 
 async def test_node_with_clock_ahead_is_accepted_after_correction(

@@ -11,8 +11,8 @@ PAGE = Path(__file__).resolve().parent.parent.parent / "docs" / "reference" / "s
 
 
 def test_the_page_is_made_from_the_rules() -> None:
-    told = "run python -m mosaik.testing.storage.page > docs/reference/storage-rules.md"
-    assert PAGE.read_text() == page(), told
+    remedy = "run python -m mosaik.testing.storage.page > docs/reference/storage-rules.md"
+    assert PAGE.read_text() == page(), remedy
 
 
 def test_each_rule_stands_on_it_under_its_mark() -> None:

@@ -92,8 +92,7 @@ def ignore_progress(_: int) -> None:
     """Ignore progress."""
 
 
-# -- requests
-# ---------------------------------------------------------------------------------------
+# -- requests --------------------------------------------------------------------------------------
 
 
 async def test_inspect_returns_node_report(directory: Path) -> None:
@@ -170,8 +169,7 @@ def test_control_socket_works_on_uvloop(directory: Path) -> None:
         runner.run(both())
 
 
-# -- access control and limits
-# ----------------------------------------------------------------------
+# -- access control and limits ---------------------------------------------------------------------
 
 
 async def test_socket_is_private_and_removed_on_exit(directory: Path) -> None:
@@ -245,8 +243,7 @@ async def test_server_limits_concurrent_requests(directory: Path) -> None:
             each.close()
 
 
-# -- existing files at the socket's path
-# ------------------------------------------------------------
+# -- existing files at the socket's path -----------------------------------------------------------
 
 
 async def test_stale_socket_is_replaced(directory: Path) -> None:

@@ -54,10 +54,10 @@ def test_signed_bytes_do_not_depend_on_set_order() -> None:
 def test_signed_entry_with_any_flipped_byte_is_refused() -> None:
     raw = entry().sign(SECRET).raw
     for position in range(len(raw)):
-        damaged = bytearray(raw)
-        damaged[position] ^= 1
+        corrupt = bytearray(raw)
+        corrupt[position] ^= 1
         with pytest.raises(CodecError):
-            SignedPeerEntry.decode(bytes(damaged))
+            SignedPeerEntry.decode(bytes(corrupt))
 
 
 def test_entry_signed_by_another_peer_is_refused() -> None:

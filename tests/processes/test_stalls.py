@@ -147,8 +147,7 @@ async def assert_no_stall(attempt: Callable[[], Awaitable[list[Stall]]]) -> None
     assert min(result).seconds <= STALL, result
 
 
-# -- the watcher detects stalls
-# ---------------------------------------------------------------------
+# -- the watcher detects stalls --------------------------------------------------------------------
 
 
 async def test_planted_blocking_command_is_detected(tmp_path: Path) -> None:

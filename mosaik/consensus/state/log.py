@@ -212,8 +212,7 @@ class Log:
         if self._in_flight_last is not None:
             self._in_flight_last = last_pruned.index
 
-    # -- writing
-    # ------------------------------------------------------------------------------------
+    # -- writing -----------------------------------------------------------------------------------
 
     @property
     def has_pending(self) -> bool:

@@ -160,8 +160,7 @@ def test_copy_refuses_empty_source(tmp_path: Path, capsys: Capsys) -> None:
     assert "nothing to copy" in refused(capsys, source, url_of("lmdb", tmp_path))
 
 
-# -- interrupted
-# ------------------------------------------------------------------------------------
+# -- interrupted -----------------------------------------------------------------------------------
 
 
 def is_quarantined(url: str, capsys: Capsys) -> bool:

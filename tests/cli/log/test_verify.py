@@ -199,8 +199,7 @@ def test_long_payload_is_shortened() -> None:
     assert format_payload(entry, 10) == '"xxxxxxxxx... (1,003 bytes)'
 
 
-# -- incomplete copies
-# ------------------------------------------------------------------------------
+# -- incomplete copies -----------------------------------------------------------------------------
 
 
 def test_incomplete_copy_is_rejected_by_every_command(tmp_path: Path, capsys: Capsys) -> None:

@@ -127,8 +127,7 @@ def test_quantile_uses_nearest_rank() -> None:
     assert (_quantile([3, 1, 2], 0.5), _quantile([3, 1, 2], 0.99), _quantile([7], 0.5)) == (2, 3, 7)
 
 
-# -- the recommendation
-# -----------------------------------------------------------------------------
+# -- the recommendation ----------------------------------------------------------------------------
 
 
 def measured(store: str, times: Sequence[float], *, safe: bool = True, at: str = "/d") -> Any:

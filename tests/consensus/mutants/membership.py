@@ -39,8 +39,7 @@ from tests.consensus.simulation.node import SimNode
 __all__: list[str] = []
 
 
-# -- bootstrap
-# --------------------------------------------------------------------------------------
+# -- bootstrap -------------------------------------------------------------------------------------
 
 
 @mutant(Property.DURABLE_ACCEPT, Property.DURABLE_TERM, scenario=BOOTSTRAP)
@@ -224,8 +223,7 @@ def a_wiped_store_keeps_its_id_in_raft(patch: pytest.MonkeyPatch) -> None:
     _wiped_keeps_id(patch)
 
 
-# -- merging
-# ----------------------------------------------------------------------------------------
+# -- merging ---------------------------------------------------------------------------------------
 
 
 @mutant(Property.ABANDONED_IS_EMPTY, Property.ABANDON_IS_FINAL, scenario=MERGE_UNDER_LOAD)

@@ -101,8 +101,7 @@ def a_read_index_before_the_first_commit_of_the_term(patch: pytest.MonkeyPatch) 
     patch.setattr(Core, "is_bootstrap_committed", property(is_bootstrap_committed))
 
 
-# -- control entries
-# --------------------------------------------------------------------------------
+# -- control entries -------------------------------------------------------------------------------
 
 
 @mutant(Property.BOOTSTRAP_FIRST, scenario=EARLY)

@@ -381,8 +381,7 @@ class ServerEngine:
         elif change.meta is not None:
             connection.execute(statements.delete_meta, {"log_": log})
 
-    # -- description, closing and errors
-    # ------------------------------------------------------------
+    # -- description, closing and errors -----------------------------------------------------------
 
     def describe(self) -> Description:
         settings = self._settings

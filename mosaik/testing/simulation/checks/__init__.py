@@ -10,14 +10,14 @@ consensus core in the test suite uses them too.
 
 from __future__ import annotations
 
-from mosaik.testing.simulation.checks.ledger import ClusterLedger, LeaderTerm, Ledger
+from mosaik.testing.simulation.checks.ledger import ClusterLedger, LeaderRecord, Ledger
 from mosaik.testing.simulation.checks.node import MonitoredNode
 from mosaik.testing.simulation.checks.store import PlainStore
 from mosaik.testing.simulation.checks.violation import Property, Violation
 
 __all__ = [
     "ClusterLedger",
-    "LeaderTerm",
+    "LeaderRecord",
     "Ledger",
     "MonitoredNode",
     "PlainStore",

@@ -14,11 +14,11 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.membership import BootstrapProposal, Replica
 from mosaik.testing.simulation.checks.violation import Property, Violation
 
-__all__ = ["ClusterLedger", "LeaderTerm", "Ledger"]
+__all__ = ["ClusterLedger", "LeaderRecord", "Ledger"]
 
 
 @dataclass
-class LeaderTerm:
+class LeaderRecord:
     """The leader of one term, and its log.
 
     Attributes:
@@ -67,7 +67,7 @@ class ClusterLedger:
     committed: list[Entry[Any]] = field(default_factory=list[Entry[Any]])
     commit_terms: list[int] = field(default_factory=list[int])
     checksums: dict[tuple[int, int], int] = field(default_factory=dict[tuple[int, int], int])
-    leaders: dict[int, LeaderTerm] = field(default_factory=dict[int, LeaderTerm])
+    leaders: dict[int, LeaderRecord] = field(default_factory=dict[int, LeaderRecord])
     votes: dict[int, dict[Replica, Replica]] = field(
         default_factory=dict[int, dict[Replica, Replica]]
     )

@@ -21,7 +21,7 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import Configuration, configuration_codec
 from mosaik.testing.simulation.checks import membership, raft
-from mosaik.testing.simulation.checks.ledger import ClusterLedger, LeaderTerm, Ledger
+from mosaik.testing.simulation.checks.ledger import ClusterLedger, LeaderRecord, Ledger
 from mosaik.testing.simulation.checks.node import MonitoredNode
 from mosaik.testing.simulation.checks.violation import Property
 
@@ -91,7 +91,7 @@ def after_step(ledger: Ledger, node: MonitoredNode, effects: Effects, before: Vi
     return view
 
 
-def _leader_term(ledger: Ledger, node: MonitoredNode, view: View) -> LeaderTerm | None:
+def _leader_term(ledger: Ledger, node: MonitoredNode, view: View) -> LeaderRecord | None:
     """Return the record of the term that the node claims to lead.
 
     Return None until its term and vote are on disk. Before that it sends nothing, and a crash would
@@ -121,10 +121,10 @@ def _leader_term(ledger: Ledger, node: MonitoredNode, view: View) -> LeaderTerm 
 
 def _on_elected(
     ledger: Ledger, cluster: ClusterLedger, node: MonitoredNode, view: View
-) -> LeaderTerm:
+) -> LeaderRecord:
     log = [(entry.term, entry.checksum) for entry in node.entries(1, view.last_index)]
     inherited = sum(1 for term, _ in log if term < view.term) if view.term > 1 else 1
-    leader = LeaderTerm(node.replica, node.generation, log[:inherited], inherited)
+    leader = LeaderRecord(node.replica, node.generation, log[:inherited], inherited)
     for entry in node.entries(1, inherited):
         leader.record(entry)
     cluster.leaders[view.term] = leader
@@ -144,7 +144,7 @@ def _configuration_at(node: MonitoredNode, index: int) -> tuple[int, Configurati
     return 0, Configuration()
 
 
-def _on_leader_appended(ledger: Ledger, node: MonitoredNode, leader: LeaderTerm) -> None:
+def _on_leader_appended(ledger: Ledger, node: MonitoredNode, leader: LeaderRecord) -> None:
     """Record and check the entries that a leader has appended."""
     cluster = ledger.cluster(node.cluster_id)
     entries = node.entries(len(leader.log) + 1, node.log.last_index)

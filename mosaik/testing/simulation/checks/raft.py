@@ -19,7 +19,7 @@ from mosaik.consensus.messages import (
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.primitives.membership import Configuration, Replica
-from mosaik.testing.simulation.checks.ledger import ClusterLedger, LeaderTerm, Ledger
+from mosaik.testing.simulation.checks.ledger import ClusterLedger, LeaderRecord, Ledger
 from mosaik.testing.simulation.checks.node import MonitoredNode
 from mosaik.testing.simulation.checks.violation import Property
 
@@ -179,7 +179,7 @@ def check_log_matching(
             )
 
 
-def check_leader_append_only(ledger: Ledger, node: MonitoredNode, leader: LeaderTerm) -> None:
+def check_leader_append_only(ledger: Ledger, node: MonitoredNode, leader: LeaderRecord) -> None:
     """Require that a leader never overwrites or deletes its entries."""
     length = len(leader.log)
     last = node.log.last_index
@@ -334,7 +334,7 @@ def on_vote_persisted(ledger: Ledger, node: MonitoredNode, hard: HardState) -> N
 
 
 def check_bootstrap_first(
-    ledger: Ledger, node: MonitoredNode, commit: int, leader: LeaderTerm, entry: Entry[Any]
+    ledger: Ledger, node: MonitoredNode, commit: int, leader: LeaderRecord, entry: Entry[Any]
 ) -> None:
     """Require that commands and changes are appended only after `BOOTSTRAPPED` is committed.
 
@@ -351,7 +351,7 @@ def check_bootstrap_first(
 
 
 def check_abandon_is_final(
-    ledger: Ledger, node: MonitoredNode, leader: LeaderTerm, entry: Entry[Any]
+    ledger: Ledger, node: MonitoredNode, leader: LeaderRecord, entry: Entry[Any]
 ) -> None:
     """Require that only no-op entries follow `ABANDON`. A command there would be lost."""
     ledger.require(

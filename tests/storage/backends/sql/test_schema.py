@@ -167,8 +167,7 @@ def test_open_refuses_tables_without_a_revision(tmp_path: Path) -> None:
         open_here(tmp_path)
 
 
-# -- creation and migration give the same schema
-# ----------------------------------------------------
+# -- creation and migration give the same schema ---------------------------------------------------
 
 
 def tables(path: Path) -> dict[str, list[Any]]:
@@ -227,8 +226,7 @@ def test_revisions_list_matches_the_migration_scripts() -> None:
     assert tuple(path.name.partition("_")[0] for path in scripts) == schema.REVISIONS
 
 
-# -- import cost
-# ------------------------------------------------------------------------------------
+# -- import cost -----------------------------------------------------------------------------------
 
 LOADED = """
 import sys

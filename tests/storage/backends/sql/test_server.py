@@ -135,8 +135,7 @@ def test_open_existing_requires_the_name_of_an_existing_store(
     assert not subject.execute("SELECT 1 FROM mosaik_stores WHERE name = 'missing'")
 
 
-# -- lost connections
-# -------------------------------------------------------------------------------
+# -- lost connections ------------------------------------------------------------------------------
 
 
 def session_of(store: Any) -> Any:
@@ -241,8 +240,7 @@ def test_full_disk_is_retryable_unless_the_session_is_lost(
     store.close()
 
 
-# -- settings, URLs and schema
-# ----------------------------------------------------------------------
+# -- settings, URLs and schema ---------------------------------------------------------------------
 
 
 def test_describe_reports_the_server_settings(subject: ServerUnderTest, url: str) -> None:

@@ -134,8 +134,7 @@ def test_unresponsive_server_times_out_and_poisons_the_store(
     store.close()
 
 
-# -- durability
-# -------------------------------------------------------------------------------------
+# -- durability ------------------------------------------------------------------------------------
 
 UNSYNCED = [
     ("postgres", "fsync", "off", {Capability.POWER_SAFE}),
