@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
@@ -20,8 +19,9 @@ from mosaik.consensus.messages import (
 )
 from mosaik.consensus.raft import proposals
 from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.quorum import has_majority
 from mosaik.primitives.entry import EntryKind
-from mosaik.primitives.membership import Member, Replica
+from mosaik.primitives.membership import BootstrapProposal, Member, Replica
 from mosaik.testing.simulation.checks.store import PlainStore
 from tests.consensus.mutants.registry import mutant, nothing
 from tests.consensus.mutants.scenarios import (
@@ -44,7 +44,7 @@ __all__: list[str] = []
 
 @mutant(Property.DURABLE_ACCEPT, Property.DURABLE_TERM, scenario=BOOTSTRAP)
 def acceptance_is_not_persisted(patch: pytest.MonkeyPatch) -> None:
-    def accept(core: Core, proposal: Any) -> None:
+    def accept(core: Core, proposal: BootstrapProposal) -> None:
         patch.setattr(Core, "mark_dirty", nothing)
         accepted(core, proposal)
         patch.setattr(Core, "mark_dirty", mark)
@@ -127,8 +127,7 @@ def majority_acceptance_bootstraps_two_clusters(patch: pytest.MonkeyPatch) -> No
 
 @mutant(
     Property.DEAD_PROPOSAL,
-    scenario=BOOTSTRAP,
-    seeds=400,
+    scenario=OVERLAP,
     ignoring=(
         Property.UNANIMOUS_BOOTSTRAP,
         Property.NO_BUG_REPORTED,
@@ -141,16 +140,10 @@ def majority_acceptance_bootstraps_a_rejected_proposal(patch: pytest.MonkeyPatch
 
 
 def bootstraps_with_a_majority(patch: pytest.MonkeyPatch) -> None:
-    def decide(core: Core) -> None:
-        proposal = core.bootstrap_proposal
-        if proposal is not None:
-            voters = proposal.initial_config.voters
-            if len(core.bootstrap.acceptors & set(voters)) > len(voters) // 2:
-                core.bootstrap.acceptors |= set(voters)
-        before(core)
+    def has_majority_accepted(core: Core, proposal: BootstrapProposal) -> bool:
+        return has_majority(proposal.initial_config.voters, core.bootstrap.acceptors)
 
-    before = bootstrap.decide
-    patch.setattr(bootstrap, "decide", decide)
+    patch.setattr(bootstrap, "_have_all_accepted", has_majority_accepted)
 
 
 @mutant(Property.DURABLE_ACCEPT, scenario=BOOTSTRAP)
