@@ -1,4 +1,4 @@
-"""The page of rules says what the rules say."""
+"""The reference page of the conformance rules matches the rules."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from mosaik.testing.storage.page import page
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs" / "reference" / "storage-rules.md"
 
 
-def test_the_page_is_made_from_the_rules() -> None:
+def test_page_equals_the_generated_text() -> None:
     remedy = "run python -m mosaik.testing.storage.page > docs/reference/storage-rules.md"
     assert PAGE.read_text() == page(), remedy
 
 
-def test_each_rule_stands_on_it_under_its_mark() -> None:
+def test_page_lists_each_rule_under_its_guarantee() -> None:
     sections = PAGE.read_text().split("\n## ")[1:]
     for mark, section in zip(Guarantee, sections, strict=True):
         assert section.lower().startswith(mark)
