@@ -15,6 +15,7 @@ from mosaik.consensus.effects import (
     Accepted,
     BootstrapProgress,
     Done,
+    DownloadSnapshot,
     Effects,
     Event,
     EventKind,
@@ -28,6 +29,7 @@ from mosaik.consensus.effects import (
 from mosaik.consensus.inputs import (
     Bonded,
     BootstrapGate,
+    Compact,
     Fetched,
     Input,
     InTransit,
@@ -36,12 +38,14 @@ from mosaik.consensus.inputs import (
     ReadRequest,
     Received,
     RecoveredState,
+    SnapshotReceived,
     Submit,
     TransferLeadership,
     Unbonded,
 )
 from mosaik.consensus.messages import Envelope, envelope_codec
 from mosaik.consensus.parameters import Parameters
+from mosaik.consensus.state.log_summary import advance_metadata
 from mosaik.consensus.step import Consensus
 
 __all__ = [
@@ -74,5 +78,9 @@ __all__ = [
     "View",
     "BootstrapProgress",
     "Persist",
+    "Compact",
+    "DownloadSnapshot",
+    "SnapshotReceived",
+    "advance_metadata",
     "envelope_codec",
 ]

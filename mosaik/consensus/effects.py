@@ -8,13 +8,14 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.consensus.messages import Envelope
-from mosaik.primitives.hard_state import WriteBatch
+from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.membership import Configuration, Replica
 
 __all__ = [
     "LAST_VOTER",
     "Accepted",
     "Done",
+    "DownloadSnapshot",
     "Effects",
     "Event",
     "Fetch",
@@ -52,6 +53,17 @@ class Fetch(msgspec.Struct, frozen=True, gc=False):
     first: int
     last: int
     limit: int
+
+
+class DownloadSnapshot(msgspec.Struct, frozen=True):
+    """A request to copy a snapshot from `peer` and then pass `SnapshotReceived`.
+
+    It is repeated with every offer. The driver finishes a download in progress even if a newer snapshot is
+    offered, or else a replica might never catch up under steady writes.
+    """
+
+    peer: bytes
+    snapshot: SnapshotRef
 
 
 class Accepted(msgspec.Struct, frozen=True, gc=False):
@@ -158,6 +170,12 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
             the current leader; 0 until it is known.
         is_voter: This replica is a voter in the newest configuration known to be committed.
         bootstrap_progress: What an uninitialized replica is waiting for; otherwise None.
+        snapshot: The snapshot that is durably recorded in this replica's log. After the replica has erased
+            its state, this is the previous cluster's snapshot until that write is durable.
+        pruned_index: The last index that is durably pruned from this cluster's log. A state machine that has
+            applied less must be restored from `snapshot`.
+        retain_index: At the leader, the lowest index that a bonded member still needs; 0 if there is none.
+            A member that was offered a snapshot needs the entries after the first one offered.
     """
 
     term: int
@@ -177,6 +195,9 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     catch_up_index: int = 0
     is_voter: bool = False
     bootstrap_progress: BootstrapProgress | None = None
+    snapshot: SnapshotRef | None = None
+    pruned_index: int = 0
+    retain_index: int = 0
 
 
 class Effects(msgspec.Struct, kw_only=True):
@@ -187,6 +208,7 @@ class Effects(msgspec.Struct, kw_only=True):
         send: Messages to send now, in order. Messages that depend on a write are returned by a
             later step.
         fetch: Entries to read from the store.
+        download: A snapshot to copy from a peer, if any.
         results: The results of local callers' requests.
         events: Events to report.
         deadline: The latest monotonic time, in seconds, for the next step, even without inputs.
@@ -197,6 +219,7 @@ class Effects(msgspec.Struct, kw_only=True):
     write: Persist | None = None
     send: list[Outgoing] = []
     fetch: list[Fetch] = []
+    download: DownloadSnapshot | None = None
     results: list[Accepted | Refused | ReadReady | Done] = []
     events: list[Event] = []
     deadline: float = 0.0

@@ -13,11 +13,12 @@ import msgspec
 
 from mosaik.consensus.messages import Envelope
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import HardState, LogId
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.membership import Configuration
 
 __all__ = [
     "Bonded",
+    "Compact",
     "InTransit",
     "Fetched",
     "BootstrapGate",
@@ -27,6 +28,7 @@ __all__ = [
     "ReadRequest",
     "Received",
     "RecoveredState",
+    "SnapshotReceived",
     "Submit",
     "TransferLeadership",
     "Unbonded",
@@ -43,12 +45,13 @@ class RecoveredState(msgspec.Struct, frozen=True, kw_only=True):
         last_id: The last readable entry.
         term_starts: `(first index, term)` for each term in the log.
         configurations: `(index, configuration)` for the entries that `hard_state.configs` refers
-            to.
+            to. Those at or below `last_pruned` come from the snapshot's metadata.
         recent_entries: The last entries, ending at `last_id`. At least one, unless the log is
             empty.
         suspect: The last index of a suspect tail, which is a run of unreadable entries after
             `last_id`; 0 if there is none.
         suspect_term: An upper bound on the terms of the acknowledged entries in that tail.
+        snapshot: The recorded snapshot. It must cover all pruned entries.
     """
 
     peer: bytes
@@ -60,6 +63,7 @@ class RecoveredState(msgspec.Struct, frozen=True, kw_only=True):
     recent_entries: Sequence[Entry[Any]] = ()
     suspect: int = 0
     suspect_term: int = 0
+    snapshot: SnapshotRef | None = None
 
 
 class Received(msgspec.Struct, frozen=True, gc=False):
@@ -88,6 +92,30 @@ class Fetched(msgspec.Struct, frozen=True, gc=False):
 
     first: int
     entries: Sequence[Entry[Any]]
+
+
+class Compact(msgspec.Struct, frozen=True):
+    """A request to record a snapshot of the local state machine and to prune the log.
+
+    It is ignored unless the snapshot ends at a committed, durable entry of this cluster's log. `View` shows
+    the result once it is durable.
+
+    Attributes:
+        snapshot: A snapshot that is durable in the snapshot store. It is recorded unless a newer one is.
+        prune_to: The last index to prune; at most the snapshot's last index is used.
+    """
+
+    snapshot: SnapshotRef
+    prune_to: int
+
+
+class SnapshotReceived(msgspec.Struct, frozen=True):
+    """A peer's snapshot that is now verified and durable in the local snapshot store.
+
+    It is ignored if it is of another cluster or older than the recorded snapshot.
+    """
+
+    snapshot: SnapshotRef
 
 
 class Bonded(msgspec.Struct, frozen=True):
@@ -170,6 +198,8 @@ Input = (
     | Submit
     | Persisted
     | Fetched
+    | Compact
+    | SnapshotReceived
     | Bonded
     | Unbonded
     | InTransit

@@ -14,7 +14,7 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.membership import BootstrapProposal, Member, Replica
 from mosaik.primitives.position import Count, Cursor
 
@@ -39,7 +39,6 @@ __all__ = [
     "ReadIndex",
     "ReadIndexReply",
     "RolledBack",
-    "InstallSnapshotReply",
     "Status",
     "TimeoutNow",
     "Vote",
@@ -225,20 +224,14 @@ class AppendEntriesReply(Body, frozen=True, tag=7):
 
 
 class InstallSnapshot(Body, frozen=True, tag=8):
-    """One chunk of a snapshot (§5). Reserved: snapshot transfer is not implemented yet."""
+    """The leader's offer of its snapshot to a member that needs pruned entries (§5.1).
+
+    It is repeated with heartbeats. The member's driver downloads the bytes, and the member replies with an
+    `AppendEntriesReply` once it has stored them.
+    """
 
     term: Count
-    last_pruned: LogId
-    offset: Count
-    data: bytes
-    done: bool
-
-
-class InstallSnapshotReply(Body, frozen=True, tag=9):
-    """The number of snapshot bytes received. Reserved, like `InstallSnapshot`."""
-
-    term: Count
-    offset: Count
+    snapshot: SnapshotRef
 
 
 class TimeoutNow(Body, frozen=True, tag=10):
@@ -333,7 +326,6 @@ AnyBody = (
     | AppendEntries
     | AppendEntriesReply
     | InstallSnapshot
-    | InstallSnapshotReply
     | TimeoutNow
     | ReadIndex
     | ReadIndexReply

@@ -31,6 +31,7 @@ from mosaik.consensus.faults import corrupt_tail, rollback, volatile
 from mosaik.consensus.inputs import (
     Bonded,
     BootstrapGate,
+    Compact,
     Fetched,
     Input,
     InTransit,
@@ -39,6 +40,7 @@ from mosaik.consensus.inputs import (
     ReadRequest,
     Received,
     RecoveredState,
+    SnapshotReceived,
     Submit,
     TransferLeadership,
     Unbonded,
@@ -61,6 +63,7 @@ from mosaik.consensus.raft import (
     proposals,
     read_index,
     readiness,
+    snapshot,
     transfer,
 )
 from mosaik.consensus.state.core import ANY_STATUS, Core
@@ -76,7 +79,6 @@ _CLUSTER_MESSAGES: Final = (
     messages.AppendEntries,
     messages.AppendEntriesReply,
     messages.InstallSnapshot,
-    messages.InstallSnapshotReply,
     messages.TimeoutNow,
     messages.ReadIndex,
     messages.ReadIndexReply,
@@ -95,7 +97,8 @@ class Consensus:
         now: The monotonic time in seconds. Later calls must not pass an earlier time.
 
     Raises:
-        InternalError: ``recovered`` has no store id, or lacks the last entry of a non-empty log.
+        InternalError: ``recovered`` has no store id, lacks the last entry of a non-empty log, or is pruned
+            beyond its snapshot.
     """
 
     def __init__(
@@ -103,6 +106,7 @@ class Consensus:
     ) -> None:
         self._core = core = Core(parameters, recovered, rng, now)
         self._view: View | None = None
+        snapshot.on_start(core, recovered.snapshot)
         corrupt_tail.on_start(core, recovered)
         if core.is_sole_voter:
             core.set_election_timer(now)  # There can be no other leader to wait for.
@@ -172,6 +176,9 @@ def _build_view(core: Core) -> View:
         catch_up_index=core.readiness.catch_up_index,
         is_voter=readiness.is_committed_voter(core),
         bootstrap_progress=bootstrap.progress(core) if core.is_uninitialized else None,
+        snapshot=core.log.stable_snapshot,
+        pruned_index=core.log.stable_pruned,
+        retain_index=leader.retain_index(core),
     )
 
 
@@ -191,6 +198,7 @@ def _handle(core: Core, item: Input) -> None:
         case Fetched():
             merge.on_fetched(core, item)
             leader.on_fetched(core, item)
+            snapshot.on_fetched(core, item)
         case Bonded():
             _on_bonded(core, item.peer)
         case Unbonded():
@@ -205,6 +213,10 @@ def _handle(core: Core, item: Input) -> None:
             transfer.on_transfer(core, item)
         case Leave():
             leave.on_leave(core, item)
+        case Compact():
+            snapshot.on_compact(core, item)
+        case SnapshotReceived():
+            snapshot.on_received(core, item.snapshot)
         case BootstrapGate():
             bootstrap.on_gate(core, item)
         case _:
@@ -315,6 +327,17 @@ def _on_request_vote(core: Core, sender: Replica, request: messages.RequestVote)
 
 def _on_append_entries(core: Core, sender: Replica, message: messages.AppendEntries) -> None:
     result = follower.on_append_entries(core, sender, message)
+    _on_leader_message(core, sender, message.round, result)
+
+
+def _on_install_snapshot(core: Core, sender: Replica, offer: messages.InstallSnapshot) -> None:
+    result = snapshot.on_install_snapshot(core, sender, offer)
+    _on_leader_message(core, sender, core.follower.leader_round, result)
+
+
+def _on_leader_message(
+    core: Core, sender: Replica, round_: int, result: follower.AppendResult
+) -> None:
     if result.from_leader:
         election.on_leader_known(core)
         join.on_leader_contact(core)
@@ -323,7 +346,7 @@ def _on_append_entries(core: Core, sender: Replica, message: messages.AppendEntr
         rollback.on_safety_violation(core, result.violation)
     if result.accepted:
         corrupt_tail.check_repaired(core)  # First, so that the acknowledgement can count.
-        follower.acknowledge(core, sender, message.round, result.last_index)
+        follower.acknowledge(core, sender, round_, result.last_index)
 
 
 def _on_append_entries_reply(
@@ -348,6 +371,7 @@ _HANDLERS: Final[dict[type, Callable[[Core, Replica, Any], None]]] = {
     messages.RequestVoteReply: election.on_request_vote_reply,
     messages.AppendEntries: _on_append_entries,
     messages.AppendEntriesReply: _on_append_entries_reply,
+    messages.InstallSnapshot: _on_install_snapshot,
     messages.TimeoutNow: election.on_timeout_now,
     messages.ReadIndex: read_index.on_read_index,
     messages.ReadIndexReply: read_index.on_read_index_reply,

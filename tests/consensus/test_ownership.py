@@ -33,6 +33,7 @@ PART_OWNERS = {
     "reads": "raft/read_index.py",
     "transfer": "raft/transfer.py",
     "readiness": "raft/readiness.py",
+    "compaction": "raft/snapshot.py",
     "bootstrap": "membership/bootstrap.py",
     "join": "membership/join.py",
     "leave": "membership/leave.py",
@@ -61,7 +62,16 @@ FIELD_OWNERS = {
 MUTATORS = {
     *("add", "append", "clear", "discard", "extend", "insert", "pop", "popitem", "popleft"),
     *("remove", "reverse", "setdefault", "sort", "update"),
-    *("truncate", "reset", "take_pending", "mark_stable", "discard_corrupt_tail"),
+    *(
+        "truncate",
+        "reset",
+        "prune",
+        "install",
+        "record_snapshot",
+        "take_pending",
+        "mark_stable",
+        "discard_corrupt_tail",
+    ),
     *("record", "forget_corrupt", "post", "hold_for_next_write", "begin_write", "complete_write"),
     *("become_probe", "record_sent", "acknowledge"),
 }

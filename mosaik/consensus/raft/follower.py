@@ -30,16 +30,20 @@ __all__ = [
     "AppendResult",
     "acknowledge",
     "acknowledge_persisted",
+    "advance_commit",
     "append_entries",
     "durable_match_index",
+    "follow",
     "on_append_entries",
     "on_in_transit",
     "on_leader_lost",
+    "on_offer",
+    "reject_stale_leader",
 ]
 
 
 class AppendResult(NamedTuple):
-    """The outcome of `on_append_entries`.
+    """The outcome of a message with entries, a heartbeat, or the offer of a snapshot.
 
     Attributes:
         from_leader: The sender was recognized as the leader of the current term.
@@ -56,9 +60,7 @@ class AppendResult(NamedTuple):
 
 def on_append_entries(core: Core, sender: Replica, message: AppendEntries) -> AppendResult:
     """Handle entries or a heartbeat. Rejections are sent here; acknowledgements are left to the caller."""
-    if message.term < core.term:
-        # Do not echo the round. Rounds restart with the sender's process, and it may lead this term too.
-        core.send(sender, AppendEntriesReply(core.term, False, 0, 0, core.log.last_cursor))
+    if reject_stale_leader(core, sender, message.term):
         return AppendResult()
     try:
         entries = split_sealed(message.entries, first=message.prev_log.index + 1)
@@ -66,12 +68,8 @@ def on_append_entries(core: Core, sender: Replica, message: AppendEntries) -> Ap
     except CodecError as error:
         core.report(EventKind.BUG, f"{sender} sent invalid entries: {error}")
         return AppendResult()
-    if message.term > core.term:
-        core.advance_term(message.term, sender)
-    elif core.is_leader:
+    if not follow(core, sender, message.term):
         return AppendResult(violation=f"{sender} also leads term {message.term}")
-    elif core.leader_id != sender or core.role is not RaftRole.FOLLOWER:
-        core.become_follower(sender)
     _record_contact(core, message)
 
     if not _has_matching_entry(core, message.prev_log):
@@ -82,8 +80,37 @@ def on_append_entries(core: Core, sender: Replica, message: AppendEntries) -> Ap
     if entries and not append_entries(core, message.prev_log, entries):
         return AppendResult(from_leader=True, violation=f"{sender} would replace committed entries")
     match_index = message.prev_log.index + len(entries)
-    _advance_commit(core, message.leader_commit, match_index)
+    advance_commit(core, message.leader_commit, match_index)
     return AppendResult(from_leader=True, accepted=True, last_index=match_index if entries else 0)
+
+
+def reject_stale_leader(core: Core, sender: Replica, term: int) -> bool:
+    """Tell the leader of an earlier term about the current one. Return True if ``term`` is earlier."""
+    if term >= core.term:
+        return False
+    # Do not echo the round. Rounds restart with the sender's process, and it may lead this term too.
+    core.send(sender, AppendEntriesReply(core.term, False, 0, 0, core.log.last_cursor))
+    return True
+
+
+def follow(core: Core, leader: Replica, term: int) -> bool:
+    """Recognize the leader of this or a later term. Return False if this replica leads that term itself."""
+    if term > core.term:
+        core.advance_term(term, leader)
+    elif core.is_leader:
+        return False
+    elif core.leader_id != leader or core.role is not RaftRole.FOLLOWER:
+        core.become_follower(leader)
+    core.follower.lease_start = core.follower.last_contact = core.now
+    core.report_quorum_restored()
+    core.reset_election_timer()
+    return True
+
+
+def on_offer(core: Core, index: int) -> None:
+    """Record that the leader has offered a snapshot up to ``index``, which this log lacks."""
+    core.follower.offered_index = max(core.follower.offered_index, index)
+    core.follower.online = False
 
 
 def _validate_entries(core: Core, message: AppendEntries, entries: list[Entry[Any]]) -> None:
@@ -110,13 +137,10 @@ def _validate_entries(core: Core, message: AppendEntries, entries: list[Entry[An
 def _record_contact(core: Core, message: AppendEntries) -> None:
     """Record a message from the current leader, whether or not it passes the consistency check."""
     state = core.follower
-    state.lease_start = state.last_contact = core.now
     core.clock.follow(message.time_ms, first=state.first_leader_commit is None)
     if state.first_leader_commit is None:
         state.first_leader_commit = message.leader_commit
-    core.report_quorum_restored()
     state.leader_round = max(state.leader_round, message.round)
-    core.reset_election_timer()
     for replica, position in message.acked_positions:
         if replica != core.me and core.configuration.find(replica) is not None:
             core.record_position(replica, position)
@@ -196,7 +220,7 @@ def _has_entry(core: Core, entry: Entry[Any]) -> bool:
     return same_term and _has_checksum(core, entry.index, entry.checksum)
 
 
-def _advance_commit(core: Core, leader_commit: int, match_index: int) -> None:
+def advance_commit(core: Core, leader_commit: int, match_index: int) -> None:
     """Follow the leader's commit index, as far as the two logs are known to match."""
     state = core.follower
     state.match_index = max(state.match_index, match_index)

@@ -7,6 +7,10 @@ unacknowledged messages, and the commit index if that has advanced. Each message
 entry by term, index and checksum. Entries that are no longer in memory are fetched from the store, and the
 member waits until they arrive.
 
+A member that needs pruned entries is probed at the last pruned one. If it rejects that too, it is offered the
+snapshot with every heartbeat. It keeps rejecting the heartbeats while it downloads, which shows that it is
+alive, and its match index stays where it was.
+
 An entry of the leader's own term is committed once a majority of the voters in the newest configuration has
 stored it. Older entries are committed with it, never by counting their replicas (thesis §3.6.2). The leader
 counts itself only for entries that are durable in its own store.
@@ -21,7 +25,7 @@ from typing import Any
 
 from mosaik.consensus.effects import EventKind
 from mosaik.consensus.inputs import Fetched
-from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
+from mosaik.consensus.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 from mosaik.consensus.raft import follower
 from mosaik.consensus.state.core import ANY_STATUS, Core
 from mosaik.consensus.state.progress import Progress
@@ -45,6 +49,7 @@ __all__ = [
     "on_bonded",
     "on_fetched",
     "on_in_transit",
+    "retain_index",
     "start_round",
     "track_members",
 ]
@@ -126,6 +131,13 @@ def broadcast(core: Core) -> None:
 
 def _send_next(core: Core, replica: Replica, progress: Progress, *, send_if_empty: bool) -> bool:
     """Send at most one message. Return True if it carried entries and another may follow at once."""
+    if progress.next_index <= core.log.last_pruned.index:
+        progress.become_probe(core.log.last_pruned.index + 1)
+    if progress.needs_snapshot:
+        if send_if_empty:
+            _send_append(core, replica, progress, core.log.last_pruned, [])
+        _offer_snapshot(core, replica, progress)
+        return False
     prev_log = _prev_log(core, progress)
     if prev_log is None:
         # The preceding entry is no longer in memory. A heartbeat must still go out, so it refers to the
@@ -139,6 +151,29 @@ def _send_next(core: Core, replica: Replica, progress: Progress, *, send_if_empt
         return False
     size = _send_append(core, replica, progress, prev_log, entries)
     return bool(entries) and progress.record_sent(entries[-1].index, size)
+
+
+def _offer_snapshot(core: Core, replica: Replica, progress: Progress) -> None:
+    """Offer the snapshot, about once per heartbeat. The driver serves only one that is durably recorded."""
+    snapshot = core.log.stable_snapshot
+    if snapshot is None or snapshot.last_included.index < core.log.last_pruned.index:
+        return
+    if core.now < progress.offered_at + core.parameters.heartbeat_interval / 2:
+        return
+    progress.offered_at = core.now
+    if progress.offered_index < core.log.last_pruned.index:
+        progress.offered_index = snapshot.last_included.index
+    core.send(replica, InstallSnapshot(core.term, snapshot))
+
+
+def retain_index(core: Core) -> int:
+    """Return the lowest unpruned index that a bonded member still needs; 0 if there is none."""
+    lowest = end = core.log.last_index + 1
+    for replica, progress in core.leader.progress.items():
+        stored = progress.offered_index or progress.match_index or progress.next_index - 1
+        if stored + 1 < lowest and core.is_bonded(replica):
+            lowest = max(stored, core.log.last_pruned.index) + 1
+    return lowest if lowest < end else 0
 
 
 def _next_entries(core: Core, progress: Progress) -> list[Entry[Any]]:
@@ -265,15 +300,26 @@ def on_append_entries_reply(core: Core, sender: Replica, reply: AppendEntriesRep
         if reply.counted:
             core.record_position(sender, Cursor(reply.term, reply.match_index))
         advanced = progress.acknowledge(match_index, counted=reply.counted)
+        if match_index >= core.log.last_pruned.index:
+            progress.offered_index = 0
         if advanced or progress.next_index <= core.log.last_index:
             core.leader.needs_broadcast = True
-    elif not progress.replicating or reply.hint.index < progress.next_index - 1:
-        progress.match_index = min(progress.match_index, reply.hint.index)
-        next_index = _next_index_after_rejection(core, reply.hint)
-        if not _is_probing_at(progress, next_index):
-            progress.become_probe(next_index)
-            core.leader.needs_broadcast = True
+    elif not progress.replicating or reply.hint.index != progress.next_index - 1:
+        _on_rejection(core, progress, reply.hint)
     _update_confirmed_round(core)
+
+
+def _on_rejection(core: Core, progress: Progress, hint: Cursor) -> None:
+    """Probe at the member's hint. That is ahead of ``next_index`` if the member has pruned further."""
+    progress.match_index = min(progress.match_index, hint.index)
+    next_index, first = _next_index_after_rejection(core, hint), core.log.last_pruned.index + 1
+    # A hint may be lower than necessary, so only the rejection of the last pruned entry calls for a snapshot.
+    needs_snapshot = next_index < first and progress.next_index <= first
+    next_index = max(next_index, first)
+    if needs_snapshot or not _is_probing_at(progress, next_index):
+        progress.become_probe(next_index)
+        progress.needs_snapshot = needs_snapshot
+        core.leader.needs_broadcast = True
 
 
 def _is_probing_at(progress: Progress, next_index: int) -> bool:
@@ -293,7 +339,7 @@ def _next_index_after_rejection(core: Core, hint: Cursor) -> int:
     term = core.log.term_at(index)
     if term is not None and term > hint.term:
         index = min(index, core.log.last_index_up_to_term(hint.term))
-    return max(index, core.log.last_pruned.index) + 1
+    return index + 1
 
 
 def _update_confirmed_round(core: Core) -> None:

@@ -25,9 +25,12 @@ import random
 from math import inf
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from mosaik.consensus.effects import (
     Accepted,
     Done,
+    DownloadSnapshot,
     Effects,
     Event,
     EventKind,
@@ -55,11 +58,17 @@ from mosaik.consensus.state.membership import (
 )
 from mosaik.consensus.state.outbox import Outbox, SendContext
 from mosaik.consensus.state.peers import PeerState
-from mosaik.consensus.state.requests import ProposalState, ReadinessState, ReadState, TransferState
+from mosaik.consensus.state.requests import (
+    CompactionState,
+    ProposalState,
+    ReadinessState,
+    ReadState,
+    TransferState,
+)
 from mosaik.consensus.state.roles import CandidateState, FollowerState, LeaderState, RaftRole
 from mosaik.errors import InternalError
 from mosaik.primitives.entry import Entry, EntryKind, seal, unseal
-from mosaik.primitives.hard_state import ABANDONED_KEPT, HardState, LogId, WriteBatch
+from mosaik.primitives.hard_state import ABANDONED_KEPT, HardState, LogId, SnapshotRef
 from mosaik.primitives.membership import (
     BootstrapProposal,
     Configuration,
@@ -104,6 +113,9 @@ class Core:
             raise InternalError("a replica cannot start from a log that has no store id")
         if last_index > recovered.last_pruned.index and not recovered.recent_entries:
             raise InternalError("the recovered state lacks the last entry, which sets the log time")
+        covered = recovered.snapshot.last_included.index if recovered.snapshot is not None else 0
+        if recovered.last_pruned.index > covered:
+            raise InternalError("the log is pruned beyond its snapshot")
 
         self.parameters = parameters
         self.rng = rng
@@ -131,6 +143,7 @@ class Core:
             recovered.recent_entries,
             keep_entries=parameters.tail_entries,
             keep_bytes=parameters.tail_bytes,
+            snapshot=recovered.snapshot,
         )
 
         # Volatile state of all roles.
@@ -151,6 +164,7 @@ class Core:
         self.reads = ReadState()
         self.transfer = TransferState()
         self.readiness = ReadinessState()
+        self.compaction = CompactionState()
 
         # The parts that `membership` owns. Making a bootstrap proposal implies accepting it.
         proposal = hard.bootstrap_proposal
@@ -352,6 +366,10 @@ class Core:
         """Ask the store for entries that are no longer in memory."""
         self.effects.fetch.append(Fetch(first, last, self.parameters.message_bytes))
 
+    def download(self, peer: bytes, snapshot: SnapshotRef) -> None:
+        """Ask the driver to copy a peer's snapshot."""
+        self.effects.download = DownloadSnapshot(peer, snapshot)
+
     def respond(self, result: Accepted | Refused | ReadReady | Done) -> None:
         """Return the result of a local caller's request."""
         self.effects.results.append(result)
@@ -490,6 +508,31 @@ class Core:
             # ends before that entry, repaired entries exist only in memory and the store is still suspect.
             self.clear_suspect("the corrupt entries conflict with the leader's log")
 
+    def record_snapshot(self, snapshot: SnapshotRef) -> None:
+        """Record a snapshot that ends at a committed entry of the log."""
+        self.log.record_snapshot(snapshot)
+
+    def prune(self, index: int, checksum: int) -> None:
+        """Remove the entries up to the one with this index and checksum. The snapshot must cover them."""
+        self.log.prune(index, checksum)
+
+    def install(self, snapshot: SnapshotRef) -> None:
+        """Replace the log with a snapshot that is ahead of the commit index, and commit up to it."""
+        index, previous = snapshot.last_included.index, self.configuration
+        self.log.install(snapshot, self.commit_index)
+        self.follower.on_truncate(self.commit_index + 1)
+        self.summary.install(snapshot.metadata)
+        self.mark_dirty()
+        # The store keeps the part of a suspect tail that follows the snapshot, unless it is discarded.
+        if not self.suspect:
+            self.discard_suspect_tail()
+        elif self.suspect <= index:
+            self.clear_suspect("a snapshot replaced the corrupt entries")
+        if self.configuration != previous:
+            self._on_configuration()
+        self.commit_to(index)
+        self.announce()
+
     def clear_suspect(self, reason: str) -> None:
         """Discard the suspect tail, and report that this replica takes part in quorums again."""
         self.discard_suspect_tail()
@@ -511,7 +554,7 @@ class Core:
         self.bootstrap_proposal = proposal
         self.term = 1
         self.voted_for = proposal.proposer
-        self.log.reset(LogId())
+        self.log.reset()
         self.summary = LogSummary()
         self.extend([entry])
         self.mark_dirty()
@@ -542,11 +585,12 @@ class Core:
         self.summary = LogSummary()
         self.acked_positions = {}
         self.suspect = 0
-        self.log.reset(LogId())
+        self.log.reset()
         self.commit_index = 0
         # The random delay keeps replicas that reset together from proposing together.
         self.bootstrap.on_reset(self.now + self.rng.random() * self.parameters.election_timeout)
         self.leader.on_reset()
+        self.compaction.on_reset()
         self.join.on_reset()
         self.reconfigure.on_reset()
         self.departures.on_reset()
@@ -554,6 +598,7 @@ class Core:
         self.durability.on_reset()
         self.state_loss.on_reset()
         self.effects.reset_machine = True
+        self.effects.download = None
         # A read that was confirmed earlier in this step would be served from the next cluster's state.
         self.effects.results = [
             Refused(result.token, None, "the cluster has ended")
@@ -603,8 +648,7 @@ class Core:
         return effects
 
     def _start_write(self) -> None:
-        reset_to, truncate_from, entries = self.log.take_pending(self.parameters.write_bytes)
-        hard_state: HardState | None = None
+        batch = self.log.take_pending(self.parameters.write_bytes)
         positions_due = self._positions_dirty and self.now >= self._positions_deadline
         if self._dirty or positions_due:
             # The hard state must not refer to entries that do not fit into this write. If that makes a
@@ -614,9 +658,7 @@ class Core:
             self._dirty = written < last and hard_state != self._hard_state(last)
             self._positions_dirty = False
             self._positions_deadline = self.now + self.parameters.heartbeat_interval
-        batch: WriteBatch[Any] = WriteBatch(
-            hard_state=hard_state, reset_to=reset_to, truncate_from=truncate_from, entries=entries
-        )
+            batch = replace(batch, hard_state=hard_state)
         self.effects.write = Persist(self.outbox.begin_write(), batch)
 
     def _hard_state(self, written: int) -> HardState:

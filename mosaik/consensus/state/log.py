@@ -16,6 +16,10 @@ lowest. `Log.take_pending` returns the batch, and `Log.mark_stable` records that
 truncation also lowers the last index of the write in flight, so its completion never marks a
 truncated index as stable.
 
+Pruning and installing a snapshot also take effect here at once. ``stable_snapshot`` and
+``stable_pruned`` follow when the write is durable. Until an installed snapshot is durable,
+``stable`` stays below ``last_pruned``.
+
 Only a bounded tail of entries stays in memory; older entries are read from the store. Terms are
 known for the whole log, checksums only for the tail. The cumulative size up to each entry is stored
 with the tail, so that size limits need a binary search instead of a scan. Scanning many small
@@ -31,7 +35,7 @@ from typing import Any, Final
 
 from mosaik.errors import InternalError
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.position import Cursor
 
 __all__ = ["Log"]
@@ -52,12 +56,16 @@ class Log:
         *,
         keep_entries: int,
         keep_bytes: int,
+        snapshot: SnapshotRef | None = None,
     ) -> None:
         self.last_pruned = last_pruned
+        self.snapshot = self.stable_snapshot = self._submitted_snapshot = snapshot
+        self.stable_pruned = self._submitted_pruned = last_pruned.index
         self.last = last
         self.stable = last.index
         self.submitted = last.index
-        self.last_time_ms = recent_entries[-1].time_ms if recent_entries else 0
+        snapshot_ms = snapshot.metadata.time_ms if snapshot is not None else 0
+        self.last_time_ms = recent_entries[-1].time_ms if recent_entries else snapshot_ms
         self._keep_entries = keep_entries
         self._keep_bytes = keep_bytes
         self._start_indices = [index for index, _ in term_starts]
@@ -70,6 +78,7 @@ class Log:
         # The pending batch, which the next write takes.
         self._reset_to: LogId | None = None
         self._truncate_from: int | None = None
+        self._is_compaction_pending = False
         self._first_pending: int = last.index + 1
         self._in_flight_last: int | None = None
 
@@ -82,6 +91,11 @@ class Log:
     @property
     def last_cursor(self) -> Cursor:
         return Cursor(self.last.term, self.last.index)
+
+    @property
+    def snapshot_index(self) -> int:
+        """The last index that the recorded snapshot covers; 0 if there is none."""
+        return self.snapshot.last_included.index if self.snapshot is not None else 0
 
     def term_at(self, index: int) -> int | None:
         """Return the term at an index; 0 for index 0, and None for an index outside the log.
@@ -196,11 +210,42 @@ class Log:
         at = self.submitted + 1
         self._truncate_from = min(at, self._truncate_from or at)
 
-    def reset(self, last_pruned: LogId) -> None:
-        """Remove all entries. The log continues after ``last_pruned``."""
-        self.last_pruned = self.last = last_pruned
-        self.stable = self.submitted = last_pruned.index
+    def record_snapshot(self, snapshot: SnapshotRef) -> None:
+        """Record a snapshot that ends at an entry of this log."""
+        if snapshot != self.snapshot:
+            self.snapshot = snapshot
+            self._is_compaction_pending = True
+
+    def prune(self, index: int, checksum: int) -> None:
+        """Remove the entries up to ``index``. Those in memory are left to be evicted as usual."""
+        term, next_term = self.term_at(index), self.term_at(index + 1)
+        if term is None or index > min(self.snapshot_index, self.stable):
+            raise InternalError(f"cannot prune up to {index}: no snapshot covers that entry")
+        covered = bisect_right(self._start_indices, index + 1)
+        self._start_indices[:covered] = [] if next_term is None else [index + 1]
+        self._start_terms[:covered] = [] if next_term is None else [next_term]
+        self.last_pruned = LogId(term, index, checksum)
+        self._is_compaction_pending = True
+
+    def install(self, snapshot: SnapshotRef, agreed: int) -> None:
+        """Replace all entries with a snapshot. The old entries are known to match it up to ``agreed``."""
+        self._remove_all(snapshot.last_included, agreed)
+        self.last_time_ms = snapshot.metadata.time_ms
+        self.snapshot = snapshot
+        self._is_compaction_pending = True
+
+    def reset(self) -> None:
+        """Remove all entries and the snapshot."""
+        self._remove_all(LogId(), 0)
         self.last_time_ms = 0
+        self.snapshot = None
+        self._is_compaction_pending = False
+        self.stable_pruned = self._submitted_pruned = 0
+
+    def _remove_all(self, last_pruned: LogId, agreed: int) -> None:
+        self.last_pruned = self.last = last_pruned
+        self.submitted = last_pruned.index
+        self.stable = min(self.stable, agreed)
         self._start_indices.clear()
         self._start_terms.clear()
         self._tail.clear()
@@ -210,7 +255,7 @@ class Log:
         self._truncate_from = None
         self._first_pending = last_pruned.index + 1
         if self._in_flight_last is not None:
-            self._in_flight_last = last_pruned.index
+            self._in_flight_last = min(self._in_flight_last, agreed)
 
     # -- writing -----------------------------------------------------------------------------------
 
@@ -221,16 +266,21 @@ class Log:
             self._reset_to is not None
             or self._truncate_from is not None
             or self.last.index >= self._first_pending
+            or self._is_compaction_pending
         )
 
-    def take_pending(self, limit: int) -> tuple[LogId | None, int | None, list[Entry[Any]]]:
-        """Return the next write's reset, truncation, and up to ``limit`` bytes of entries.
+    def take_pending(self, limit: int) -> WriteBatch[Any]:
+        """Return the next write, with up to ``limit`` bytes of entries and without a hard state.
 
         Call `mark_stable` when that write completes, before taking the next one.
         """
         entries: list[Entry[Any]] = []
         if self.last.index >= self._first_pending:
             batch = self.entries_from(self._first_pending, limit)
+            if self._reset_to is not None and self.snapshot_index >= self._first_pending:
+                # A reset needs its snapshot in the same write, and a newer one has taken its place.
+                needed = self.entries(self._first_pending, self.snapshot_index)
+                batch = max(batch or [], needed or [], key=len)
             if batch is None:
                 raise InternalError(
                     f"entry {self._first_pending} was evicted before it was written"
@@ -242,13 +292,23 @@ class Log:
             self.submitted = entries[-1].index
             self._first_pending = self.submitted + 1
         self._in_flight_last = self.submitted
-        return reset_to, truncate_from, entries
+        if reset_to is not None:
+            self._submitted_snapshot, self._submitted_pruned = None, reset_to.index
+        # A snapshot is recorded no earlier than its last entry, and a prune no earlier than its snapshot.
+        if not self._is_compaction_pending or self.snapshot_index > self.submitted:
+            return WriteBatch(None, reset_to, truncate_from, entries)
+        pruned = self.last_pruned.index
+        prune_to = pruned if pruned > self._submitted_pruned else None
+        self._is_compaction_pending = False
+        self._submitted_snapshot, self._submitted_pruned = self.snapshot, pruned
+        return WriteBatch(None, reset_to, truncate_from, entries, prune_to, self.snapshot)
 
     def mark_stable(self) -> None:
         """Record that the write in flight is durable."""
         if self._in_flight_last is not None:
             self.stable = max(self.stable, self._in_flight_last)
             self._in_flight_last = None
+        self.stable_snapshot, self.stable_pruned = self._submitted_snapshot, self._submitted_pruned
         self._evict()
 
     def _evict(self) -> None:

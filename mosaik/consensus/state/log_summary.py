@@ -10,12 +10,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from mosaik.errors import CodecError, InternalError
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.hard_state import HardState
+from mosaik.primitives.hard_state import HardState, SnapshotMetadata
 from mosaik.primitives.membership import Configuration, configuration_codec
 
-__all__ = ["LogSummary", "SummaryIndices"]
+__all__ = ["LogSummary", "SummaryIndices", "advance_metadata"]
 
 
 class SummaryIndices(NamedTuple):
@@ -107,6 +109,24 @@ class LogSummary:
         self.first_command = _up_to(at - 1, self.first_command)
         self.abandon = _up_to(at - 1, self.abandon)
 
+    def install(self, metadata: SnapshotMetadata) -> None:
+        """Take the control entries from a snapshot that replaces the whole log."""
+        self.configs = list(metadata.configs)
+        self.bootstrapped = metadata.bootstrapped
+        self.first_command = metadata.first_command
+        self.abandon = metadata.abandon
+
+    def agrees_with(self, metadata: SnapshotMetadata, index: int) -> bool:
+        """Return True if ``metadata`` has every known control entry up to ``index``."""
+        configs = [pair for pair in self.configs if pair[0] <= index][-2:]
+        return (
+            bool(metadata.configs)
+            and all(pair in metadata.configs for pair in configs)
+            and metadata.bootstrapped == _up_to(index, self.bootstrapped)
+            and metadata.first_command == _up_to(index, self.first_command)
+            and metadata.abandon == _up_to(index, self.abandon)
+        )
+
     def indices_to_persist(self, written: int) -> SummaryIndices:
         """Return the indices for the hard state of a store that is readable up to ``written``."""
 
@@ -121,6 +141,23 @@ class LogSummary:
             first_command=choose(self.first_command, corrupt.first_command),
             abandon=choose(self.abandon, corrupt.abandon),
         )
+
+
+def advance_metadata(metadata: SnapshotMetadata, entry: Entry[Any]) -> SnapshotMetadata:
+    """Return the metadata of a snapshot that includes one more entry.
+
+    No-ops and all commands but the first change nothing, and may be skipped. The caller sets `cluster_id`
+    and `time_ms`.
+    """
+    if entry.kind is EntryKind.COMMAND and not metadata.first_command:
+        return replace(metadata, first_command=entry.index)
+    if entry.kind is EntryKind.CONFIG:
+        return replace(metadata, configs=(*metadata.configs[-1:], (entry.index, _decode(entry))))
+    if entry.kind is EntryKind.BOOTSTRAPPED:
+        return replace(metadata, bootstrapped=entry.index)
+    if entry.kind is EntryKind.ABANDON:
+        return replace(metadata, abandon=entry.index)
+    return metadata
 
 
 def _up_to(limit: int, index: int) -> int:

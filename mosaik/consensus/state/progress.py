@@ -1,13 +1,15 @@
 """The leader's view of one member's log, modelled on etcd's ``Progress``.
 
 A member starts in the *probe* state: the leader sends one message at a time until it finds where the two
-logs match. In the *replicate* state the leader pipelines a window of messages (thesis §10.2.2).
+logs match. In the *replicate* state the leader pipelines a window of messages (thesis §10.2.2). A member
+that rejects a probe at the last pruned entry stays in the probe state, and is offered a snapshot.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
+from math import inf
 
 from mosaik.primitives.hard_state import LogId
 
@@ -45,6 +47,10 @@ class Progress:
         acked_round: The newest round that the member has acknowledged.
         sent_commit: The commit index that the member can derive from the last message.
         needs_new_term: The member has a suspect tail that only an entry of a later term can clear.
+        needs_snapshot: The member lacks the last pruned entry, so it is sent offers instead of entries.
+        offered_index: The last index of the first snapshot offered to it; 0 once it has caught up with the
+            pruned entries.
+        offered_at: When the last offer was sent.
     """
 
     next_index: int
@@ -60,12 +66,15 @@ class Progress:
     acked_round: int = 0
     sent_commit: int = 0
     needs_new_term: bool = False
+    needs_snapshot: bool = False
+    offered_index: int = 0
+    offered_at: float = -inf
     catch_up: CatchUp = field(default_factory=CatchUp)
 
     def become_probe(self, next_index: int) -> None:
         """Enter the probe state at ``next_index``, and forget all messages in flight."""
         self.next_index = next_index
-        self.replicating = False
+        self.replicating = self.needs_snapshot = False
         self.probe_sent = False
         self.last_probe = (0, 0)
         self.inflights.clear()
@@ -95,12 +104,13 @@ class Progress:
         advanced = counted and match_index > self.match_index
         if advanced:
             self.match_index = match_index
+        self.next_index = max(self.next_index, match_index + 1)
         if not self.replicating:
             # The logs match, so the member has the probe's entries, though perhaps not durably yet.
             self.replicating = True
             last_index, size = self.last_probe
-            self.next_index = max(self.next_index, match_index + 1, last_index + 1)
+            self.next_index = max(self.next_index, last_index + 1)
             if last_index > match_index:
                 self._add_inflight(last_index, size)
-        self.probe_sent = False
+        self.probe_sent = self.needs_snapshot = False
         return advanced

@@ -10,6 +10,7 @@ from mosaik.consensus.inputs import Submit
 from mosaik.primitives.membership import Replica
 
 __all__ = [
+    "CompactionState",
     "ForwardedRead",
     "PendingRead",
     "ProposalState",
@@ -99,3 +100,18 @@ class ReadinessState:
     def on_leader_change(self) -> None:
         """Forget the index, since each leader sets a new one."""
         self.catch_up_index = 0
+
+
+@dataclass(slots=True)
+class CompactionState:
+    """A prune in progress. Owned by `raft.snapshot`.
+
+    Attributes:
+        fetch_index: The last index to prune, while its checksum is being fetched; 0 if none.
+    """
+
+    fetch_index: int = 0
+
+    def on_reset(self) -> None:
+        """Forget the previous cluster's log."""
+        self.fetch_index = 0

@@ -39,6 +39,7 @@ class FollowerState:
         leader_round: The newest round received from the leader.
         acked_round: The newest round acknowledged to the leader.
         first_leader_commit: The commit index in this leader's first message.
+        offered_index: The last index of the newest snapshot that this leader has offered.
     """
 
     last_contact: float
@@ -49,10 +50,11 @@ class FollowerState:
     leader_round: int = 0
     acked_round: int = 0
     first_leader_commit: int | None = None
+    offered_index: int = 0
 
     def on_leader_change(self) -> None:
         """Forget how far the log matches the previous leader's."""
-        self.match_index = self.acked_index = 0
+        self.match_index = self.acked_index = self.offered_index = 0
         self.leader_round = self.acked_round = 0
         self.first_leader_commit = None
         self.online = False

@@ -55,7 +55,7 @@ class Model:
     def take(self, limit: int) -> None:
         if self.busy:
             return
-        _, _, entries = self.log.take_pending(limit)
+        entries = self.log.take_pending(limit).entries
         assert entries == prefix_within(self.all[self.taken :], limit)
         self.taken += len(entries)
         self.busy = True

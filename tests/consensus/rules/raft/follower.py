@@ -88,7 +88,7 @@ def with_conflicting_tail() -> Transcript:
     bug(
         "it commits whatever it has",
         edits(
-            follower._advance_commit,
+            follower.advance_commit,
             "min(leader_commit, state.match_index)",
             "min(leader_commit, core.log.last_index)",
         ),
