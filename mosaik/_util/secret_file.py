@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from mosaik._util.fs import sync_directory
 from mosaik.errors import ConfigError
 
 __all__ = ["FileAccess", "KeyFile", "read_secret_file", "write_new_file"]
@@ -176,7 +177,7 @@ def read_secret_file(
 
 
 def write_new_file(path: str | Path, what: str, content: bytes, *, mode: int = 0o600) -> None:
-    """Create and sync a file, by default accessible to its owner only. This call blocks.
+    """Create a file durably, by default accessible to its owner only. This call blocks.
 
     If the write fails, the file is removed.
 
@@ -190,6 +191,7 @@ def write_new_file(path: str | Path, what: str, content: bytes, *, mode: int = 0
                 file.write(content)
                 file.flush()
                 os.fsync(descriptor)
+            sync_directory(Path(path).parent)
         except BaseException:
             # A partial key would look corrupt and would block the next attempt.
             with contextlib.suppress(OSError):

@@ -143,11 +143,12 @@ class WriteBatch(msgspec.Struct, Generic[C], frozen=True):
 
     Attributes:
         hard_state: Replaces the hard state.
-        reset_to: Deletes every entry. The log continues after this log id.
+        reset_to: Deletes every entry. The log continues after this log id. The recorded snapshot
+            is forgotten, unless it ends there.
         truncate_from: Deletes the entries at and above this index.
         entries: Appended to the log. They must continue its last entry.
         prune_to: Deletes the entries at and below this index.
-        snapshot: Recorded as the newest snapshot.
+        snapshot: Recorded as the newest snapshot. Its last entry must be in the log, or be pruned.
     """
 
     hard_state: HardState | None = None

@@ -158,7 +158,10 @@ class GroupLog(Protocol[C]):
 
     @property
     def snapshot(self) -> SnapshotRef | None:
-        """The most recently recorded snapshot, or None."""
+        """The most recently recorded snapshot, or None. It never ends after `last_id`.
+
+        A reset forgets it, unless the log is reset to the snapshot's last entry.
+        """
         ...
 
     @property
@@ -218,7 +221,7 @@ class GroupLog(Protocol[C]):
         Raises:
             InvalidBatch: The batch does not fit the log. Nothing was written.
             CorruptEntry: The entry at a truncation or pruning boundary is corrupt. Nothing was
-                written.
+                written. A prune up to the snapshot's last entry does not need that entry.
             StorageFull: There is no space. Nothing was written, and the batch may be retried.
             StoragePoisoned: The commit failed, and its outcome is unknown.
         """
@@ -372,7 +375,26 @@ class Repairable(Protocol):
             limit: The approximate number of bytes to return.
 
         Returns:
-            The entries up to the first one that is unreadable here too. The list may be empty.
+            The entries up to the first one that is unreadable here too. The list is empty if
+            ``first`` is unreadable or pruned.
+        """
+        ...
+
+    def discard_covered(self, identity: LogIdentity) -> bool:
+        """Prune a log up to its snapshot, to get past corrupt entries that the snapshot replaces.
+
+        This works on a log that is too corrupt to be opened, and needs no peer. Open handles of
+        the log see the change. Corruption after the snapshot remains, and is reported as before.
+
+        Args:
+            identity: The log.
+
+        Returns:
+            True if the log has changed, so that the failed open or read is worth another attempt.
+            False if it has no snapshot, or nothing at or below the snapshot is in the way any more.
+
+        Raises:
+            CorruptEntry: More than entries is lost, for example the log's record.
         """
         ...
 
@@ -380,7 +402,8 @@ class Repairable(Protocol):
         """Shorten a log to the entries before a corrupt one that no peer could repair.
 
         The entries from ``first`` on stay in the store, but they are `GroupLog.suspect` until a
-        leader overwrites them. Open handles of the log see the change.
+        leader overwrites them. Open handles of the log see the change. The log is never shortened
+        to less than its snapshot: a corrupt entry at or below it is removed by `discard_covered`.
 
         Args:
             identity: The log.

@@ -372,7 +372,7 @@ async def test_log_that_was_never_bootstrapped_is_restored_empty(
     source: Store, destination: Store, tmp_path: Path
 ) -> None:
     log = bootstrapped(source)
-    log.truncate(2)
+    log.write(WriteBatch(reset_to=LogId(), entries=log.get_range(1, 1)))
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, bootstrapped=0)))
     header = await make_backup(source, tmp_path / "backup")
     activate_logs(destination, [restore_log(destination, tmp_path / "backup", header, PEER)])

@@ -16,7 +16,11 @@ last entry and that revision, so it detects the loss of any kind of batch.
 
 Truncation and pruning can fall inside a segment. Truncation rewrites the shortened segment in the
 same transaction. Pruning advances ``last_pruned``, which readers obey, and deletes only the
-segments that lie entirely below it.
+segments that lie entirely below it. A prune up to the snapshot succeeds even if the entries that it
+removes are corrupt; see `mosaik.storage.store.covered`.
+
+The snapshot never lies beyond the end of the log. A batch that would put it there is invalid, and
+a reset forgets the snapshot unless the log continues after its last entry.
 
 A corrupt tail beyond the watermark is *suspect*. The first append removes the corrupt bytes. But
 this replica may have acknowledged the lost entries, so the record keeps the suspect range until a
@@ -30,19 +34,21 @@ them turns out to belong to a different branch of the log.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from mosaik.errors import CorruptEntry, InvalidBatch
 from mosaik.primitives.entry import Corruption, Entry
-from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.position import MAX_COUNT, IndexRange
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
+from mosaik.storage.store.covered import uncovered_segments
 from mosaik.storage.store.format.metadata import log_record
 from mosaik.storage.store.format.segments import EntryLocation, ReadSegments, Segment, find, pack
 from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.repair import overwrite_entries
-from mosaik.storage.store.state import LogState, starts_before, starts_from
+from mosaik.storage.store.state import LogState, starts_before, starts_from, term_at
 
 __all__ = ["STORE_ID_SIZE", "BatchPlan", "plan_batch"]
 
@@ -98,11 +104,11 @@ def plan_batch(
             draft.truncate(batch.truncate_from)
         if batch.entries:
             draft.append(batch.entries)
+        # Before the prune, which removes the entry that the snapshot is compared with.
+        if batch.snapshot is not None:
+            draft.record_snapshot(batch.snapshot)
         if batch.prune_to is not None:
             draft.prune(batch.prune_to)
-        if batch.snapshot is not None and batch.snapshot != state.snapshot:
-            draft.snapshot = batch.snapshot
-            draft.record_is_current = False
     except _BatchError as error:
         raise InvalidBatch(
             f"a batch for group {identity.group[:5].hex()} does not fit its log, nothing was written: "
@@ -196,6 +202,8 @@ class _Draft:
         if not (in_range and 0 <= last_pruned.checksum <= _MAX_CHECKSUM):
             raise _BatchError(f"reset_to {last_pruned} is not a position")
         self._drop = True
+        if self.snapshot is not None and self.snapshot.last_included != last_pruned:
+            self.snapshot = None
         self.last_pruned = self.last_id = last_pruned
         # The mark drops to zero, not to `last_pruned`: until the commit, the log may hold another
         # entry there.
@@ -213,6 +221,11 @@ class _Draft:
         beyond = at > self.last_id.index
         if beyond and not (self.suspect and at == self.suspect.start):
             return
+        covered = self.snapshot.last_included.index if self.snapshot is not None else 0
+        if max(at, self.last_pruned.index + 1) <= covered:
+            raise _BatchError(
+                f"truncate_from {at} removes committed entries: the snapshot ends at {covered}"
+            )
         self._remove_from(at)
         self.suspect = None
 
@@ -239,6 +252,23 @@ class _Draft:
             end = self.suspect.end
             self.suspect = IndexRange(last.index + 1, end) if last.index < end else None
             self.record_is_current = False
+
+    def record_snapshot(self, snapshot: SnapshotRef) -> None:
+        """Record a snapshot, whose last entry must be in the log or have been pruned from it."""
+        if snapshot == self.snapshot:
+            return
+        included = snapshot.last_included
+        if included.index > self.last_id.index:
+            raise _BatchError(
+                f"its snapshot ends at entry {included.index}, but the log ends at "
+                f"{self.last_id.index}; set reset_to to install a snapshot"
+            )
+        if included.index >= self.last_pruned.index and not self._matches(included):
+            raise _BatchError(
+                f"its snapshot is of another log: entry {included.index} is not {included}"
+            )
+        self.snapshot = snapshot
+        self.record_is_current = False
 
     def prune(self, up_to: int) -> None:
         """Remove the entries up to ``up_to``, or all of them if that is beyond the end."""
@@ -290,6 +320,20 @@ class _Draft:
         )
 
     # -- Helpers -----------------------------------------------------------------------------------
+
+    def _matches(self, log_id: LogId) -> bool:
+        """Return True if the log has this entry. Of a corrupt entry only the term is compared."""
+        for known in (self.last_pruned, self.last_id):
+            if log_id.index == known.index:
+                return log_id == known
+        if term_at(self.state(), log_id.index) != log_id.term:
+            return False
+        entries = self._entries
+        if entries and log_id.index >= entries[0].index:
+            return entries[log_id.index - entries[0].index].checksum == log_id.checksum
+        with suppress(Corruption):
+            return find(self._read, log_id.index).entry.checksum == log_id.checksum
+        return True
 
     def _may_be_continued(self, last: Entry[Any]) -> bool:
         """Return True if the stored entries after a faulty one may continue the appended entry ``last``."""
@@ -361,13 +405,26 @@ class _Draft:
             self._delete_below = entries[0].index
             entry = entries[up_to - entries[0].index]
             return entry.term, entry.checksum
-        location: EntryLocation = find(self._read, up_to)
+        try:
+            location: EntryLocation = find(self._read, up_to)
+        except Corruption:
+            if self.snapshot is None or self.snapshot.last_included.index != up_to:
+                raise
+            return self._prune_corrupt(self.snapshot.last_included)
         entry = location.entry
         ends_segment = location.end == len(location.blob) or any(
             segment.last == up_to for segment in self._segments
         )
         self._delete_below = up_to + 1 if ends_segment else location.first
         return entry.term, entry.checksum
+
+    def _prune_corrupt(self, included: LogId) -> tuple[int, int]:
+        """Do the same for the snapshot's last entry, which cannot be read."""
+        self._delete_below = included.index + 1
+        # A segment that this batch rewrites is stored after the deletion, and needs no second copy.
+        if all(segment.first > included.index for segment in self._segments):
+            self._segments[:0] = uncovered_segments(self._read, included)
+        return included.term, included.checksum
 
 
 def _check_incarnation(old: HardState, new: HardState) -> None:

@@ -18,7 +18,14 @@ from mosaik.primitives.ids import short
 from mosaik.primitives.position import MAX_COUNT
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change, Engine
-from mosaik.storage.store.crash_recovery import has_other_voters, is_corrupt, recover
+from mosaik.storage.store.covered import has_hidden_start, pruned_record, uncovered_segments
+from mosaik.storage.store.crash_recovery import (
+    describe_stale_record,
+    has_other_voters,
+    is_corrupt,
+    last_stored_index,
+    recover,
+)
 from mosaik.storage.store.format.metadata import STORE_KEY, LogRecord, log_record
 from mosaik.storage.store.format.segments import ReadSegments, find, read
 from mosaik.storage.store.format.watermark import MAX_LOGS, Mark, Watermark
@@ -163,10 +170,46 @@ class LogCatalog:
     def read_for_repair(self, group: bytes, first: int, limit: int) -> list[Entry[Any]]:
         """Return the entries from ``first`` up to the first corrupt one, or about ``limit`` bytes."""
         entries: list[Entry[Any]] = []
+        with suppress(CorruptEntry):  # The entries may be readable although the record is not.
+            if first <= self.get(group).last_pruned.index:
+                return entries
         with suppress(Corruption):
             for entry in read(self.segments(group), first, MAX_COUNT, limit, None):
                 entries.append(entry)  # noqa: PERF402  # Keeps what was read before the exception.
         return entries
+
+    def plan_discard_covered(self, group: bytes) -> tuple[LogRecord, Change] | None:
+        """Return the record and the change that prune a log up to its snapshot, if any is needed.
+
+        Raises:
+            CorruptEntry: The record is corrupt or stale.
+        """
+        record, segments, mark = self.find(group), self.segments(group), self.mark(group)
+        if record is None or record.snapshot is None:
+            return None
+        included, pruned = record.snapshot.last_included, record.last_pruned
+        if included.index < pruned.index:
+            return None
+        if included.index == pruned.index and not has_hidden_start(segments, pruned):
+            return None
+        if reason := describe_stale_record(record, mark):
+            # Writing the record would raise its revision, and so hide that a vote may be lost.
+            raise CorruptEntry(0, reason, url=self._url)
+        stored_end = last_stored_index(record, self._engine.last_segment(group))
+        rest = uncovered_segments(segments, included)
+        record = pruned_record(record, included, max(stored_end, mark.last_id.index))
+        return record, Change(
+            log=group,
+            delete_below=included.index + 1,
+            segments=[(each.first, each.blob) for each in rest],
+            meta=log_record.encode(record),
+        )
+
+    def is_covered_and_corrupt(self, group: bytes, index: int) -> bool:
+        """Return True if an entry cannot be read and the log's snapshot includes it."""
+        snapshot = self.get(group).snapshot
+        covered = snapshot is not None and index <= snapshot.last_included.index
+        return covered and is_corrupt(self.segments(group), index)
 
     def plan_mark_faulty(self, group: bytes, first: int) -> tuple[LogRecord, LogState] | None:
         """Return the log's record and state with the entries from ``first`` on marked as suspect.

@@ -249,9 +249,14 @@ def has_other_voters(record: LogRecord, segments: ReadSegments) -> bool:
     """
     hard_state = record.hard_state
     this_replica = Replica(record.identity.peer, hard_state.store, hard_state.incarnation)
-    for unreadable, index in enumerate(reversed(hard_state.configs)):
+    covered = dict(record.snapshot.metadata.configs) if record.snapshot is not None else {}
+    for unreadable, index in enumerate(sorted({*hard_state.configs, *covered}, reverse=True)):
         with suppress(Corruption, CodecError):
-            configuration = configuration_codec.decode(find(segments, index).entry.payload)
+            configuration = (
+                covered[index]
+                if index in covered
+                else configuration_codec.decode(find(segments, index).entry.payload)
+            )
             if unreadable and configuration.find(this_replica) is None:
                 return False  # Forcing a new cluster removed all other voters at once.
             # Voters change one at a time, so each unreadable configuration may have removed one of

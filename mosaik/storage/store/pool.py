@@ -187,6 +187,10 @@ class SharedStore:
             shared.read_for_repair(identity, first, limit) if isinstance(shared, Repairable) else []
         )
 
+    def discard_covered(self, identity: LogIdentity) -> bool:
+        shared = self._require_open()
+        return isinstance(shared, Repairable) and shared.discard_covered(identity)
+
     def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
         shared = self._require_open()
         return isinstance(shared, Repairable) and shared.mark_faulty(identity, first)

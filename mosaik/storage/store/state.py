@@ -49,6 +49,11 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
         """The mark that the watermark should hold once this state is acknowledged."""
         return Mark(self.last_id, self.revision)
 
+    @property
+    def ends_before_snapshot(self) -> bool:
+        """True if corruption has cut the log off before the last entry of its snapshot."""
+        return self.snapshot is not None and self.last_id.index < self.snapshot.last_included.index
+
     def record(self, store: bytes, identity: LogIdentity) -> LogRecord:
         """Return the record to store. It omits ``last_id``, which is read from the last segment."""
         return LogRecord(

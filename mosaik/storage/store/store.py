@@ -50,6 +50,7 @@ from mosaik.storage.contract import Description, GroupLog, LogIdentity, SyncMode
 from mosaik.storage.engine import Change, Engine, Fenced
 from mosaik.storage.store.batch import BatchPlan, plan_batch
 from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
+from mosaik.storage.store.covered import pruned_state
 from mosaik.storage.store.fork_safety import ForkSafeLock, close_engine
 from mosaik.storage.store.format.metadata import LogRecord, StoreRecord, log_record
 from mosaik.storage.store.format.segments import ReadSegments, all_segments
@@ -219,15 +220,39 @@ class EngineStore:
             engine, group = self._require_usable(), bytes(identity.group)
             check_identity(identity, self.record, self.url)
             with self.translate_errors():
+                if self.catalog.is_covered_and_corrupt(group, first):
+                    self._discard_covered(engine, group)
                 if first <= self.catalog.get(group).last_pruned.index:
                     return True  # The entry was pruned after the failed read, so it is not needed.
-                if (marked := self.catalog.plan_mark_faulty(group, first)) is None:
+                marked = self.catalog.plan_mark_faulty(group, first)
+                if marked is not None and marked[1].ends_before_snapshot:
+                    self._discard_covered(engine, group)
+                    marked = self.catalog.plan_mark_faulty(group, first)
+                if marked is None:
                     return False
             record, state = marked
             self.transact(engine, [Change(log=group, meta=log_record.encode(record))])
             slot = self._slots.setdefault(group, LogSlot(record.identity, state))
             slot.state = state  # Every open handle of the log shares the slot.
             return True
+
+    def discard_covered(self, identity: LogIdentity) -> bool:
+        """See `Repairable.discard_covered`."""
+        with self._lock, self.translate_errors():
+            engine = self._require_usable()
+            check_identity(identity, self.record, self.url)
+            return self._discard_covered(engine, bytes(identity.group))
+
+    def _discard_covered(self, engine: Engine, group: bytes) -> bool:
+        if (planned := self.catalog.plan_discard_covered(group)) is None:
+            return False
+        record, change = planned
+        self.transact(engine, [change])
+        # The mark of a log that is not open stays: it may reveal corruption after the snapshot.
+        if (slot := self._slots.get(group)) is not None:
+            slot.state = pruned_state(slot.state, record)
+            self.acknowledge(group, slot.state.mark)
+        return True
 
     # -- Status ------------------------------------------------------------------------------------
 
@@ -396,6 +421,10 @@ class EngineStore:
     def _open(self, engine: Engine, identity: LogIdentity) -> LogSlot:
         record = self.catalog.find(identity.group) or self._create_log(engine, identity)
         state = self.catalog.state(record)
+        if state.ends_before_snapshot and self._discard_covered(engine, identity.group):
+            # The suspect tail began among the entries that the snapshot replaces.
+            record = self.catalog.get(identity.group)
+            state = self.catalog.state(record)
         if state.suspect is not None and state.suspect.end > record.suspect:
             new_record, new_state = record_suspect_range(record, state)
             meta = log_record.encode(new_record)

@@ -206,6 +206,13 @@ class TeeStore(WrappedStore):
         with self._lock:  # Only one of the stores may be corrupt.
             return max(read_for_repair(self.inner), read_for_repair(self.second), key=len)
 
+    def discard_covered(self, identity: LogIdentity) -> bool:
+        with self._lock:  # Only one of the stores may be corrupt, but both must prune.
+            self.check_usable()
+            stores = [each for each in (self.inner, self.second) if isinstance(each, Repairable)]
+            changed = [store.discard_covered(identity) for store in stores]
+            return any(changed)
+
     def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
         def mark_faulty(store: Store) -> bool:
             return isinstance(store, Repairable) and store.mark_faulty(identity, first)

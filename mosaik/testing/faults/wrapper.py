@@ -201,6 +201,10 @@ class WrappedStore:
             inner.read_for_repair(identity, first, limit) if isinstance(inner, Repairable) else []
         )
 
+    def discard_covered(self, identity: LogIdentity) -> bool:
+        self.check_usable()
+        return isinstance(self.inner, Repairable) and self.inner.discard_covered(identity)
+
     def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
         self.check_usable()
         return isinstance(self.inner, Repairable) and self.inner.mark_faulty(identity, first)

@@ -15,6 +15,7 @@ import struct
 import sys
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import accumulate
 from typing import Any, Final, NamedTuple
 from zlib import crc32
@@ -26,6 +27,7 @@ from mosaik.primitives.entry import (
     split_sealed,
     unseal,
 )
+from mosaik.primitives.hard_state import LogId
 from mosaik.storage.engine import SEGMENT_SIZE
 
 __all__ = [
@@ -39,6 +41,7 @@ __all__ = [
     "pack",
     "read",
     "read_valid",
+    "segment_after",
     "segment_suffix",
     "segment_of_entry",
     "split_segment",
@@ -56,6 +59,8 @@ _MAX_ENTRIES: Final = (SEGMENT_SIZE - _HEAD.size) // HEADER_SIZE
 _ENDS: Final = struct.Struct(">QQ")
 #: The payload length and the index in a sealed entry's header.
 _WALK: Final = struct.Struct(">4xIQ")
+#: The offset of the index in that header.
+_INDEX_OFFSET: Final = 8
 #: The approximate number of bytes to fetch from the engine at a time.
 _READ_SIZE: Final = 1 << 20
 _MAX_INDEX: Final = (1 << 63) - 1
@@ -125,6 +130,39 @@ def segment_suffix(first: int, blob: bytes, offset: int, index: int) -> Segment 
         return None
     rest = blob[offset:]
     return Segment(index, last, _head(index, last) + rest) if last >= index and rest else None
+
+
+def segment_after(first: int, blob: bytes, entry: LogId) -> Segment | None:
+    """Return the part of a segment after an entry, even if that entry or an earlier one is corrupt.
+
+    Returns:
+        The new segment, or None if the old one ends at or before the entry. If the next entry
+        cannot be found, the new segment is corrupt from its start, so the loss stays visible.
+    """
+    following = entry.index + 1
+    try:
+        last = _last_of(first, blob)
+    except Corruption:
+        # The segment's extent is unknown. A head of zeros keeps it so.
+        return Segment(following, first - 1 + _MAX_ENTRIES, bytes(HEAD_SIZE))
+    if last < following:
+        return None
+    return Segment(following, last, _head(following, last) + blob[_search(blob, first, entry) :])
+
+
+def _search(blob: bytes, first: int, previous: LogId) -> int:
+    """Return the offset of the entry after ``previous``, or the segment's size if it is not found."""
+    index = previous.index + 1
+    with suppress(Corruption):
+        return _offset(blob, first, index)
+    # The length fields lead astray. The entry is recognized by its index, its checksum and its link.
+    needle, at = index.to_bytes(8), HEAD_SIZE + _INDEX_OFFSET
+    while (at := blob.find(needle, at)) >= 0:
+        with suppress(Corruption):
+            if unseal(blob, at - _INDEX_OFFSET, expected=index).previous == previous.checksum:
+                return at - _INDEX_OFFSET
+        at += 1
+    return len(blob)
 
 
 def pack(entries: Sequence[Entry[Any]], sealed: list[bytes]) -> list[Segment]:

@@ -1,0 +1,353 @@
+"""Tests of a log with a snapshot: corrupt entries that it covers, its installation, and validation."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik.errors import CorruptEntry, InvalidBatch, StoragePoisoned
+from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef, WriteBatch
+from mosaik.primitives.membership import configuration_codec
+from mosaik.primitives.position import IndexRange
+from mosaik.storage import Change, Repairable, Store
+from mosaik.storage.store.format.segments import HEAD_SIZE
+from mosaik.storage.store.store import EngineStore
+from mosaik.testing.faults.tee import TeeStore
+from tests.storage.store.test_faulty_entries import COUNT, INDEX, LOG, PAYLOAD, StoredLog
+from tests.storage.support import DiskEngine, abandon, end_of, entries, hard, identity, open_disk
+
+#: The offset of an entry's length field. If it is corrupt, the next entry cannot be reached.
+LENGTH = 7
+FAR = LogId(9, 1 << 40, 77)
+
+
+def snapshot_at(last_included: LogId) -> SnapshotRef:
+    return SnapshotRef(last_included, "snapshot", 1, bytes(32))
+
+
+class SnapshottedLog(StoredLog):
+    """A stored log with a snapshot of its first ``covered`` entries, none of which is pruned."""
+
+    def __init__(
+        self, path: Path, per_segment: int, covered: int, *, watermark_lags: bool = False
+    ) -> None:
+        super().__init__(path, per_segment)
+        self.covered, self.included = covered, end_of(self.run[:covered])
+        metadata = SnapshotMetadata(configs=((1, configuration_codec.decode(self.run[0].payload)),))
+        store = self.open()
+        log = store.log(identity())
+        if watermark_lags:
+            log.truncate(2)
+            for at in range(1, COUNT, per_segment):
+                log.append(self.run[at : at + per_segment])
+        log.write(WriteBatch(snapshot=SnapshotRef(self.included, "s", 1, bytes(32), metadata)))
+        if watermark_lags:
+            assert store.catalog.mark(LOG).last_id.index == 1
+            abandon(store)
+        store.close()
+
+    def assert_pruned_and_intact(self, store: EngineStore) -> None:
+        """Check the log as it is, after a kill, and after an append and another kill."""
+        expected = self.run[self.covered :]
+        for appends in (False, True, False):
+            log = store.log(identity())
+            assert (log.last_pruned, log.suspect) == (self.included, None)
+            assert log.get_range(0, 99) == expected
+            store.verify(log)
+            if appends:
+                expected += entries(1, log.last_id, term=2)
+                log.append(expected[-1:])
+            abandon(store)
+            store = self.open()
+        store.close()
+
+
+@pytest.fixture(autouse=True)
+def no_timed_flush(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mosaik.storage.store.format.watermark.MAX_LAG", 1e9)
+
+
+def discard(store: EngineStore, _: int) -> None:
+    assert store.discard_covered(identity())
+    assert not store.discard_covered(identity())
+
+
+def mark_faulty(store: EngineStore, corrupt: int) -> None:
+    assert store.mark_faulty(identity(), corrupt)
+
+
+@pytest.mark.parametrize("remedy", [discard, mark_faulty])
+@pytest.mark.parametrize("byte", [PAYLOAD, INDEX, LENGTH])
+@pytest.mark.parametrize(
+    ("per_segment", "covered", "corrupt"),
+    [(1, 7, 7), (5, 7, 2), (5, 7, 6), (5, 10, 10), (COUNT, 7, 7), (5, COUNT, 11), (1, COUNT, 12)],
+)
+def test_log_opens_intact_after_covered_corruption_is_removed(
+    tmp_path: Path,
+    remedy: Callable[[EngineStore, int], None],
+    byte: int,
+    per_segment: int,
+    covered: int,
+    corrupt: int,
+) -> None:
+    stored = SnapshottedLog(tmp_path, per_segment, covered)
+    stored.flip(corrupt, byte)
+    store = stored.open()
+    remedy(store, corrupt)
+    stored.assert_pruned_and_intact(store)
+
+
+@pytest.mark.parametrize("covered", [7, COUNT])
+def test_discard_covered_updates_open_log_with_missing_segments(
+    tmp_path: Path, covered: int
+) -> None:
+    stored = SnapshottedLog(tmp_path, 1, covered)
+    del stored.disk.cache[LOG, 3], stored.disk.cache[LOG, 7]
+    store = stored.open()
+    log = store.log(identity())
+    discard(store, 3)
+    assert log.last_pruned == stored.included
+    stored.assert_pruned_and_intact(store)
+
+
+def test_discard_covered_reveals_entries_behind_corrupt_pruned_one(tmp_path: Path) -> None:
+    stored = SnapshottedLog(tmp_path, 5, 7)
+    store = stored.open()
+    store.log(identity()).prune_prefix(7)
+    assert not store.discard_covered(identity())
+    store.close()
+    stored.flip(6, LENGTH)
+    store = stored.open()
+    discard(store, 6)
+    stored.assert_pruned_and_intact(store)
+
+
+@pytest.mark.parametrize("head", [False, True])
+def test_discard_covered_keeps_reporting_corruption_after_snapshot(
+    tmp_path: Path, head: bool
+) -> None:
+    stored = SnapshottedLog(tmp_path, 5, 7)
+    if head:
+        stored.disk.cache[LOG, 6] = bytes(HEAD_SIZE) + stored.disk.cache[LOG, 6][HEAD_SIZE:]
+    else:
+        stored.flip(8, INDEX)
+        stored.flip(6, INDEX)
+    store = stored.open()
+    discard(store, 6)
+    with pytest.raises(CorruptEntry) as raised:
+        store.log(identity()).get_range(0, 99)
+    assert raised.value.index == 8
+    assert store.repair(identity(), stored.run[7:])
+    stored.assert_pruned_and_intact(store)
+
+
+def test_discard_covered_does_not_hide_lost_end(tmp_path: Path) -> None:
+    stored = SnapshottedLog(tmp_path, 1, 7)
+    for index in range(6, COUNT + 1):
+        del stored.disk.cache[LOG, index]
+    store = stored.open()
+    discard(store, 6)
+    store.close()
+    store = stored.open()
+    with pytest.raises(CorruptEntry, match="12 entries were acknowledged") as raised:
+        store.log(identity())
+    assert raised.value.index == 8
+    store.close()
+
+
+def test_discard_covered_does_not_hide_lost_vote(tmp_path: Path) -> None:
+    stored = SnapshottedLog(tmp_path, 1, 7)
+    before = dict(stored.disk.cache)
+    store = stored.open()
+    log = store.log(identity())
+    log.write(WriteBatch(hard_state=hard(log, term=3)))
+    store.close()
+    stored.disk.cache = before
+    store = stored.open()
+    with pytest.raises(CorruptEntry, match="lacks the last vote"):
+        store.discard_covered(identity())
+    store.close()
+
+
+def test_discard_covered_without_snapshot_changes_nothing(tmp_path: Path) -> None:
+    stored = StoredLog(tmp_path)
+    store = stored.open()
+    assert not store.discard_covered(identity())
+    assert store.log(identity()).get_range(0, 99) == stored.run
+    store.close()
+
+
+def test_discard_covered_on_tee_prunes_both_stores(tmp_path: Path) -> None:
+    first, second = (SnapshottedLog(tmp_path / name, 5, 7) for name in "ab")
+    stores = first.open(), second.open()
+    tee: Store = TeeStore(*stores)
+    assert isinstance(tee, Repairable)
+    assert tee.discard_covered(identity())
+    assert [store.log(identity()).last_pruned.index for store in stores] == [7, 7]
+    tee.close()
+
+
+@pytest.mark.parametrize("covered", [11, COUNT])
+def test_open_discards_suspect_tail_that_snapshot_covers(tmp_path: Path, covered: int) -> None:
+    stored = SnapshottedLog(tmp_path, COUNT, covered, watermark_lags=True)
+    stored.flip(4, INDEX)
+    stored.assert_pruned_and_intact(stored.open())
+
+
+def test_open_keeps_part_of_suspect_tail_after_snapshot(tmp_path: Path) -> None:
+    stored = SnapshottedLog(tmp_path, COUNT, 7, watermark_lags=True)
+    stored.flip(8)
+    stored.flip(4)
+    for _ in range(2):
+        store = stored.open()
+        log = store.log(identity())
+        assert (log.last_id, log.suspect) == (stored.included, IndexRange(8, COUNT))
+        assert log.suspect_term == 2
+        store.close()
+
+
+def test_mark_faulty_after_snapshot_stops_at_snapshot_and_uses_its_configuration(
+    tmp_path: Path,
+) -> None:
+    stored = SnapshottedLog(tmp_path, 1, 7)
+    for index in (6, 7, 8):
+        stored.flip(index)
+    store = stored.open()
+    assert store.mark_faulty(identity(), 8)
+    log = store.log(identity())
+    assert (log.last_id, log.suspect) == (stored.included, IndexRange(8, COUNT))
+    log.append(stored.run[7:])
+    stored.assert_pruned_and_intact(store)
+
+
+@pytest.mark.parametrize("truncates", [False, True])
+@pytest.mark.parametrize("byte", [PAYLOAD, INDEX])
+@pytest.mark.parametrize("per_segment", [1, 5])
+def test_prune_to_snapshot_does_not_need_its_last_entry(
+    tmp_path: Path, per_segment: int, byte: int, truncates: bool
+) -> None:
+    stored = SnapshottedLog(tmp_path, per_segment, 7)
+    stored.flip(7, byte)
+    store = stored.open()
+    log = store.log(identity())
+    at = 9 if byte == PAYLOAD else COUNT
+    rewrite: WriteBatch[Any] = WriteBatch(
+        truncate_from=at, entries=stored.run[at - 1 :], prune_to=7
+    )
+    log.write(rewrite if truncates else WriteBatch(prune_to=7))
+    stored.assert_pruned_and_intact(store)
+
+
+def test_prune_to_corrupt_entry_before_snapshot_raises(tmp_path: Path) -> None:
+    stored = SnapshottedLog(tmp_path, 1, 7)
+    stored.flip(5)
+    store = stored.open()
+    with pytest.raises(CorruptEntry):
+        store.log(identity()).prune_prefix(5)
+    store.close()
+
+
+def test_read_for_repair_returns_nothing_from_pruned_index(tmp_path: Path) -> None:
+    stored = SnapshottedLog(tmp_path, 5, 7)
+    store = stored.open()
+    store.log(identity()).prune_prefix(7)
+    found = [store.read_for_repair(identity(), first, 1 << 20) for first in (1, 7, 8)]
+    assert found == [[], [], stored.run[7:]]
+    store.close()
+
+
+class CrashBeforeCommit(DiskEngine):
+    def commit(self, changes: Sequence[Change]) -> None:
+        if any(change.drop for change in changes):
+            raise OSError("killed")
+        super().commit(changes)
+
+
+class CrashAfterCommit(DiskEngine):
+    def commit(self, changes: Sequence[Change]) -> None:
+        super().commit(changes)
+        if any(change.drop for change in changes):
+            raise OSError("killed")
+
+
+@pytest.mark.parametrize("following", [0, 3])
+@pytest.mark.parametrize("condition", ["intact", "suspect", "faulty"])
+@pytest.mark.parametrize("engine", [CrashBeforeCommit, CrashAfterCommit, DiskEngine])
+def test_install_is_atomic_across_crash(
+    tmp_path: Path, engine: type[DiskEngine], condition: str, following: int
+) -> None:
+    stored = SnapshottedLog(tmp_path, 1, 3, watermark_lags=condition == "suspect")
+    if condition == "suspect":
+        stored.flip(COUNT)
+    elif condition == "faulty":
+        stored.mark_faulty(5).close()
+    store = open_disk(stored.disk, tmp_path, engine=engine)
+    log, run = store.log(identity()), entries(following, FAR, term=9)
+    store.idle()
+    expected = (log.hard_state, log.snapshot, log.last_id, log.suspect, log.get_range(0, 99))
+    assert (log.suspect is None) == (condition == "intact")
+    install: WriteBatch[Any] = WriteBatch(
+        hard_state=hard(log, term=9), reset_to=FAR, entries=run, snapshot=snapshot_at(FAR)
+    )
+    if engine is DiskEngine:
+        log.write(install)
+    else:
+        with pytest.raises(StoragePoisoned):
+            log.write(install)
+    if engine is not CrashBeforeCommit:
+        assert install.hard_state is not None
+        expected = (install.hard_state, install.snapshot, end_of(run) if run else FAR, None, run)
+    abandon(store)
+    for _ in range(2):  # The second open has the mark that the first one wrote.
+        store = stored.open()
+        log = store.log(identity())
+        found = log.get_range(0, 1 << 50)
+        assert (log.hard_state, log.snapshot, log.last_id, log.suspect, found) == expected
+        store.close()
+
+
+def test_prune_of_whole_log_keeps_suspect_tail(tmp_path: Path) -> None:
+    stored = SnapshottedLog(tmp_path, 5, 7)
+    store = stored.mark_faulty(8)
+    store.log(identity()).prune_prefix(99)
+    abandon(store)
+    store = stored.open()
+    log = store.log(identity())
+    assert (log.last_id, log.suspect) == (stored.included, IndexRange(8, COUNT))
+    log.append(stored.run[7:])
+    stored.assert_pruned_and_intact(store)
+
+
+def test_batch_that_contradicts_snapshot_is_invalid(tmp_path: Path) -> None:
+    stored = SnapshottedLog(tmp_path, 5, 7)
+    store = stored.open()
+    log, ninth, run = store.log(identity()), end_of(stored.run[:9]), entries(2, FAR, term=9)
+    other = snapshot_at(end_of(run[:1])._replace(checksum=1))
+    batches: list[tuple[WriteBatch[Any], str]] = [
+        (WriteBatch(snapshot=snapshot_at(FAR)), "but the log ends at 12"),
+        (WriteBatch(truncate_from=9, snapshot=snapshot_at(ninth)), "but the log ends at 8"),
+        (WriteBatch(snapshot=snapshot_at(ninth._replace(term=2))), "another log"),
+        (WriteBatch(snapshot=snapshot_at(ninth._replace(checksum=1)), prune_to=10), "another log"),
+        (WriteBatch(reset_to=FAR, snapshot=snapshot_at(FAR._replace(checksum=1))), "another log"),
+        (WriteBatch(reset_to=FAR, entries=run, snapshot=other), "another log"),
+        (WriteBatch(truncate_from=7), "removes committed entries"),
+    ]
+    for batch, message in batches:
+        with pytest.raises(InvalidBatch, match=message):
+            log.write(batch)
+    assert log.get_range(0, 99) == stored.run
+    store.close()
+
+
+def test_reset_forgets_snapshot_unless_log_continues_it(tmp_path: Path) -> None:
+    stored = SnapshottedLog(tmp_path, 5, 7)
+    for reset_to, is_kept in ((stored.included, True), (LogId(), False)):
+        store = stored.open()
+        store.log(identity()).reset_to(reset_to)
+        store.close()
+        store = stored.open()
+        assert (store.log(identity()).snapshot is not None) == is_kept
+        store.close()
