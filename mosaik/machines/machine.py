@@ -134,6 +134,10 @@ class StateMachine(ABC, Generic[C, Q, R]):
 
     @property
     def supports_snapshots(self) -> bool:
-        """True if the machine overrides both `snapshot` and `restore`."""
+        """True if the machine overrides both `snapshot` and `restore`.
+
+        A subclass of a built-in machine that adds attributes or overrides `apply`, `apply_batch` or
+        `reset` must override `snapshot` too. Otherwise this is False, and its log is not pruned.
+        """
         cls, base = type(self), StateMachine[Any, Any, Any]
         return cls.snapshot is not base.snapshot and cls.restore is not base.restore

@@ -1,4 +1,4 @@
-"""Fuzz targets for bytes from disk: stores, backups, keys and configuration files.
+"""Fuzz targets for bytes from disk: stores, backups, snapshots, keys and configuration files.
 
 Checksums would keep the fuzzer from reaching the code behind them. Each format is therefore read
 both as it is and with its checksums recomputed, as a bug or an attacker with write access would
@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 from zlib import crc32
 
+import zstandard
 from blake3 import blake3
 
 from mosaik.admin import backup
@@ -21,6 +22,7 @@ from mosaik.cli.log.payload import format_payload
 from mosaik.config import Config
 from mosaik.errors import CodecError, MosaikError
 from mosaik.groups import ConsensusConfig, GroupKey
+from mosaik.machines import Map
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind, join_sealed, seal, split_sealed
 from mosaik.primitives.hard_state import HardState, LogId, hard_state_codec
@@ -35,6 +37,7 @@ from mosaik.tickets import load_signing_key, load_verifying_key
 from mosaik.transport.identity import read_key_file
 from tests.fuzz.examples import encodings
 from tests.fuzz.target import MemoryFile, Target, round_trip
+from tests.storage.snapshots import support as snapshots
 from tests.tickets import forge
 
 __all__ = ["TARGETS"]
@@ -239,6 +242,32 @@ def backups() -> Iterator[bytes]:
     yield result
 
 
+# -- snapshots -------------------------------------------------------------------------------------
+
+
+def snapshot_resealed(data: bytes) -> None:
+    snapshots.decode(snapshots.join_records(snapshots.split_records(data)), step=100)
+
+
+def snapshot_contents(data: bytes) -> None:
+    """Read the data as the uncompressed bytes of a valid file, and restore a `Map` from them."""
+    header, _ = snapshots.split_records(snapshots.encode())
+    end = struct.pack(">Q", len(data)) + blake3(data).digest()
+    file = snapshots.join_records([header, (b"B", zstandard.compress(data)), (b"E", end)])
+    chunks = snapshots.decode(file)
+    assert b"".join(struct.pack(">I", len(chunk)) + chunk for chunk in chunks) == data
+    SNAPSHOT_MAP.restore(chunks)
+
+
+SNAPSHOT_MAP: Final = Map(str, list[int])
+
+
+def snapshot_files() -> Iterator[bytes]:
+    file = snapshots.encode(b"\x01", b"\x91\x92\xa1a\x91\x07")
+    yield file
+    yield zstandard.decompress(snapshots.split_records(file)[1][1])
+
+
 # -- hand-written input ----------------------------------------------------------------------------
 
 
@@ -341,6 +370,11 @@ TARGETS: Final = {
     ),
     "backup": Target(
         backups, (restore, restore_resealed), ("mosaik.admin.backup", "mosaik.primitives.entry")
+    ),
+    "snapshot": Target(
+        snapshot_files,
+        (snapshots.decode, snapshot_resealed, snapshot_contents),
+        ("mosaik.storage.snapshots.format", "mosaik.machines.map_snapshot"),
     ),
     "settings": Target(
         lambda: [SETTINGS],

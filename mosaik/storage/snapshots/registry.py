@@ -12,6 +12,7 @@ from mosaik.errors import ConfigError, SnapshotUnavailable, UnknownScheme
 from mosaik.storage.snapshots.contract import SnapshotStore
 from mosaik.storage.snapshots.file import open_file_store
 from mosaik.storage.snapshots.memory import open_memory_store
+from mosaik.storage.snapshots.s3 import open_s3_store
 from mosaik.storage.url import StorageURL
 
 __all__ = ["ENTRY_POINTS", "open_snapshot_store"]
@@ -22,6 +23,7 @@ ENTRY_POINTS: Final = "mosaik.snapshots"
 _BUILT_IN: Final[Mapping[str, Callable[..., SnapshotStore]]] = {
     "file": open_file_store,
     "memory": open_memory_store,
+    "s3": open_s3_store,
 }
 
 

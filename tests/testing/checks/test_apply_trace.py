@@ -13,7 +13,12 @@ from mosaik.machines import Counter, Map
 from mosaik.machines.machine import ApplyContext
 from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.agreement import first_difference
-from mosaik.testing.checks.apply_trace import read_query_mutations, read_traces, trace_machine
+from mosaik.testing.checks.apply_trace import (
+    RESTORED,
+    read_query_mutations,
+    read_traces,
+    trace_machine,
+)
 
 
 def context(index: int) -> ApplyContext:
@@ -299,3 +304,54 @@ def test_first_difference_ignores_lagging_replica(tmp_path: Path) -> None:
     both = traces(tmp_path, Map(str, int), Map(str, int))
     del both["node-1"][5]
     assert first_difference(both) is None
+
+
+def counter_trace(directory: Path, indices: list[int], restored: int | None = None) -> Any:
+    """Return the trace of a counter that is restored to a value and then adds 1 at each index."""
+    directory.mkdir()
+    trace = trace_machine(Counter(), directory)
+    if restored is not None:
+        source = Counter()
+        source.apply(Counter.Reset(restored), context(1))
+        trace.restore(source.snapshot())
+    for index in indices:
+        trace.apply(Counter.Increment(), context(index))
+    trace.reset()
+    return read_traces(directory)[-1]
+
+
+def test_trace_passes_snapshots_through_and_starts_new_run_on_restore(tmp_path: Path) -> None:
+    machine = Counter()
+    trace = trace_machine(machine, tmp_path)
+    trace.apply(Counter.Increment(5), context(3))
+    chunks = list(trace.snapshot())
+    assert chunks == list(machine.snapshot())
+    trace.apply(Counter.Increment(1), context(4))
+    trace.restore(chunks)
+    assert trace.query(Counter.Value()) == 5
+    assert [list(run) for run in read_traces(tmp_path)] == [[3, 4], [RESTORED]]
+    assert trace.supports_snapshots
+    assert not trace_machine(Batched(), tmp_path).supports_snapshots
+    trace.reset()
+
+
+@pytest.mark.parametrize(
+    ("restored", "indices", "problem"),
+    [
+        (2, [5, 6], None),
+        (4, [], None),
+        (7, [5, 6], "b restored a snapshot that differs from the state of a after entry 3"),
+        (2, [6], "b restored a snapshot that differs from the state of a after entry 5"),
+        (3, [], "b restored a snapshot that differs from the state of a after entry 6"),
+        (1, [3, 6], "b never applied entry 5"),
+    ],
+)
+def test_restored_run_is_compared_from_its_snapshot_on(
+    tmp_path: Path, restored: int, indices: list[int], problem: str | None
+) -> None:
+    traces = {
+        "a": counter_trace(tmp_path / "a", [2, 3, 5, 6]),
+        "b": counter_trace(tmp_path / "b", indices, restored),
+    }
+    difference = first_difference(traces, {"a": 7, "b": 7})
+    assert difference is None if problem is None else str(difference).startswith(problem)

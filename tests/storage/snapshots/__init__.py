@@ -1,0 +1,1 @@
+"""Tests of the snapshot archive and the snapshot stores."""

@@ -1,0 +1,123 @@
+"""The S3 snapshot store, against a real server."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import socket
+import traceback
+from collections.abc import AsyncGenerator, Iterator
+from pathlib import Path
+
+import pytest
+
+from mosaik.errors import SnapshotUnavailable, StorageFull
+from mosaik.storage.snapshots import SnapshotArchive, SnapshotStore, open_snapshot_store
+from mosaik.testing import free_ports
+from mosaik.testing.storage import SnapshotStoreConformance
+from tests.storage.snapshots.s3_server import KEY_ID, s3_url, serve_s3
+from tests.storage.snapshots.support import GROUP, LAST, METADATA, PEER, collect, stream
+
+pytest.importorskip("obstore")
+
+
+@pytest.fixture(scope="module")
+def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    root = tmp_path_factory.mktemp("s3")
+    (root / "bucket").mkdir()
+    with serve_s3(root) as address:
+        yield address
+
+
+@pytest.mark.slow
+class TestS3Store(SnapshotStoreConformance):
+    @pytest.fixture(autouse=True)
+    def use_server(self, endpoint: str) -> None:
+        self.endpoint = endpoint
+
+    def open_store(self, directory: Path) -> SnapshotStore:
+        return open_snapshot_store(s3_url(self.endpoint, f"bucket/{directory.name}"), data_dir=None)
+
+
+async def test_nodes_share_a_bucket(endpoint: str) -> None:
+    store = open_snapshot_store(s3_url(endpoint, "bucket/shared/by/two"), data_dir=None)
+    one, other = (SnapshotArchive(store, group=GROUP, peer=peer) for peer in (PEER, b"q" * 32))
+    chunks = [b"small", random.Random(0).randbytes(9 << 20)]
+    ref = await one.write(LAST, METADATA, stream(*chunks))
+    copy = await other.write_raw(ref, one.read_raw(ref))
+    await one.retain([])
+    assert (await one.list(), await other.list()) == ([], [copy])
+    assert await collect(other.read(copy)) == chunks
+
+
+async def failures(url: str) -> list[str]:
+    """Return the traceback of each kind of request, all of which must fail."""
+    store = open_snapshot_store(url, data_dir=None)
+    calls = (
+        store.put("a", stream(b"x")),
+        store.put("a", stream(*[bytes(8 << 20)] * 5)),
+        store.names(""),
+        collect(store.get("a")),
+    )
+    texts: list[str] = []
+    for error in await asyncio.gather(*calls, return_exceptions=True):
+        assert isinstance(error, SnapshotUnavailable)
+        texts.append("".join(traceback.format_exception(error)))
+    return texts
+
+
+async def test_wrong_secret_is_reported_without_credentials(endpoint: str) -> None:
+    for text in await failures(s3_url(endpoint, "bucket", secret="hunter2")):
+        assert "403" in text
+        assert "hunter2" not in text
+        assert KEY_ID not in text
+
+
+async def test_missing_bucket_is_unavailable_rather_than_empty(endpoint: str) -> None:
+    store = open_snapshot_store(s3_url(endpoint, "absent"), data_dir=None)
+    with pytest.raises(SnapshotUnavailable, match=r"NoSuchBucket|does not exist"):
+        await store.names("")
+
+
+@pytest.mark.slow
+async def test_unreachable_server_is_unavailable() -> None:
+    (port,) = free_ports(1)
+    for text in await failures(s3_url(f"http://127.0.0.1:{port}", "bucket") + "&timeout=1s"):
+        assert "Connection refused" in text
+
+
+async def test_server_error_is_reported_by_its_code_alone() -> None:
+    """AWS quotes the request in some errors, with the session token."""
+    body = b"<Error><Code>QuotaExceeded</Code><CanonicalRequest>hunter2</CanonicalRequest></Error>"
+
+    async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 403 Forbidden\r\ncontent-length: %d\r\n\r\n%b" % (len(body), body))
+        writer.close()
+
+    async with await asyncio.start_server(refuse, "127.0.0.1", 0) as server:
+        url = s3_url(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", "bucket")
+        with pytest.raises(StorageFull, match="403 QuotaExceeded") as caught:
+            await open_snapshot_store(url, data_dir=None).put("a", stream())
+    assert "hunter2" not in "".join(traceback.format_exception(caught.value))
+
+
+@pytest.mark.slow
+async def test_failure_after_several_parts_publishes_nothing(endpoint: str) -> None:
+    async def failing() -> AsyncGenerator[bytes, None]:
+        for _ in range(6):
+            yield bytes(8 << 20)
+        raise KeyError
+
+    store = open_snapshot_store(s3_url(endpoint, "bucket/failing"), data_dir=None)
+    with pytest.raises(KeyError):
+        await store.put("a", failing())
+    assert await store.names("") == []
+
+
+@pytest.mark.slow
+async def test_silent_server_times_out() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        url = s3_url(f"http://127.0.0.1:{server.getsockname()[1]}", "bucket")
+        for text in await failures(f"{url}&timeout=200ms"):
+            assert "TimedOut" in text
