@@ -7,7 +7,7 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterable, Generator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Final, Literal, cast
 
 import aiofiles
 
@@ -125,7 +125,8 @@ class FileSnapshotStore:
         opened: list[AsyncBufferedReader] = []
 
         async def open_file() -> None:
-            opened.append(await aiofiles.open(path, mode, opener=_open_for_owner))
+            file = await aiofiles.open(path, mode, opener=_open_for_owner)
+            opened.append(cast("AsyncBufferedReader", file))
 
         try:
             with self._translate_errors(action):

@@ -97,7 +97,8 @@ class S3SnapshotStore:
         client = await self._connect()
         # obstore matches a prefix only by whole path segments.
         with self._translate_errors("list the snapshots"):
-            listing = await client.list_with_delimiter_async()
+            # Another overload of this method refers to an optional package.
+            listing = await client.list_with_delimiter_async()  # pyright: ignore[reportUnknownMemberType]
         names = (each["path"] for each in listing["objects"])
         return [name for name in names if name.startswith(prefix) and is_valid_name(name)]
 

@@ -70,7 +70,8 @@ async def test_put_cancelled_while_opening_leaves_no_file_or_descriptor(
     open_for_owner, opened = file_module._open_for_owner, list[int]()
 
     def cancel_and_open(*arguments: Any) -> int:
-        loop.call_soon_threadsafe(lambda: (put.cancel(), cancelled.set()))
+        loop.call_soon_threadsafe(put.cancel)
+        loop.call_soon_threadsafe(cancelled.set)
         cancelled.wait()
         opened.append(open_for_owner(*arguments))
         return opened[0]
