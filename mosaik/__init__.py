@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from mosaik.groups import Consistency as Consistency
     from mosaik.groups import Group as Group
     from mosaik.groups import GroupKey as GroupKey
+    from mosaik.groups import SnapshotPolicy as SnapshotPolicy
     from mosaik.network import Network as Network
     from mosaik.primitives.ids import Digest as Digest
     from mosaik.primitives.ids import PeerId as PeerId
@@ -62,6 +63,7 @@ __all__ = [
     "SequenceConflict",
     "SessionExpired",
     "SessionFull",
+    "SnapshotPolicy",
     "StorageError",
     "Term",
     "UnexpectedStore",
@@ -97,6 +99,7 @@ _HOMES = {
     "QueryOffline": _ERRORS,
     "SessionExpired": _ERRORS,
     "SessionFull": _ERRORS,
+    "SnapshotPolicy": _GROUPS,
     "StorageError": _ERRORS,
     "Term": _CURSOR,
     "UnexpectedStore": _ERRORS,

@@ -30,14 +30,21 @@ import os
 import tomllib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any, Final, Literal, NamedTuple, Self, cast
+from typing import Annotated, Any, Final, Literal, NamedTuple, Self, cast
 
 import msgspec
 
 from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError
 
-__all__ = ["Config", "ConsensusSection", "GroupSection", "NetworkSection", "StorageSection"]
+__all__ = [
+    "Config",
+    "ConsensusSection",
+    "GroupSection",
+    "NetworkSection",
+    "SnapshotsSection",
+    "StorageSection",
+]
 
 #: The environment variable that names the configuration file.
 PATH_VARIABLE: Final = "MOSAIK_CONFIG"
@@ -53,6 +60,7 @@ _PATHS: Final = {
 #: Settings that are lists, comma-separated in text form. Address lists may be empty.
 _ADDRESSES: Final = {"advertise", "bootstrap"}
 _LISTS: Final = {*_ADDRESSES, "issuer_keys"}
+_Positive = Annotated[int, msgspec.Meta(ge=1)]
 
 
 class NetworkSection(msgspec.Struct, frozen=True, kw_only=True):
@@ -89,6 +97,26 @@ class StorageSection(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     url: str | None = None
+
+
+class SnapshotsSection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The `[snapshots]` section: the settings of `mosaik.SnapshotPolicy`, which documents them.
+
+    Sizes are in bytes, and unset settings keep their defaults. They apply to this node only.
+    """
+
+    enabled: bool | None = None
+    entries: _Positive | None = None
+    size: _Positive | None = None
+    keep: Annotated[int, msgspec.Meta(ge=1, le=100)] | None = None
+    url: str | None = None
+    rate: _Positive | None = None
+
+    def settings(self) -> dict[str, Any]:
+        """Return the settings that are set, by name."""
+        return {
+            name: value for name, value in msgspec.structs.asdict(self).items() if value is not None
+        }
 
 
 class GroupSection(msgspec.Struct, frozen=True, kw_only=True):
@@ -157,12 +185,14 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         network: The `[network]` section.
         storage: The `[storage]` section.
+        snapshots: The `[snapshots]` section.
         group: The `[group]` section.
         consensus: The `[consensus]` section.
     """
 
     network: NetworkSection = NetworkSection()
     storage: StorageSection = StorageSection()
+    snapshots: SnapshotsSection = SnapshotsSection()
     group: GroupSection = GroupSection()
     consensus: ConsensusSection = ConsensusSection()
 
@@ -203,6 +233,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
 _SECTIONS: Final[Mapping[str, type[msgspec.Struct]]] = {
     "network": NetworkSection,
     "storage": StorageSection,
+    "snapshots": SnapshotsSection,
     "group": GroupSection,
     "consensus": ConsensusSection,
 }

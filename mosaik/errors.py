@@ -85,6 +85,7 @@ __all__ = [
     "ProtocolViolation",
     "QueryError",
     "QueryOffline",
+    "ResultUnavailable",
     "SequenceConflict",
     "SessionExpired",
     "SessionFull",
@@ -345,6 +346,18 @@ class SessionExpired(GroupError):
     """The group no longer knows the session. It applies no further commands of that session."""
 
 
+class ResultUnavailable(GroupError):
+    """A session's command was applied, but its cached result could not be restored from a snapshot.
+
+    Attributes:
+        index: The log index at which the command was applied.
+    """
+
+    def __init__(self, message: str, *, index: int) -> None:
+        super().__init__(message)
+        self.index = index
+
+
 class SessionFull(GroupError):
     """The command's sequence number is too far ahead of one that was reserved and never submitted.
 
@@ -369,10 +382,10 @@ class QueryOffline(QueryError):
 
 
 class ApplyError(GroupError):
-    """The state machine raised an exception while it applied a committed command.
+    """The state machine raised an exception while it applied a command or restored a snapshot.
 
     Attributes:
-        index: The log index of the command.
+        index: The log index of the command, or of the snapshot's last entry.
     """
 
     def __init__(self, message: str, *, index: int) -> None:

@@ -390,6 +390,7 @@ class _GroupsNode:
         self.data_dir: Final = network.data_dir
         self.storage_url: Final = network.storage_url
         self.consensus: Final = network.config.consensus.settings()
+        self.snapshots: Final = network.config.snapshots.settings()
         self._discovery = running.discovery
         self.accept: Final = handlers.add
 

@@ -32,8 +32,9 @@ from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
 from mosaik.groups.manager import Groups
 from mosaik.groups.results import AppliedRange, Consistency, Pending
+from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.session import Session
-from mosaik.groups.status import GroupReport, LogReport, MemberReport
+from mosaik.groups.status import GroupReport, LogReport, MemberReport, SnapshotReport
 from mosaik.groups.when import When
 from mosaik.tickets.validator import TicketValidator
 
@@ -60,6 +61,8 @@ __all__ = [
     "Pending",
     "Reluctant",
     "Session",
+    "SnapshotPolicy",
+    "SnapshotReport",
     "StorageStage",
     "TicketValidator",
     "When",

@@ -41,6 +41,11 @@ class HostNode(Protocol):
         """The consensus parameters that the node's configuration sets, by name."""
         ...
 
+    @property
+    def snapshots(self) -> Mapping[str, Any]:
+        """The snapshot settings that the node's configuration sets, by name."""
+        ...
+
     def entry(self) -> SignedPeerEntry:
         """Return this node's own signed entry."""
         ...

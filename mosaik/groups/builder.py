@@ -7,8 +7,8 @@ groups.with_key(key)                 KeyStage
       .join()                        Group
 ```
 
-`with_consensus_config` and `require_ticket` may be called at any stage. The storage comes after the
-state machine because it is typed by the machine's command type.
+`with_consensus_config`, `with_snapshots` and `require_ticket` may be called at any stage. The storage
+comes after the state machine because it is typed by the machine's command type.
 
 Stages are immutable. Every step returns a new stage, so one stage can be the base of several
 groups.
@@ -25,6 +25,7 @@ from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
+from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.machines.machine import StateMachine
 from mosaik.machines.noop import NoOp
 from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip
@@ -47,6 +48,7 @@ class Joiner(Protocol):
         config: GroupConfig,
         machine: StateMachine[C, Q, R],
         storage: StorageChoice,
+        policy: SnapshotPolicy | None = None,
     ) -> Group[C, Q, R]:
         """Return a handle to the group, and start the group if it is not running."""
         ...
@@ -73,6 +75,7 @@ class _Stage:
         self._key = key
         self._consensus = consensus
         self._auth = auth
+        self._policy: SnapshotPolicy | None = None
 
     def with_consensus_config(self, config: ConsensusConfig) -> Self:
         """Set the consensus parameters.
@@ -91,6 +94,25 @@ class _Stage:
             raise ConfigError(f"with_consensus_config takes a ConsensusConfig, not {config!r}")
         stage = copy(self)
         stage._consensus = config
+        return stage
+
+    def with_snapshots(self, policy: SnapshotPolicy | None) -> Self:
+        """Set when this node takes snapshots and prunes its log. Members may use different policies.
+
+        Args:
+            policy: The policy, or None for `SnapshotPolicy.disabled`. It replaces the node's
+                ``[snapshots]`` settings, except that their ``url`` applies if it names no store.
+
+        Returns:
+            A new stage. This stage is unchanged.
+
+        Raises:
+            ConfigError: ``policy`` is neither a `SnapshotPolicy` nor None.
+        """
+        if not isinstance(policy, SnapshotPolicy | None):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
+            raise ConfigError(f"with_snapshots takes a SnapshotPolicy or None, not {policy!r}")
+        stage = copy(self)
+        stage._policy = policy or SnapshotPolicy.disabled()
         return stage
 
     def require_ticket(self, validator: TicketValidator) -> Self:
@@ -148,8 +170,8 @@ class KeyStage(_Stage):
     def with_state_machine(self, machine: StateMachine[C, Q, R]) -> MachineStage[C, Q, R]:
         """Set the state machine that the group replicates.
 
-        The group calls the machine's ``reset()`` when it starts and then replays the log. Each
-        replica needs its own instance.
+        The group calls the machine's ``reset()`` when it starts. It then restores the newest
+        snapshot, if there is one, and replays the log. Each replica needs its own instance.
 
         Args:
             machine: The state machine. Its ``signature()`` is part of the group id.
@@ -163,13 +185,15 @@ class KeyStage(_Stage):
         """
         if not isinstance(machine, StateMachine):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
             raise ConfigError(f"with_state_machine takes a StateMachine, not {machine!r}")
-        for method in ("apply", "apply_batch", "query", "reset"):
+        for method in ("apply", "apply_batch", "query", "reset", "snapshot", "restore"):
             if iscoroutinefunction(getattr(machine, method)):
                 name = f"{type(machine).__name__}.{method}()"
                 raise ConfigError(
                     f"{name} is 'async def', but mosaik calls it synchronously; write 'def'"
                 )
-        return MachineStage(self._joiner, self._key, machine, self._consensus, self._auth)
+        stage = MachineStage(self._joiner, self._key, machine, self._consensus, self._auth)
+        stage._policy = self._policy
+        return stage
 
     def join(self) -> Group[None, None, None]:
         """Join the group with the `NoOp` state machine and the configured storage.
@@ -204,7 +228,7 @@ class _Joinable(_Stage, Generic[C, Q, R]):
         there, as the cause of `GroupTerminated`.
 
         If the group is already running on this node, the call returns another handle to it, and
-        this stage's machine instance is not used.
+        this stage's machine instance and snapshot policy are not used.
 
         Returns:
             The handle. Close it with `Group.close`, or use it in ``async with``.
@@ -228,7 +252,7 @@ class _Joinable(_Stage, Generic[C, Q, R]):
                 require(declared)
             except CodecError as error:
                 raise CodecError(f"the {role} type of {type(machine).__name__}: {error}") from error
-        return self._joiner.join(self._config(machine), machine, self._storage)
+        return self._joiner.join(self._config(machine), machine, self._storage, self._policy)
 
 
 class MachineStage(_Joinable[C, Q, R]):
@@ -262,9 +286,11 @@ class MachineStage(_Joinable[C, Q, R]):
                 lists the missing methods.
         """
         chosen = StorageChoice.checked(storage, allow_volatile=allow_volatile)
-        return StorageStage(
+        stage = StorageStage(
             self._joiner, self._key, self._machine, self._consensus, self._auth, chosen
         )
+        stage._policy = self._policy
+        return stage
 
 
 class StorageStage(_Joinable[C, Q, R]):

@@ -18,10 +18,9 @@ from mosaik.groups.config import GroupConfig
 from mosaik.groups.results import AppliedRange, Consistency, Pending
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.reads import run_query
 from mosaik.groups.runtime.request import VALIDATED_PER_TURN, CommandRequest
 from mosaik.groups.session import Session, open_session, skip_ahead
-from mosaik.groups.status import GroupReport, build_report
+from mosaik.groups.status import GroupReport, SnapshotReport, build_report, snapshot_report
 from mosaik.groups.when import When
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
@@ -313,14 +312,14 @@ class Group(Generic[C, Q, R]):
         Args:
             query: A value of the state machine's query type.
             consistency: ``STRONG`` for a linearizable read (thesis §6.4), or ``WEAK`` for an
-                immediate read of this node's state, which may be stale.
+                immediate read of this node's state, which may be stale. While the machine is being
+                restored from a snapshot, both kinds wait.
 
         Returns:
             The state machine's result.
 
         Raises:
-            QueryOffline: A strong query did not complete within ``query_timeout``. Retrying is
-                safe.
+            QueryOffline: The query did not complete within ``query_timeout``. Retrying is safe.
             ConfigError: ``consistency`` is not a `Consistency` value.
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
@@ -336,10 +335,12 @@ class Group(Generic[C, Q, R]):
             self._driver.reads.submit(query, pending)
             self._driver.wake()
         else:
-            run_query(self._running.machine.query, query, pending)
+            self._driver.reads.submit_weak(query, pending, self._loop.time())
+            if not pending.done():
+                self._driver.wake()  # The turn starts the timer for the query's timeout.
         return pending
 
-    # -- inspection and backup ----------------------------------------------------------------------
+    # -- inspection, snapshots and backup -----------------------------------------------------------
 
     async def inspect(self) -> GroupReport:
         """Return a report of this node's view of the group: leader, members, log and store.
@@ -348,6 +349,28 @@ class Group(Generic[C, Q, R]):
             StorageUnavailable: The store is not open.
         """
         return await build_report(self._running)
+
+    async def snapshot(self) -> SnapshotReport:
+        """Take a snapshot of this node's state now, and prune the log as the policy allows.
+
+        The snapshot includes every command that this node applied before the call. If the newest
+        snapshot already does, it is returned. The log is pruned up to the oldest of the newest
+        ``keep`` snapshots; see `SnapshotPolicy`. Commands and queries continue meanwhile. On a node
+        that has not joined a cluster yet, the call waits until it has.
+
+        Returns:
+            The snapshot, once it is durable and recorded in the log.
+
+        Raises:
+            ConfigError: The machine does not support snapshots, or the node has no snapshot store.
+            SnapshotUnavailable: The machine's ``snapshot()`` raised, or the snapshot store failed.
+            StorageFull: The disk is full.
+            StorageUnavailable: The log's store is not open, or failed meanwhile.
+            GroupTerminated: The group has ended on this node, or this handle is closed.
+        """
+        self._require_open()
+        inventory = self._driver.snapshots.require_inventory()
+        return snapshot_report(await self._driver.snapshots.take(), inventory.archive.store.url)
 
     def stream_backup(self) -> AsyncGenerator[bytes, None]:
         """Return the bytes of a backup as a stream of chunks. See `backup` for content and errors."""

@@ -19,6 +19,7 @@ from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
+from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.ids import Digest
 from mosaik.tickets.validator import TicketValidator, has_same_keys
@@ -77,7 +78,11 @@ class Groups:
         return KeyStage(self, key, configured, self._auth)
 
     def join(
-        self, config: GroupConfig, machine: StateMachine[C, Q, R], storage: StorageChoice
+        self,
+        config: GroupConfig,
+        machine: StateMachine[C, Q, R],
+        storage: StorageChoice,
+        policy: SnapshotPolicy | None = None,
     ) -> Group[C, Q, R]:
         """Return a handle to a group, and start the group if it is not running.
 
@@ -92,6 +97,8 @@ class Groups:
         if self._closed:
             raise ConfigError("the network is closed; join groups while it is open")
         storage = storage.resolve(self._node)
+        configured = SnapshotPolicy(**self._node.snapshots)
+        policy = (policy or configured).with_default_url(configured.url)
         running = self._active.get(config.group_id)
         if running is not None:
             running.release_dropped()
@@ -103,6 +110,7 @@ class Groups:
                 config,
                 machine,
                 storage,
+                policy,
                 self._dial_limits,
                 after,
                 self._on_ended,

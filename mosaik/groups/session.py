@@ -18,6 +18,7 @@ from mosaik.errors import (
     GroupError,
     Offline,
     OutcomeUnknown,
+    ResultUnavailable,
     SequenceConflict,
     SessionExpired,
     SessionFull,
@@ -27,6 +28,7 @@ from mosaik.groups.runtime.session_table import (
     CachedResult,
     ResultDiscarded,
     SequenceReused,
+    UnavailableResult,
     UnknownSession,
 )
 from mosaik.groups.when import When
@@ -150,6 +152,8 @@ class Session(Generic[C, Q, R]):
                 not submitted. With an explicit ``sequence``, this case raises `OutcomeUnknown`.
             SequenceConflict: ``sequence`` was used for another command. This command was not
                 applied.
+            ResultUnavailable: The command was applied, but this node has since restored a snapshot
+                that could not hold the result.
             SessionExpired: The session is closed, or the replicas have discarded it.
             SessionFull: A much lower reserved number is still unused. The command was not
                 submitted.
@@ -266,6 +270,15 @@ class Session(Generic[C, Q, R]):
                 continue
             outcome = applied.result
             if isinstance(outcome, CachedResult):
+                if isinstance(outcome.result, UnavailableResult):
+                    self._unanswered.discard(sequence)
+                    raise ResultUnavailable(
+                        f"command {sequence} of session {self.id} was applied at index "
+                        f"{outcome.applied_at}, but its result could not be restored from a "
+                        "snapshot. Do not repeat the command. Declare the result's classes in the "
+                        "machine's result_type",
+                        index=outcome.applied_at,
+                    )
                 return Applied(outcome.applied_at, outcome.result)
             self._unanswered.discard(sequence)
             if isinstance(outcome, ResultDiscarded):

@@ -8,8 +8,16 @@ from typing import Literal
 import msgspec
 
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.primitives.hard_state import SnapshotRef
 
-__all__ = ["GroupReport", "LogReport", "MemberReport", "build_report"]
+__all__ = [
+    "GroupReport",
+    "LogReport",
+    "MemberReport",
+    "SnapshotReport",
+    "build_report",
+    "snapshot_report",
+]
 
 
 class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,6 +68,24 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
     suspect: tuple[int, int] | None
 
 
+class SnapshotReport(msgspec.Struct, frozen=True, kw_only=True):
+    """A snapshot of this node.
+
+    Attributes:
+        index: The index of the last entry that it includes.
+        term: The term of that entry.
+        size: Its stored size in bytes.
+        name: Its name in the snapshot store.
+        url: The URL of the snapshot store. Empty if the node has none.
+    """
+
+    index: int
+    term: int
+    size: int
+    name: str
+    url: str
+
+
 class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     """This node's view of a group at one moment.
 
@@ -86,6 +112,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         refused: The number of bonds that this node refused or ended, by close reason; see
             `Bonds.refused`.
         log: The log and its store, or None while the store is not open.
+        snapshot: The newest snapshot that the log records, or None.
+        restoring: True while the state machine is being restored from a snapshot.
     """
 
     group: str
@@ -106,6 +134,14 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     bonds: tuple[str, ...]
     refused: Mapping[str, int]
     log: LogReport | None
+    snapshot: SnapshotReport | None = None
+    restoring: bool = False
+
+
+def snapshot_report(snapshot: SnapshotRef, url: str) -> SnapshotReport:
+    """Return the report of a snapshot in the store at ``url``."""
+    term, index, _ = snapshot.last_included
+    return SnapshotReport(index=index, term=term, size=snapshot.size, name=snapshot.name, url=url)
 
 
 async def build_report(running: RunningGroup) -> GroupReport:
@@ -127,6 +163,8 @@ async def build_report(running: RunningGroup) -> GroupReport:
         )
         for member in view.configuration.members
     )
+    inventory = running.driver.snapshots.inventory
+    snapshot_url = inventory.archive.store.url if inventory is not None else ""
     return GroupReport(
         group=running.config.group_id.hex(),
         components=running.config.components,
@@ -146,6 +184,8 @@ async def build_report(running: RunningGroup) -> GroupReport:
         bonds=tuple(sorted(peer.hex() for peer in peers)),
         refused=dict(running.bonds.refused),
         log=log,
+        snapshot=snapshot_report(view.snapshot, snapshot_url) if view.snapshot else None,
+        restoring=running.driver.applier.is_suspended,
     )
 
 

@@ -137,4 +137,12 @@ def _group_fields(group: GroupReport) -> list[tuple[str, object]]:
         ]
         if log.suspect:
             fields.append(("suspect tail", format_suspect(*log.suspect)))
+    if (snapshot := group.snapshot) is None:
+        fields.append(("snapshot", "none"))
+    else:
+        state = ", being restored" if group.restoring else ""
+        fields += [
+            ("snapshot", f"index {snapshot.index}, {snapshot.size:,} bytes{state}"),
+            ("snapshot store", snapshot.url or "none"),
+        ]
     return fields

@@ -11,6 +11,9 @@ slow. Only a single slow call of ``apply`` or ``apply_batch`` cannot be split.
 Entries come from the core's memory, or from the store in reads of `READ_BYTES`. There is no
 read-ahead. The store's thread holds the GIL while it verifies what it has read, and that costs the
 event loop more than the overlap would gain.
+
+The applier also tracks what a snapshot must say about the applied entries. While the machine is being
+restored from a snapshot, the applier is *suspended*.
 """
 
 from __future__ import annotations
@@ -22,12 +25,16 @@ from functools import partial
 from itertools import groupby
 from typing import Any, Final, Protocol
 
+import msgspec
+
+from mosaik.consensus import advance_metadata
 from mosaik.errors import ApplyError, CodecError
 from mosaik.groups.runtime.session_table import (
     SEQUENCE_REUSED,
     CachedResult,
     ResultDiscarded,
     SequenceReused,
+    SessionState,
     SessionTable,
     UnknownSession,
     fingerprint,
@@ -35,6 +42,7 @@ from mosaik.groups.runtime.session_table import (
 from mosaik.machines.machine import ApplyContext, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
+from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SESSION_MARK, SessionOp, unwrap
 
@@ -69,7 +77,10 @@ class EntrySource(Protocol):
     def fetch(
         self, first: int, last: int, limit: int, done: Callable[[list[Entry[Any]]], None]
     ) -> None:
-        """Read up to ``limit`` bytes of entries from the store, and call ``done`` on the event loop."""
+        """Read up to ``limit`` bytes of entries from the store, and call ``done`` on the event loop.
+
+        If the first entry was pruned, ``done`` gets no entries.
+        """
         ...
 
 
@@ -91,7 +102,7 @@ class Applier:
         guard: Callable[[Callable[[], None]], None],
     ) -> None:
         self._machine = machine
-        self._sessions: Final = SessionTable()
+        self.sessions: Final = SessionTable()
         self._group = group
         self._on_applied = on_applied
         self._guard = guard
@@ -111,6 +122,21 @@ class Applier:
         """The index of the last applied entry."""
         self.checksum = 0
         """That entry's chained checksum, which also covers all earlier entries."""
+        self._term = self._time_ms = 0
+        self._metadata = SnapshotMetadata()
+        self.applied_bytes = 0
+        """The total size of the entries that this applier has applied. It never decreases."""
+        self.is_suspended = False
+        """True while the machine's state is incomplete, so that it must not be used."""
+
+    @property
+    def last_id(self) -> LogId:
+        """The last applied entry."""
+        return LogId(self._term, self.applied, self.checksum)
+
+    def metadata(self, cluster_id: bytes) -> SnapshotMetadata:
+        """Return the metadata for a snapshot of the applied state."""
+        return msgspec.structs.replace(self._metadata, cluster_id=cluster_id, time_ms=self._time_ms)
 
     def attach(self, source: EntrySource) -> None:
         """Read entries from ``source`` from now on."""
@@ -128,11 +154,32 @@ class Applier:
         self._reading = False
         self._target = 0
 
+    def suspend(self) -> None:
+        """Apply nothing until `resume` or `restart`."""
+        self._discard_reads()
+        self.is_suspended = True
+
+    def resume(self, snapshot: SnapshotRef, sessions: list[SessionState]) -> None:
+        """Continue after a snapshot, from which the machine has been restored."""
+        self._move_to(snapshot.last_included, snapshot.metadata, sessions)
+        self.is_suspended = False
+
+    def _move_to(
+        self, last: LogId, metadata: SnapshotMetadata, sessions: list[SessionState]
+    ) -> None:
+        self._discard_reads()
+        self._term, self.applied, self.checksum = last
+        self._metadata, self._time_ms = metadata, metadata.time_ms
+        self.sessions.load(sessions)
+
+    def rewind(self) -> None:
+        """Forget the applied entries and the sessions, but do not call the machine."""
+        self._move_to(LogId(), SnapshotMetadata(), [])
+
     def restart(self) -> None:
         """Reset the machine and the session table. Raise `ApplyError` if ``reset()`` raises."""
-        self._discard_reads()
-        self.applied = self.checksum = 0
-        self._sessions.clear()
+        self.rewind()
+        self.is_suspended = False
         try:
             self._machine.reset()
         except Exception as error:  # Application code may raise anything.
@@ -154,7 +201,7 @@ class Applier:
             turn_start: The ``perf_counter`` time at which this turn began, if it has already done other
                 work.
         """
-        if target > self._target:
+        if target > self._target and not self.is_suspended:
             self._target = target
         if self._target > self.applied and not self._scheduled:
             self._guard(partial(self._run, turn_start))
@@ -177,7 +224,7 @@ class Applier:
             results = self._apply(chunk, max(turn_start + SLICE, chunk_start))
             done = chunk[: len(results)]
             self._buffer = chunk[len(results) :] + self._buffer
-            self.applied, self.checksum = done[-1].index, done[-1].checksum
+            self._record(done)
             self._on_applied(done, results)
             now = time.perf_counter()
             if now - chunk_start < _CHUNK_SECONDS / 2:
@@ -188,6 +235,17 @@ class Applier:
                 self._scheduled = True
                 self._loop.call_soon(self._guard, self._run)
                 return
+
+    def _record(self, entries: Sequence[Entry[Any]]) -> None:
+        size = 0
+        for entry in entries:
+            size += len(entry.sealed)
+            if entry.kind is not EntryKind.COMMAND or not self._metadata.first_command:
+                self._metadata = advance_metadata(self._metadata, entry)
+        self.applied_bytes += size
+        last = entries[-1]
+        self.applied, self.checksum = last.index, last.checksum
+        self._term, self._time_ms = last.term, last.time_ms
 
     def _next_chunk(self) -> list[Entry[Any]]:
         source = self._source
@@ -214,7 +272,7 @@ class Applier:
             if generation == self._generation:
                 self._reading = False
                 self._buffer.extend(entries)
-                if not self._scheduled:
+                if entries and not self._scheduled:
                     self._guard(self._run)
 
         self._source.fetch(first, self._target, READ_BYTES, done)
@@ -265,7 +323,7 @@ class Applier:
         self, entry: Entry[Any]
     ) -> CachedResult | ResultDiscarded | UnknownSession | SequenceReused | None:
         """Apply a session entry, unless the session table already has its outcome."""
-        sessions, time_ms = self._sessions, entry.time_ms
+        sessions, time_ms = self.sessions, entry.time_ms
         try:
             header, payload = unwrap(entry.payload)
         except CodecError as error:

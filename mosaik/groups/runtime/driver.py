@@ -12,7 +12,7 @@ The effects of a step are performed in a fixed order:
 1. Replies to proposals, so that a batch's index is known before its entries can be applied.
 2. Messages. The core itself holds back those that must wait for the write.
 3. The write.
-4. Applying committed entries.
+4. Applying committed entries, unless a snapshot must be restored first.
 
 After a failed write, the core is detached and a new one, rebuilt from the store, is attached.
 Pending requests and the applied state survive that, because the outcome of a command is read from
@@ -31,6 +31,7 @@ from mosaik.consensus import (
     Accepted,
     Bonded,
     BootstrapGate,
+    Compact,
     Consensus,
     Done,
     Effects,
@@ -46,6 +47,7 @@ from mosaik.consensus import (
     ReadRequest,
     Received,
     Refused,
+    SnapshotReceived,
     Submit,
     TransferLeadership,
     Unbonded,
@@ -82,9 +84,12 @@ from mosaik.groups.runtime.log.io import AsyncLog, LogIO
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
 from mosaik.groups.runtime.reads import ReadQueue
+from mosaik.groups.runtime.snapshots.manager import SnapshotManager
+from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.state import GroupState, StatePublisher
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.ids import PeerId
 
 __all__ = ["Driver"]
@@ -106,6 +111,7 @@ class Driver:
         machine: The state machine.
         bonds: The connections to the other members.
         state: The observable state, which the driver keeps current.
+        policy: The node's snapshot policy.
         on_storage_error: Called when the store fails.
         on_fatal: Called when the group cannot continue.
         on_left: Called when this replica has been removed at its own request.
@@ -119,6 +125,7 @@ class Driver:
         bonds: Bonds,
         state: GroupState,
         *,
+        policy: SnapshotPolicy,
         on_storage_error: Callable[[StorageError], None],
         on_fatal: Callable[[MosaikError], None],
         on_left: Callable[[], None],
@@ -134,6 +141,9 @@ class Driver:
         self._on_fatal = on_fatal
         self._on_left = on_left
         self.applier = Applier(machine, config.group_id, self.on_applied, self._run_guarded)
+        self.snapshots: Final = SnapshotManager(
+            self._name, policy, machine, self.applier, self, on_fatal
+        )
         self.codec = CommandCodec(machine)
         self.pipeline = ProposalPipeline(self, config.consensus.forward_timeout)
         self._loop = asyncio.get_running_loop()
@@ -152,7 +162,9 @@ class Driver:
         #: Pending transfers and removals. Their outcome is unknown if the core is detached.
         self._pending_changes: set[Pending[Done | Refused]] = set()
         #: The cluster id of the core that was detached last.
-        self._previous_cluster_id = b""
+        self.previous_cluster_id = b""
+        #: The entries up to this index are pruned, or a write that prunes them has been started.
+        self._pruning_index = 0
         self.guard: BootstrapGuard | None = None
         """Decides whether the replica may bootstrap while it has no log."""
         self._gate = BootstrapGate()
@@ -163,8 +175,8 @@ class Driver:
 
     def attach(self, core: Consensus, async_log: AsyncLog) -> None:
         """Start driving ``core`` over an open log."""
-        if self._previous_cluster_id and (
-            self._previous_cluster_id != core.view.cluster_id or not core.view.last_index
+        if self.previous_cluster_id and (
+            self.previous_cluster_id != core.view.cluster_id or not core.view.last_index
         ):
             # Another cluster reuses indices and terms, so its entries cannot be told from this
             # node's commands. A replica with an empty log may still abandon its cluster, even if
@@ -185,8 +197,10 @@ class Driver:
         )
         self._inbox = [Bonded(bond.remote) for bond in self._bonds]
         self.view = core.view
+        self._pruning_index = core.view.pruned_index
         self._core_due = float("-inf")  # Step at once; the step returns the next deadline.
         self.applier.attach(self)
+        self.snapshots.poll()
         self.wake()
 
     def detach(self) -> None:
@@ -194,11 +208,12 @@ class Driver:
         if self._log is not None:
             self._log.detach()
         if self.view is not None:
-            self._previous_cluster_id = self.view.cluster_id
+            self.previous_cluster_id = self.view.cluster_id
         self._core = self._log = self.view = self.repair_fetcher.reader = None
         self._core_due = float("inf")
         self._inbox = []
         self.applier.detach()
+        self.snapshots.detach()
         changes, self._pending_changes = self._pending_changes, set()
         for pending in changes:
             if not pending.done():
@@ -219,6 +234,7 @@ class Driver:
         for pending in changes:
             if not pending.done():
                 pending.set_exception(error())
+        self.snapshots.detach(error)
         self.detach()
         self.applier.stop()
         if self._timer is not None:
@@ -231,6 +247,10 @@ class Driver:
     def _push(self, item: Input) -> None:
         self._inbox.append(item)
         self.wake()
+
+    def submit(self, item: Compact | SnapshotReceived) -> None:
+        """Pass a durable snapshot to the core."""
+        self._push(item)
 
     def wake(self) -> None:
         """Schedule a turn, unless one is scheduled."""
@@ -356,6 +376,7 @@ class Driver:
             before, leadership = leadership, self._leadership()
             if leadership != before and self.pipeline.has_queued:
                 self.wake()
+        self.snapshots.poll()
         apply_at = self.pipeline.apply_from(leadership, now)
         if apply_at > now:
             self._arm(apply_at)
@@ -481,6 +502,7 @@ class Driver:
         if effects.send:
             self._send(effects)
         if effects.write is not None:
+            self._note_pruning(effects.write.batch)
             # Defer the write until the links have flushed, in the next iteration of the loop.
             # Otherwise the writer thread takes the GIL first and delays the messages to the
             # followers.
@@ -515,8 +537,31 @@ class Driver:
     def reset_machine(self) -> None:
         """Reset the state machine, so that the log is applied from its start."""
         self.reads.on_machine_reset()
-        self.applier.restart()
+        self.snapshots.on_machine_reset()
+        if self.snapshots.is_restoring:
+            self.applier.rewind()  # A thread may be using the machine. The next restore resets it.
+        else:
+            self.applier.restart()
         self._publisher.on_machine_reset()
+        self._set_suspended(is_suspended=self.applier.is_suspended)
+        self.reads.on_applied(0)
+
+    def suspend_machine(self) -> None:
+        """Stop applying and querying, because the machine is about to be restored."""
+        self.applier.suspend()
+        self._set_suspended(is_suspended=True)
+
+    def _set_suspended(self, *, is_suspended: bool) -> None:
+        self.reads.is_suspended = is_suspended
+        self._publisher.set_suspended(is_suspended=is_suspended)
+
+    def on_restored(self, snapshot: SnapshotRef) -> None:
+        """Resolve the commands and queries that were waiting for entries that a snapshot replaced."""
+        index = snapshot.last_included.index
+        self.pipeline.on_restored(index)
+        self._publisher.on_applied(index)
+        self._set_suspended(is_suspended=False)
+        self.reads.on_applied(index)
 
     def on_applied(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
         """Resolve the commands and queries that were waiting for these applied entries."""
@@ -524,6 +569,7 @@ class Driver:
         index = entries[-1].index
         self.reads.on_applied(index)
         self._publisher.on_applied(index)
+        self.snapshots.poll()
         if self.pipeline.has_queued:
             self.wake()
 
@@ -541,6 +587,11 @@ class Driver:
             if self.view.is_leader:
                 self._push(TransferLeadership(self._register(lambda result: None)))
 
+    def _note_pruning(self, batch: WriteBatch[Any]) -> None:
+        if batch.reset_to is not None:
+            self._pruning_index = batch.reset_to.index
+        self._pruning_index = max(self._pruning_index, batch.prune_to or 0)
+
     def _fetch(self, log_io: LogIO, fetch: Fetch) -> None:
         def on_entries(entries: list[Entry[Any]]) -> None:
             self._push(Fetched(fetch.first, entries))
@@ -557,12 +608,16 @@ class Driver:
         """Read entries from the store; see `EntrySource`."""
 
         def on_entries(entries: list[Entry[Any]]) -> None:
-            if entries:
+            if entries and entries[0].index == first:
                 done(entries)
+            elif first <= self._pruning_index:
+                done([])  # A snapshot replaces them.
             else:
                 self._on_storage_error(
                     CorruptEntry(first, "the entry is committed but missing from the store")
                 )
 
-        if self._log is not None:
+        if first <= self._pruning_index:
+            done([])
+        elif self._log is not None:
             self._log.read(first, last, limit, on_entries)

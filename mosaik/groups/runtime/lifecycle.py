@@ -10,7 +10,7 @@ A failed write poisons the open store, because the contents of the disk are then
 replica stops leading, voting and acknowledging at once. After the store is reopened, a new core is
 built from what the store holds, never from memory. The state machine keeps its state only if the
 store still holds the last applied entry, as identified by its chained checksum. Otherwise the
-machine is reset and the log is replayed. Bonds stay up throughout.
+machine is reset and the log is replayed, or it is restored from a snapshot. Bonds stay up throughout.
 
 If an acknowledged entry is corrupt, the node first tries to repair it from its peers. If that
 fails, the log is opened without that entry and all later ones. The replica then neither leads nor
@@ -66,9 +66,12 @@ from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
 from mosaik.groups.runtime.log.repair import repair
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
+from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+from mosaik.groups.runtime.snapshots.store_choice import choose_store
 from mosaik.groups.runtime.state import GroupState
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.membership import Role
+from mosaik.storage.snapshots import SnapshotArchive
 
 __all__ = ["ENDED", "MAX_FAILURES", "RunningGroup"]
 
@@ -104,6 +107,7 @@ class RunningGroup:
         config: The group's identity and parameters.
         machine: The state machine.
         storage: Where the log is stored.
+        policy: The snapshot policy.
         dial_limits: The dial limits that all groups of the node share.
         after: The task of an earlier run of this group, which must end before the store is opened.
         on_ended: Called when this run has ended.
@@ -116,6 +120,7 @@ class RunningGroup:
         config: GroupConfig,
         machine: StateMachine[Any, Any, Any],
         storage: StorageChoice,
+        policy: SnapshotPolicy,
         dial_limits: DialLimits,
         after: asyncio.Task[None] | None,
         on_ended: Callable[[RunningGroup], None],
@@ -125,6 +130,9 @@ class RunningGroup:
         self.config = config
         self.machine = machine
         self.storage = storage
+        self.policy = policy
+        #: The snapshots, once the log has been opened. None if the node has no snapshot store.
+        self._archive: SnapshotArchive | None = None
         self.handles = 0
         #: One item per handle that was garbage collected but is still counted. Any thread may append.
         self._dropped: deque[None] = deque()
@@ -158,6 +166,7 @@ class RunningGroup:
             machine,
             self.bonds,
             self.state,
+            policy=policy,
             on_storage_error=self._on_storage_error,
             on_fatal=self._on_fatal,
             on_left=self._on_left,
@@ -263,7 +272,7 @@ class RunningGroup:
             self._corruption,
         )
         try:
-            if opened.checksum_at_applied != self.driver.applier.checksum:
+            if not self._can_keep_machine(opened):
                 self.driver.reset_machine()
             self._volatile = opened.volatile
             parameters = config.consensus.parameters(config.group_id, volatile=opened.volatile)
@@ -274,6 +283,7 @@ class RunningGroup:
             if self._stop.is_set():
                 return
             self._interrupt = self._loop.create_future()
+            self._attach_snapshots(opened)
             self.opened = opened
             self.driver.attach(core, opened)
             self.driver.repair_fetcher.reader = opened.read_for_repair
@@ -289,13 +299,48 @@ class RunningGroup:
                 self.driver.stop(self.terminated)
                 await opened.delete()
                 self._log_deleted = True
+                await self._delete_snapshots()
         finally:
             self.opened = None
             if self.has_ended:
                 self.driver.stop(self.terminated)
             else:
                 self.driver.detach()
-            await opened.close()
+            try:
+                await self.driver.snapshots.wait_idle()
+            finally:
+                await opened.close()
+
+    def _can_keep_machine(self, opened: OpenedLog) -> bool:
+        """Return True if the reopened log continues the applied state, directly or with a snapshot."""
+        applier = self.driver.applier
+        if applier.applied < opened.recovered.last_pruned.index:
+            return self.driver.previous_cluster_id in (b"", opened.recovered.hard_state.cluster_id)
+        return opened.checksum_at_applied == applier.checksum
+
+    def _attach_snapshots(self, opened: OpenedLog) -> None:
+        if self._archive is None:
+            chosen = self.storage.storage
+            store = choose_store(
+                self.policy,
+                log_url=opened.describe().url,
+                volatile=opened.volatile,
+                owner=opened.store if isinstance(chosen, str) else chosen,
+                data_dir=self.node.data_dir,
+            )
+            if store is not None:
+                group, peer = self.config.group_id, self.node.peer
+                self._archive = SnapshotArchive(store, group=group, peer=peer)
+        self.driver.snapshots.attach(self._archive, opened.checksum_at)
+
+    async def _delete_snapshots(self) -> None:
+        """Delete the snapshots of a log that was deleted. In the other order, a crash would lose data."""
+        await self.driver.snapshots.wait_idle()
+        if self._archive is not None:
+            try:
+                await self._archive.retain([])
+            except StorageError as error:
+                log.warning("%s: the snapshots could not be deleted: %s", self.config, error)
 
     @property
     def store(self) -> object | None:
@@ -365,6 +410,9 @@ class RunningGroup:
         if self._announced:
             self.node.remove_group(self.config.group_id)
         await self.mesh.stop("the group was closed", self.terminated)
+        if self._archive is not None and self.policy.store is None:
+            with contextlib.suppress(StorageError):
+                await self._archive.store.close()
         self.state.end(self.terminated)
         self._on_ended(self)
 

@@ -443,6 +443,15 @@ class ProposalPipeline:
         if high < len(entries):
             self._fail_superseded(entries[high].term)
 
+    def on_restored(self, index: int) -> None:
+        """Give up on the commands in flight if a snapshot up to ``index`` skipped one of them.
+
+        A snapshot does not say which commands it includes, or what their results were.
+        """
+        self._progressed = True
+        if self._accepted and self._accepted[0].first + self._accepted[0].applied_count <= index:
+            self.mark_all_unknown("this node installed a snapshot that may include the command")
+
     def _resolve_batches(self, base: int, results: Sequence[Any], low: int, high: int) -> None:
         """Resolve accepted commands. The entries in ``[base + low, base + high)`` have the stream's term."""
         while self._accepted:

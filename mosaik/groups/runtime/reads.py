@@ -84,6 +84,8 @@ class ReadQueue:
         self._scheduled = False
         #: The state machine's applied index.
         self._applied_index = 0
+        self.is_suspended = False
+        """True while the machine is being restored. No query runs meanwhile."""
 
     def due(self, leadership: object) -> float:
         """Return the event loop's time at which the next round with this leader is due."""
@@ -104,6 +106,15 @@ class ReadQueue:
     def submit(self, query: Any, pending: Pending[Any]) -> None:
         """Queue a query for the next round."""
         self._queued.append(_Query(query, pending, self._evaluate))
+
+    def submit_weak(self, query: Any, pending: Pending[Any], now: float) -> None:
+        """Run a query at once, or when the machine has been restored."""
+        if not self.is_suspended:
+            run_query(self._evaluate, query, pending)
+            return
+        batch = _Batch([_Query(query, pending, self._evaluate)], now + self._timeout)
+        batch.index = 0
+        self._batches.append(batch)
 
     def catch_up(self, pending: Pending[None]) -> None:
         """Queue a barrier: resolve ``pending`` once this node has applied all earlier commits."""
@@ -165,6 +176,8 @@ class ReadQueue:
 
     def _run_ready(self) -> None:
         """Run the ready queries until this turn's time slice is used up, but at least one."""
+        if self.is_suspended:
+            return
         until = time.perf_counter() + SLICE
         for batch in self._batches:
             if batch.index is None or batch.index > self._applied_index:
@@ -191,7 +204,8 @@ class ReadQueue:
         """Fail the queries whose timeout has expired."""
         while self._batches and self._batches[0].deadline <= now:
             batch = self._batches.popleft()
-            cause = f" ({batch.refusal})" if batch.refusal else ""
+            reason = "a snapshot is being restored" if self.is_suspended else batch.refusal
+            cause = f" ({reason})" if reason else ""
             self._fail(batch, f"timed out after {self._timeout:g} s{cause}")
 
     def _fail(self, batch: _Batch, reason: str) -> None:

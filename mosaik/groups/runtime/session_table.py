@@ -25,6 +25,7 @@ retry would then return different results on different replicas.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from copy import deepcopy
 from typing import Any, Final, NamedTuple
 
@@ -40,7 +41,9 @@ __all__ = [
     "CachedResult",
     "ResultDiscarded",
     "SequenceReused",
+    "SessionState",
     "SessionTable",
+    "UnavailableResult",
     "UnknownSession",
     "fingerprint",
 ]
@@ -65,6 +68,25 @@ class CachedResult(NamedTuple):
     applied_at: int
     result: Any
     command: bytes = b""
+
+
+class UnavailableResult(NamedTuple):
+    """The stand-in for a cached result that could not be restored from a snapshot.
+
+    Attributes:
+        encoded: The result as the snapshot held it. Another replica may be able to decode it.
+    """
+
+    encoded: bytes
+
+
+class SessionState(NamedTuple):
+    """One session as a snapshot holds it, with its cached results by sequence number."""
+
+    session: int
+    last_used: int
+    first_unanswered: int
+    results: dict[int, CachedResult]
 
 
 class ResultDiscarded(NamedTuple):
@@ -131,6 +153,20 @@ class SessionTable:
     def clear(self) -> None:
         """Remove all sessions, when the state machine is reset."""
         self._sessions = {}
+
+    def export(self) -> list[SessionState]:
+        """Return a copy of the sessions, from the least to the most recently used."""
+        return [
+            SessionState(session, state.last_used, state.first_unanswered, state.results.copy())
+            for session, state in self._sessions.items()
+        ]
+
+    def load(self, sessions: Iterable[SessionState]) -> None:
+        """Replace the sessions with those that `export` returned."""
+        self.clear()
+        for session, last_used, first_unanswered, results in sessions:
+            state = self._sessions[session] = _Session(last_used)
+            state.first_unanswered, state.results = first_unanswered, results
 
     def open(self, session: int, time_ms: int) -> None:
         """Open a session. Opening it again, as a retry does, keeps its state."""

@@ -84,7 +84,7 @@ _LEVELS: Final = {
 class StatePublisher:
     """The writer of a `GroupState`. It also logs the core's events."""
 
-    __slots__ = ("_catch_up_index", "_leader", "_name", "_state")
+    __slots__ = ("_catch_up_index", "_is_suspended", "_leader", "_name", "_state")
 
     def __init__(self, name: str, state: GroupState) -> None:
         self._name = name
@@ -92,6 +92,7 @@ class StatePublisher:
         self._leader: Replica | None = None
         #: The node is online once it has applied this index. 0 while it has no usable leader.
         self._catch_up_index = 0
+        self._is_suspended = False
 
     def publish(self, view: View, *, writable: bool = True) -> None:
         """Update the state after a step of the core. The node is offline unless its store is ``writable``."""
@@ -122,8 +123,14 @@ class StatePublisher:
         self._state.commit_index = self._catch_up_index = 0
         self.on_applied(0)
 
+    def set_suspended(self, *, is_suspended: bool) -> None:
+        """Report the node as offline while its machine is being restored."""
+        self._is_suspended = is_suspended
+        self._update_online()
+
     def _update_online(self) -> None:
-        self._state.online.set(0 < self._catch_up_index <= self._state.applied.value)
+        is_caught_up = 0 < self._catch_up_index <= self._state.applied.value
+        self._state.online.set(is_caught_up and not self._is_suspended)
 
     def on_detached(self) -> None:
         """Report the node as offline and leaderless while its store is being reopened."""

@@ -60,6 +60,7 @@ class Cluster:
         nodes: The number of nodes.
         storage: A backend name or URL. `{node}` in a URL is replaced with the node's name.
         consensus: `ConsensusConfig` options. `bootstrap_expect` defaults to the number of nodes.
+        snapshots: `SnapshotPolicy` options, as in the `[snapshots]` section.
         machine: The state machine's class or factory, as `package.module:name`. The default is a
             `Map` of strings.
         result_type: The type that results are converted to, such as `Balance | None`. By default
@@ -93,6 +94,7 @@ class Cluster:
         nodes: int = 3,
         storage: str = "sqlite",
         consensus: Mapping[str, Any] | None = None,
+        snapshots: Mapping[str, Any] | None = None,
         machine: str | None = None,
         result_type: Any = Any,
         network: str = "mosaik-cluster",
@@ -132,6 +134,7 @@ class Cluster:
         shared: dict[str, Any] = {
             "group": {"key_file": "group.key"} | ({"machine": machine} if machine else {}),
             "consensus": self.settings,
+            **({"snapshots": dict(snapshots)} if snapshots else {}),
         }
         environ = {"PYTHONPATH": _python_path(path)} if path else {}
         if instrumented:

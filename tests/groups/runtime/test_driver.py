@@ -19,6 +19,7 @@ from mosaik.consensus import (
     View,
 )
 from mosaik.errors import ClusterLost, MosaikError, Offline, QueryOffline
+from mosaik.groups import SnapshotPolicy
 from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.driver import Driver
@@ -83,6 +84,7 @@ class DriverHarness:
             machine,
             BondTable(),
             GroupState(),
+            policy=SnapshotPolicy(),
             on_storage_error=self.failed.append,
             on_fatal=self.failed.append,
             on_left=lambda: None,

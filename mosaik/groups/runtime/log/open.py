@@ -11,6 +11,7 @@ from mosaik.consensus import RecoveredState
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
+    SnapshotUnavailable,
     StorageClosed,
     StorageError,
     StoragePoisoned,
@@ -60,13 +61,26 @@ def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
 
     Raises:
         CorruptEntry: A configuration entry that the hard state refers to is missing or corrupt.
+        SnapshotUnavailable: The log is pruned, but records no snapshot of the pruned entries.
     """
-    hard = log.hard_state
+    hard, snapshot, pruned = log.hard_state, log.snapshot, log.last_pruned.index
+    covered = snapshot.last_included.index if snapshot is not None else 0
+    if pruned > covered:
+        raise SnapshotUnavailable(
+            f"the log is pruned up to index {pruned}, but records no snapshot of those entries; "
+            "restore a backup, or run `mosaik log reset` to rejoin as a new member"
+        )
+    in_snapshot = dict(snapshot.metadata.configs) if snapshot is not None else {}
     configurations: list[tuple[int, Any]] = []
     suspect = log.suspect
     for index in hard.configs:
         if suspect is not None and index in suspect:
             continue  # It takes effect again when a leader resends it.
+        if index in in_snapshot:
+            configurations.append((index, in_snapshot[index]))
+            continue
+        if index <= pruned and covered > log.last_id.index:
+            continue  # The snapshot covers a corrupt tail and has two newer configurations.
         entry = log.get(index)
         if entry is None:
             raise CorruptEntry(
@@ -83,7 +97,16 @@ def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
         recent_entries=_newest(log),
         suspect=suspect.end if suspect is not None else 0,
         suspect_term=log.suspect_term,
+        snapshot=snapshot,
     )
+
+
+def _checksum_at(log: GroupLog[Any], index: int) -> int:
+    """Return the chained checksum of an entry or of the last pruned one, or 0 if it is unknown."""
+    if index == log.last_pruned.index:
+        return log.last_pruned.checksum
+    entry = log.get(index) if index else None
+    return entry.checksum if entry else 0
 
 
 def _newest(log: GroupLog[Any]) -> list[Entry[Any]]:
@@ -179,6 +202,10 @@ class OpenedLog:
     async def call(self, work: Callable[[], T]) -> T:
         """Run a blocking function on the writer thread, after all earlier operations."""
         return await self._writer.call(work)
+
+    async def checksum_at(self, index: int) -> int:
+        """Return the chained checksum of the entry at ``index``, or 0 if the log does not have it."""
+        return await self._writer.call(partial(_checksum_at, self._log, index))
 
     async def delete(self) -> None:
         """Delete the log permanently."""
@@ -324,9 +351,8 @@ async def open_log(
             log = supplied_log
         if check is not None:
             check.accept(log)
-        entry = log.get(applied) if applied else None
-        recovered = recover(log, node.peer)
-        return OpenedLog(writer, log, identity, recovered, entry.checksum if entry else 0, check)
+        checksum = _checksum_at(log, applied)
+        return OpenedLog(writer, log, identity, recover(log, node.peer), checksum, check)
 
     def work() -> OpenedLog:
         _require_durability(choice, node, writer.store)

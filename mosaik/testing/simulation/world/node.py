@@ -86,6 +86,7 @@ class _SimHost:
         self.data_dir: Final[Path | None] = None
         self.storage_url: Final[str | None] = None
         self.consensus: Final[dict[str, Any]] = {}
+        self.snapshots: Final[dict[str, Any]] = {}
         self._handlers: Final[dict[str, Callable[[Link], Any]]] = {}
         self._transport = transport
         self._discovery = discovery

@@ -1,0 +1,271 @@
+"""The contents of a snapshot, and the threads on which they are encoded and restored.
+
+A snapshot is a series of chunks:
+
+1. The version of this layout.
+2. Chunks of sessions, from the least to the most recently used. An empty one ends them.
+3. The chunks of the state machine, unchanged.
+
+A thread that runs the machine's code cannot be stopped. A cancelled job therefore waits for it, so
+that the machine is idle when the job has ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing, contextmanager
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+from mosaik._util.threads import run_in_thread, run_to_completion
+from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
+from mosaik.groups.runtime.session_table import CachedResult, SessionState
+from mosaik.groups.runtime.snapshots.cached_results import ResultCodec
+from mosaik.machines.machine import StateMachine
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.storage.snapshots import SnapshotArchive
+
+__all__ = ["Capture", "Restored", "restore"]
+
+AnyMachine = StateMachine[Any, Any, Any]
+
+_VERSION: Final = 1
+#: The bytes of chunks, or the number of them, that pass between a thread and the loop at once.
+_BATCH_BYTES: Final = 256 * 1024
+_BATCH_CHUNKS: Final = 1024
+#: A snapshot up to this size is read before `restore` is called. A larger one is streamed to it.
+_READ_AHEAD: Final = 4 * 1024 * 1024
+#: The approximate bytes that a session or a result adds to a chunk, besides the result itself.
+_ROW_BYTES: Final = 32
+
+
+class _Row(NamedTuple):
+    """A session with some of its results. A session with many results spans several rows."""
+
+    session: int
+    last_used: int
+    first_unanswered: int
+    #: Each result's sequence number, log index, command fingerprint and encoded value.
+    results: list[tuple[int, int, bytes, bytes]]
+
+
+_version_codec: Final[Codec[int]] = Codec(int)
+_rows_codec: Final[Codec[list[_Row]]] = Codec(list[_Row], limit=sys.maxsize)
+
+
+def _result_codec(machine: AnyMachine) -> ResultCodec:
+    return ResultCodec((machine.command_type, machine.query_type, machine.result_type))
+
+
+@contextmanager
+def _translate(error_for: Callable[[str], Exception]) -> Generator[None]:
+    """Replace whatever the machine raises, which may even be `pytest.fail`, with a typed error."""
+    try:
+        yield
+    except (KeyboardInterrupt, SystemExit):
+        raise
+    except BaseException as error:
+        raise error_for(f"{type(error).__name__}: {error}") from error
+
+
+class Capture:
+    """The state of a replica at one log index. Create it on the event loop, between two commands.
+
+    Attributes:
+        size: The bytes that `chunks` has yielded.
+        unavailable: The class name of a cached result that could not be encoded, if there was one.
+
+    Raises:
+        SnapshotUnavailable: The machine's ``snapshot()`` raised.
+    """
+
+    def __init__(self, machine: AnyMachine, sessions: list[SessionState]) -> None:
+        self._machine = machine
+        self._sessions = sessions
+        self.size = 0
+        self.unavailable = ""
+        with _translate(self._error):
+            self._rest = iter(machine.snapshot())
+            self._first = list(islice(self._rest, 1))
+
+    def _error(self, what: str) -> SnapshotUnavailable:
+        return SnapshotUnavailable(f"{type(self._machine).__name__}.snapshot() raised {what}")
+
+    async def chunks(self) -> AsyncGenerator[bytes, None]:
+        """Yield the snapshot's chunks, which are encoded on a worker thread."""
+        chunks = self._encode()
+        while batch := await run_to_completion(run_in_thread(lambda: self._next_batch(chunks))):
+            for chunk in batch:
+                yield chunk
+
+    def close(self) -> None:
+        """Let an unfinished ``snapshot()`` release what it holds."""
+        with _translate(self._error):
+            getattr(self._rest, "close", lambda: None)()
+
+    def _next_batch(self, chunks: Iterator[bytes]) -> list[bytes]:
+        batch: list[bytes] = []
+        limit = self.size + _BATCH_BYTES
+        with _translate(self._error):
+            for chunk in islice(chunks, _BATCH_CHUNKS):
+                batch.append(chunk)
+                self.size += len(chunk)
+                if self.size >= limit:
+                    break
+        return batch
+
+    def _encode(self) -> Iterator[bytes]:
+        yield _version_codec.encode(_VERSION)
+        if self._sessions:
+            yield from map(_rows_codec.encode, self._rows())
+        yield _rows_codec.encode([])
+        yield from self._first
+        yield from self._rest
+
+    def _rows(self) -> Iterator[list[_Row]]:
+        codec = _result_codec(self._machine)
+        rows: list[_Row] = []
+        size = 0
+        for session, last_used, first_unanswered, results in self._sessions:
+            if size >= _BATCH_BYTES:
+                yield rows
+                rows, size = [], 0
+            rows.append(_Row(session, last_used, first_unanswered, []))
+            size += _ROW_BYTES
+            for sequence, cached in results.items():
+                if size >= _BATCH_BYTES:
+                    yield rows
+                    rows, size = [_Row(session, last_used, first_unanswered, [])], 0
+                encoded = codec.encode(cached.result)
+                if not encoded:
+                    self.unavailable = type(cached.result).__name__
+                rows[-1].results.append((sequence, cached.applied_at, cached.command, encoded))
+                size += _ROW_BYTES + len(encoded)
+        yield rows
+
+
+class Restored(NamedTuple):
+    """The sessions of a restored snapshot, and its size in bytes before compression."""
+
+    sessions: list[SessionState]
+    size: int
+
+
+class _Feed:
+    """The chunks of a snapshot, read on the event loop for a worker thread.
+
+    Attributes:
+        error: Why the chunks ended early, if they did.
+    """
+
+    def __init__(self, source: AsyncGenerator[bytes, None]) -> None:
+        self._source = source
+        self._loop = asyncio.get_running_loop()
+        self._ready: deque[bytes] = deque()
+        self.is_complete = False
+        self.size = 0
+        self.error: Exception | None = None
+
+    async def read(self, amount: int) -> None:
+        """Read about ``amount`` more bytes."""
+        try:
+            async for chunk in self._source:
+                self._ready.append(chunk)
+                self.size += len(chunk)
+                amount -= len(chunk) + _ROW_BYTES
+                if amount <= 0:
+                    return
+            self.is_complete = True
+        except Exception as error:  # noqa: BLE001 - `restore` raises it
+            self.error = error
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self
+
+    def __next__(self) -> bytes:
+        if not (self._ready or self.is_complete or self.error):
+            asyncio.run_coroutine_threadsafe(self.read(_BATCH_BYTES), self._loop).result()
+        if self.error is not None:
+            raise self.error
+        if not self._ready:
+            raise StopIteration
+        return self._ready.popleft()
+
+
+async def restore(machine: AnyMachine, archive: SnapshotArchive, snapshot: SnapshotRef) -> Restored:
+    """Restore a machine from a verified snapshot. After an error, its state is undefined.
+
+    Raises:
+        InvalidSnapshot: The snapshot is in a newer layout, or has changed since it was verified.
+        SnapshotUnavailable: The snapshot cannot be read.
+        ApplyError: The machine's ``restore()`` raised.
+    """
+
+    def machine_error(what: str) -> ApplyError:
+        return ApplyError(
+            f"{type(machine).__name__}.restore() raised {what}, for the snapshot {snapshot.name}. "
+            "Fix restore() and restart the node. The log and the snapshots are intact.",
+            index=snapshot.last_included.index,
+        )
+
+    def work() -> list[SessionState]:
+        try:
+            sessions = _decode_sessions(machine, feed)
+        except CodecError as error:
+            message = f"snapshot {snapshot.name} cannot be restored: {error}"
+            raise InvalidSnapshot(message, url=archive.store.url) from error
+        with _translate(machine_error):
+            machine.restore(feed)
+        return sessions
+
+    async with aclosing(archive.read(snapshot)) as source:
+        feed = _Feed(source)
+        await feed.read(_READ_AHEAD)
+        try:
+            sessions = await _run_with_feed(work, feed)
+        except ApplyError:
+            if feed.error is None:
+                raise
+            raise feed.error from None
+    if feed.error is not None:  # The machine caught it.
+        raise feed.error
+    return Restored(sessions, feed.size)
+
+
+async def _run_with_feed(work: Callable[[], list[SessionState]], feed: _Feed) -> list[SessionState]:
+    if feed.is_complete or feed.error is not None:
+        return await run_to_completion(run_in_thread(work))
+    # This thread waits for reads that run in the shared pool. If it ran there too, a few groups
+    # that restore at once would occupy the whole pool and deadlock.
+    executor = ThreadPoolExecutor(1, "mosaik restore")
+    running = asyncio.get_running_loop().run_in_executor(executor, work)
+    executor.shutdown(wait=False)
+    try:
+        await asyncio.wait([running])
+    except asyncio.CancelledError:
+        feed.error = SnapshotUnavailable("the restore was cancelled")
+        await run_to_completion(asyncio.gather(running, return_exceptions=True))
+        raise
+    return running.result()
+
+
+def _decode_sessions(machine: AnyMachine, chunks: Iterable[bytes]) -> list[SessionState]:
+    remaining = iter(chunks)
+    version = _version_codec.decode(next(remaining, b""))
+    if version != _VERSION:
+        raise CodecError(f"its layout has version {version}, not {_VERSION}; upgrade mosaik")
+    sessions: list[SessionState] = []
+    codec: ResultCodec | None = None
+    while rows := _rows_codec.decode(next(remaining, b"")):
+        codec = codec or _result_codec(machine)
+        for row in rows:
+            if not sessions or sessions[-1].session != row.session:
+                sessions.append(SessionState(row.session, row.last_used, row.first_unanswered, {}))
+            for sequence, index, command, encoded in row.results:
+                sessions[-1].results[sequence] = CachedResult(index, codec.decode(encoded), command)
+    return sessions

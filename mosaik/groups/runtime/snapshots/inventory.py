@@ -1,0 +1,213 @@
+"""The snapshots of one open log: which are valid, which may be deleted, and how far to prune.
+
+Theory of operation
+-------------------
+A snapshot is first durable in the snapshot store, then *pending* while the core records it in the
+log, and then *recorded*. Only the log's durable record says which snapshot a restart needs. So a file
+is deleted only when it is neither recorded nor pending, and nothing is deleted while a file is being
+written. After a crash or a failed write, the record is read again and the rest are leftovers.
+
+The log is pruned up to the oldest of the newest ``keep`` snapshots. Every kept snapshot can therefore
+be restored and continued from the log. A member that is catching up holds pruning back, so that it
+does not need a second snapshot after the first. That hold ends at `MIN_HELD_BYTES` or more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Final
+
+from mosaik.errors import CorruptEntry
+from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.storage.snapshots import SnapshotArchive
+
+__all__ = ["MIN_HELD_BYTES", "Inventory", "index_of"]
+
+#: The bytes of log that are retained for a member that is catching up. The limit is higher if
+#: `_HELD_INTERVALS` intervals between snapshots take more.
+MIN_HELD_BYTES: Final = 64 * 1024 * 1024
+_HELD_INTERVALS: Final = 4
+
+
+def index_of(snapshot: SnapshotRef | None) -> int:
+    """Return the index of a snapshot's last entry, or 0 for None."""
+    return snapshot.last_included.index if snapshot is not None else 0
+
+
+class Inventory:
+    """The snapshots of one open log.
+
+    Args:
+        archive: The files.
+        policy: The node's policy.
+        checksum_at: Returns the checksum of the log's entry at an index, or 0 if it has none.
+        on_changed: Called when more may be pruned or deleted.
+
+    Attributes:
+        recorded: The snapshot that the log durably records.
+        pruned_index: The index up to which the log is durably pruned.
+        valid: The snapshots from which the log continues and that are not known to be corrupt,
+            oldest first.
+        has_garbage: True if `delete_unused` may find something to delete.
+    """
+
+    def __init__(
+        self,
+        archive: SnapshotArchive,
+        policy: SnapshotPolicy,
+        checksum_at: Callable[[int], Awaitable[int]],
+        on_changed: Callable[[], None],
+    ) -> None:
+        self.archive: Final = archive
+        self._policy = policy
+        self._checksum_at = checksum_at
+        self._on_changed = on_changed
+        self.recorded: SnapshotRef | None = None
+        self.pruned_index = 0
+        self.valid: list[SnapshotRef] = []
+        self.has_garbage = False
+        self._pending: list[SnapshotRef] = []
+        self._pinned: list[SnapshotRef] = []
+        #: Files of other clusters, which are spared until this log records a snapshot.
+        self._foreign: list[SnapshotRef] = []
+        self._writers = 0
+        self._deleting = asyncio.Lock()
+        #: The index of each snapshot in the unpruned log, and the bytes applied up to it.
+        self._marks: deque[tuple[int, int]] = deque()
+
+    @property
+    def is_recorded_invalid(self) -> bool:
+        """True if the recorded snapshot is corrupt or missing, so that a new one should replace it."""
+        return self.recorded is not None and self.recorded not in self.valid
+
+    def is_pending(self, snapshot: SnapshotRef) -> bool:
+        """Return True if the core may still record this snapshot."""
+        return snapshot in self._pending
+
+    def update(self, recorded: SnapshotRef | None, pruned_index: int) -> None:
+        """Take note of the log's durable state."""
+        if recorded is None:  # The log is new or was erased.
+            self.valid = []
+            self._marks.clear()
+        elif recorded != self.recorded:
+            self._add_valid(recorded)
+        self.recorded, self.pruned_index = recorded, pruned_index
+        self._pending = [each for each in self._pending if self._may_be_recorded(each)]
+        self.valid = [each for each in self.valid if index_of(each) >= pruned_index]
+        while self._marks and self._marks[0][0] <= pruned_index:
+            self._marks.popleft()
+        self.has_garbage = True
+
+    def _may_be_recorded(self, snapshot: SnapshotRef) -> bool:
+        recorded = self.recorded
+        return recorded is None or (
+            snapshot != recorded and index_of(snapshot) >= index_of(recorded)
+        )
+
+    def _add_valid(self, snapshot: SnapshotRef) -> None:
+        others = [each for each in self.valid if index_of(each) != index_of(snapshot)]
+        self.valid = sorted([*others, snapshot], key=index_of)
+
+    def add_pending(self, snapshot: SnapshotRef) -> None:
+        """Protect a new file until the log has recorded it or a newer one. Call it within `writing`."""
+        if snapshot == self.recorded:  # The file replaced a corrupt one of the same name.
+            self._add_valid(snapshot)
+        elif self._may_be_recorded(snapshot):
+            self._pending.append(snapshot)
+
+    def mark(self, index: int, applied_bytes: int) -> None:
+        """Note how many bytes had been applied when the snapshot at ``index`` was taken."""
+        self._marks.append((index, applied_bytes))
+
+    def discard(self, snapshot: SnapshotRef) -> None:
+        """Stop relying on a snapshot that is corrupt or missing."""
+        self.valid = [each for each in self.valid if each != snapshot]
+
+    @contextmanager
+    def pin(self, snapshot: SnapshotRef) -> Generator[None]:
+        """Keep the file of a `valid` snapshot and, within the limit, the entries that follow it."""
+        self._pinned.append(snapshot)
+        try:
+            yield
+        finally:
+            self._pinned.remove(snapshot)
+            self.has_garbage = self.has_garbage or snapshot != self.recorded
+            self._on_changed()
+
+    @asynccontextmanager
+    async def writing(self) -> AsyncGenerator[None, None]:
+        """Delete nothing while a file is written."""
+        async with self._deleting:
+            self._writers += 1
+        try:
+            yield
+        finally:
+            self._writers -= 1
+            self._on_changed()
+
+    async def scan(self, cluster_id: bytes) -> None:
+        """Read the store, and add the older snapshots from which the log continues to `valid`."""
+        found = await self.archive.list()
+        self._foreign = [each for each in found if each.metadata.cluster_id != cluster_id]
+        for snapshot in found:
+            is_continued = await self._is_continued(snapshot)
+            if is_continued and index_of(snapshot) not in map(index_of, self.valid):
+                self._add_valid(snapshot)
+        self.has_garbage = True
+
+    async def _is_continued(self, snapshot: SnapshotRef) -> bool:
+        """Return True if the snapshot is of this log's committed entries and the rest is unpruned."""
+        recorded, (_, index, checksum) = self.recorded, snapshot.last_included
+        if recorded is None or snapshot.metadata.cluster_id != recorded.metadata.cluster_id:
+            return False
+        with suppress(CorruptEntry):
+            is_in_log = index <= index_of(recorded) and await self._checksum_at(index) == checksum
+            return is_in_log and index >= self.pruned_index
+        return False
+
+    def prune_target(self, new: SnapshotRef) -> int:
+        """Return the index up to which the log may be pruned once ``new`` is recorded."""
+        indices = sorted({*map(index_of, self.valid), index_of(new)})
+        keep = self._policy.keep
+        return indices[-keep] if len(indices) >= keep else 0
+
+    def prunable(self, target: int, retain_index: int, applied_bytes: int, state_size: int) -> int:
+        """Return how much of ``target`` may be pruned now, given the members that are catching up.
+
+        Args:
+            target: The result of `prune_target`.
+            retain_index: The lowest index that a connected member needs, or 0.
+            applied_bytes: The bytes applied so far, as for `mark`.
+            state_size: The size of the newest snapshot before compression.
+        """
+        held = min([retain_index - 1 if retain_index else target, *map(index_of, self._pinned)])
+        if held >= target:
+            return target
+        limit = max(MIN_HELD_BYTES, _HELD_INTERVALS * max(self._policy.size, state_size))
+        expired = [index for index, at in self._marks if applied_bytes - at > limit]
+        return min(target, max([held, *expired]))
+
+    @property
+    def can_delete(self) -> bool:
+        """True if `delete_unused` has work and no file is being written."""
+        return self.has_garbage and not self._writers
+
+    async def delete_unused(self, retain_index: int) -> None:
+        """Delete the files that nothing needs, unless a file is being written."""
+        async with self._deleting:
+            if not self.can_delete:
+                return
+            self.has_garbage = False
+            newest = self.valid[-self._policy.keep :]
+            # A member that was offered a snapshot needs it, even between two attempts to download it.
+            self.valid = [
+                each
+                for each in self.valid
+                if each in newest or each in self._pinned or index_of(each) + 1 == retain_index
+            ]
+            spared = self._foreign if self.recorded is None else [self.recorded]
+            await self.archive.retain([*spared, *self.valid, *self._pending, *self._pinned])

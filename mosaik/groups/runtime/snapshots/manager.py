@@ -1,0 +1,551 @@
+"""The snapshot manager: it takes and restores snapshots, and has the log pruned.
+
+Theory of operation
+-------------------
+The driver calls `SnapshotManager.poll` after every step and every applied chunk. It starts at most one
+job at a time:
+
+* **Restoring** comes first and cancels any other job. The applier and all queries are suspended until
+  the machine is whole again. The recorded snapshot is tried first, then older ones from which the log
+  continues, then the whole log if nothing is pruned, and last a peer.
+* **Taking** captures the state between two commands, writes it while further commands are applied,
+  and only then asks the core to record it and prune the log.
+* **Cleaning** deletes the files that the `Inventory` no longer needs.
+
+Jobs belong to one open log. When the log is closed, they are cancelled and awaited. A restore that
+was cancelled leaves the applier suspended, so the next open log starts with another restore.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine
+from contextlib import aclosing, closing, suppress
+from typing import Any, Final, Protocol
+
+from mosaik.consensus import Compact, SnapshotReceived, View
+from mosaik.errors import (
+    ConfigError,
+    InternalError,
+    InvalidSnapshot,
+    MosaikError,
+    SnapshotUnavailable,
+    StorageError,
+    StorageUnavailable,
+)
+from mosaik.groups.runtime.apply import Applier
+from mosaik.groups.runtime.snapshots import contents
+from mosaik.groups.runtime.snapshots.inventory import Inventory, index_of
+from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+from mosaik.groups.runtime.snapshots.store_choice import NO_STORE
+from mosaik.machines.machine import StateMachine
+from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.storage.snapshots import SnapshotArchive
+
+__all__ = ["SnapshotHost", "SnapshotManager"]
+
+log = logging.getLogger("mosaik.groups")
+
+#: Seconds before a failed job is retried. The delay doubles up to the maximum.
+_MIN_BACKOFF: Final = 1.0
+_MAX_BACKOFF: Final = 60.0
+#: Seconds to wait for the log to record a snapshot.
+_RECORD_TIMEOUT: Final = 30.0
+
+
+class SnapshotHost(Protocol):
+    """The manager's access to the driver."""
+
+    view: View | None
+
+    def submit(self, item: Compact | SnapshotReceived) -> None:
+        """Pass an input to the core."""
+        ...
+
+    def wake(self) -> None:
+        """Schedule a turn, which calls `SnapshotManager.poll`."""
+        ...
+
+    def suspend_machine(self) -> None:
+        """Stop applying and querying, because the machine is about to be restored."""
+        ...
+
+    def on_restored(self, snapshot: SnapshotRef) -> None:
+        """Resume applying and querying after the snapshot's last entry."""
+        ...
+
+    def reset_machine(self) -> None:
+        """Reset the machine, and resume applying from the start of the log."""
+        ...
+
+
+class SnapshotManager:
+    """The snapshots of one group on this node.
+
+    Args:
+        name: The group's name, for log messages.
+        policy: The node's policy.
+        machine: The state machine.
+        applier: The applier of that machine.
+        host: The driver.
+        on_fatal: Called when the group cannot continue.
+
+    Attributes:
+        inventory: The local snapshots. None while the log is closed, or if there is no snapshot store.
+        fetch_from_peer: Called when the log is pruned and no local snapshot is valid, with the
+            snapshot that the log records. It passes a snapshot that is at least as new to `receive`,
+            or raises a `MosaikError` that ends the group. It is cancelled when the log records
+            another snapshot.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        policy: SnapshotPolicy,
+        machine: StateMachine[Any, Any, Any],
+        applier: Applier,
+        host: SnapshotHost,
+        on_fatal: Callable[[MosaikError], None],
+    ) -> None:
+        self._name = name
+        self.policy: Final = policy
+        self._machine = machine
+        self._applier = applier
+        self._host = host
+        self._on_fatal = on_fatal
+        self._loop = asyncio.get_running_loop()
+        self.inventory: Inventory | None = None
+        self.fetch_from_peer: Callable[[SnapshotRef], Awaitable[object]] | None = None
+        self._job: asyncio.Task[None] | None = None
+        self._is_cancelled = False
+        self.is_restoring = False
+        """True while a job may be calling the machine's ``restore()``."""
+        #: Set when the log records another snapshot or is pruned.
+        self._recorded = asyncio.Event()
+        self._needs_scan = False
+        #: The callers of `take` that wait for the next snapshot, and for the one being taken.
+        self._requests: list[asyncio.Future[SnapshotRef]] = []
+        self._serving: list[asyncio.Future[SnapshotRef]] = []
+        #: The applied index and bytes at the last snapshot, and its size before compression.
+        self._last_index = self._last_bytes = self._last_size = 0
+        #: The index up to which to prune once no member holds pruning back, or 0.
+        self._prune_target = 0
+        self._backoff = _MIN_BACKOFF
+        self._retry_timer: asyncio.TimerHandle | None = None
+        #: False once it is known that this node cannot take snapshots.
+        self._can_take = True
+        self._has_warned_of_results = False
+
+    # -- opening and closing ------------------------------------------------------------------------
+
+    def attach(
+        self,
+        archive: SnapshotArchive | None,
+        checksum_at: Callable[[int], Awaitable[int]],
+    ) -> None:
+        """Start on an open log.
+
+        Args:
+            archive: The log's snapshots, or None if there is no snapshot store.
+            checksum_at: Returns the checksum of the log's entry at an index, or 0.
+        """
+        if archive is not None:
+            self.inventory = Inventory(archive, self.policy, checksum_at, self._host.wake)
+        self._needs_scan = True
+        self._prune_target = 0
+
+    def detach(self, error: Callable[[], MosaikError] | None = None) -> None:
+        """Cancel the job, and fail the callers of `take`. Call `wait_idle` before the next `attach`."""
+        self.inventory = None
+        self._cancel_job()
+        self._clear_retry()
+        requests, self._requests, self._serving = [*self._serving, *self._requests], [], []
+        for request in requests:
+            if not request.done():
+                failure = StorageUnavailable("the store failed during the snapshot; try again")
+                request.set_exception(error() if error is not None else failure)
+
+    async def wait_idle(self) -> None:
+        """Wait until the cancelled job has ended and no thread uses the machine."""
+        while self._job is not None:
+            await asyncio.wait([self._job])
+
+    def on_machine_reset(self) -> None:
+        """Drop the job and the counters, which belong to the state that is being discarded."""
+        self._cancel_job()
+        self._last_index = self._last_size = self._prune_target = 0
+        self._last_bytes = self._applier.applied_bytes
+
+    # -- operations ---------------------------------------------------------------------------------
+
+    async def take(self) -> SnapshotRef:
+        """Return a recorded snapshot that includes everything applied so far. Take one if necessary."""
+        if not self._machine.supports_snapshots:
+            raise ConfigError(self._unsupported())
+        self.require_inventory()
+        request: asyncio.Future[SnapshotRef] = self._loop.create_future()
+        self._requests.append(request)
+        self._host.wake()
+        return await request
+
+    def require_inventory(self) -> Inventory:
+        """Return `inventory`. Raise `StorageUnavailable` or `ConfigError` if there is none."""
+        if self.inventory is not None:
+            return self.inventory
+        if self._host.view is None:
+            raise StorageUnavailable("the store is being opened; try again shortly")
+        raise ConfigError(NO_STORE)
+
+    async def receive(self, snapshot: SnapshotRef, blocks: AsyncIterable[bytes]) -> SnapshotRef:
+        """Verify and store a peer's snapshot, hand it to the core, and return its local reference.
+
+        The call must have ended before the log is opened again. It raises as `require_inventory` and
+        `SnapshotArchive.write_raw` do.
+        """
+        inventory = self.require_inventory()
+        async with inventory.writing():
+            local = await inventory.archive.write_raw(snapshot, blocks)
+            inventory.add_pending(local)
+        if inventory is self.inventory:
+            self._host.submit(SnapshotReceived(local))
+        return local
+
+    def report_invalid(self, snapshot: SnapshotRef, error: StorageError) -> None:
+        """Stop using a local snapshot that is corrupt or missing. A recorded one is taken again."""
+        log.error(
+            "%s: the snapshot at index %d is unusable: %s", self._name, index_of(snapshot), error
+        )
+        if self.inventory is not None:
+            self.inventory.discard(snapshot)
+            self._host.wake()
+
+    # -- choosing a job -----------------------------------------------------------------------------
+
+    def poll(self) -> None:
+        """Start the job that is due, if any."""
+        view, inventory = self._host.view, self.inventory
+        if view is None:
+            return
+        if inventory is not None and (
+            view.snapshot is not inventory.recorded or view.pruned_index != inventory.pruned_index
+        ):
+            inventory.update(view.snapshot, view.pruned_index)
+            self._recorded.set()
+        if self._needs_restore(view):
+            if not self.is_restoring:
+                self._begin_restore()
+        elif self._job is None:
+            self._start_other_job(inventory, view)
+
+    def _needs_restore(self, view: View) -> bool:
+        applier = self._applier
+        if index_of(view.snapshot) > view.applicable_index:
+            return False  # The log is being erased, or lacks entries that the snapshot includes.
+        if applier.is_suspended or applier.applied < view.pruned_index:
+            return True
+        inventory = self.inventory
+        return (
+            not applier.applied
+            and inventory is not None
+            and bool(inventory.valid)
+            and self._machine.supports_snapshots
+        )
+
+    def _begin_restore(self) -> None:
+        self._host.suspend_machine()
+        if self._job is not None:
+            self._cancel_job()
+        else:
+            self.is_restoring = True
+            self._start(self._restore(), "restore")
+
+    def _start_other_job(self, inventory: Inventory | None, view: View) -> None:
+        is_due = self._is_due()
+        if is_due and (inventory is None or not self._machine.supports_snapshots):
+            reason = NO_STORE if self._machine.supports_snapshots else self._unsupported()
+            log.warning("%s: the log grows without limit, because %s", self._name, reason)
+            self._can_take = is_due = False
+        if inventory is None or self._applier.is_suspended:
+            return
+        self._prune_released(inventory, view)
+        is_paused = self._retry_timer is not None
+        is_due = is_due or (inventory.is_recorded_invalid and self._machine.supports_snapshots)
+        if (self._requests or (is_due and not is_paused)) and self._can_record(view):
+            self._start(self._take(inventory), "snapshot")
+        elif not is_paused and (self._needs_scan or inventory.can_delete):
+            self._start(self._clean(inventory), "cleanup")
+
+    def _can_record(self, view: View) -> bool:
+        """Return True if the core would record a snapshot of the applied state."""
+        applier, metadata = self._applier, self._applier.metadata(view.cluster_id)
+        # After the store was reopened, the core must relearn that the applied entries are committed.
+        is_committed = index_of(view.snapshot) <= applier.applied <= view.applicable_index
+        return is_committed and bool(metadata.bootstrapped) and not metadata.abandon
+
+    def _is_due(self) -> bool:
+        policy, size = self.policy, self._applier.applied_bytes - self._last_bytes
+        return (
+            (self._applier.applied - self._last_index >= policy.entries or size >= policy.size)
+            and size >= self._last_size
+            and policy.enabled
+            and self._can_take
+        )
+
+    def _unsupported(self) -> str:
+        name = type(self._machine).__name__
+        return f"{name} does not support snapshots; define its snapshot() and restore()"
+
+    def _start(self, job: Coroutine[Any, Any, None], name: str) -> None:
+        self._is_cancelled = False
+        self._job = self._loop.create_task(job, name=f"mosaik {name}")
+        self._job.add_done_callback(self._on_job_done)
+
+    def _cancel_job(self) -> None:
+        if self._job is not None and not self._is_cancelled:
+            self._is_cancelled = True  # A second cancellation would interrupt the job's cleanup.
+            self._job.cancel()
+
+    def _on_job_done(self, job: asyncio.Task[None]) -> None:
+        self._job, self.is_restoring = None, False
+        self._requests, self._serving = [*self._serving, *self._requests], []
+        error = None if job.cancelled() else job.exception()
+        if isinstance(error, MosaikError):
+            self._on_fatal(error)
+        elif error is not None:
+            end = InternalError(f"interrupted, or a bug in mosaik: {error!r}")
+            end.__cause__ = error
+            self._on_fatal(end)
+        self._host.wake()
+
+    def _next_backoff(self) -> float:
+        pause, self._backoff = self._backoff, min(2 * self._backoff, _MAX_BACKOFF)
+        return pause
+
+    def _pause_after(self, what: str, error: Exception) -> None:
+        """Log a failed job, and start no automatic one for a while."""
+        self._clear_retry()
+        pause = self._next_backoff()
+        # The traceback helps only if the application's code or a third-party store raised.
+        cause = error.__cause__ if isinstance(error, MosaikError) else error
+        trace = None if isinstance(cause, OSError) else cause
+        log.error("%s: %s: %s; retrying in %g s", self._name, what, error, pause, exc_info=trace)
+        self._retry_timer = self._loop.call_later(pause, self._on_retry)
+
+    def _on_retry(self) -> None:
+        self._retry_timer = None
+        self._host.wake()
+
+    def _clear_retry(self) -> None:
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
+            self._retry_timer = None
+
+    # -- taking, pruning and cleaning ---------------------------------------------------------------
+
+    def _view(self) -> View:
+        view = self._host.view
+        assert view is not None, "jobs are cancelled when the core is detached"
+        return view
+
+    async def _take(self, inventory: Inventory) -> None:
+        outcome: SnapshotRef | Exception
+        try:
+            await self._scan(inventory)
+            self._serving, self._requests = self._requests, []
+            outcome = await self._write_and_record(inventory)
+        except Exception as error:  # noqa: BLE001 - a failed snapshot must not end the group
+            self._pause_after("the snapshot failed, so the log was not pruned", error)
+            self._serving, self._requests = [*self._serving, *self._requests], []
+            outcome = error
+        else:
+            self._backoff = _MIN_BACKOFF
+            await self._clean(inventory)
+        for request in self._serving:
+            if request.done():
+                continue
+            if isinstance(outcome, Exception):
+                request.set_exception(outcome)
+            else:
+                request.set_result(outcome)
+        self._serving = []
+
+    async def _write_and_record(self, inventory: Inventory) -> SnapshotRef:
+        applier, recorded = self._applier, inventory.recorded
+        if recorded and recorded in inventory.valid and index_of(recorded) >= applier.applied:
+            self._last_index, self._last_bytes = applier.applied, applier.applied_bytes
+            return recorded
+        started_at = self._loop.time()
+        async with inventory.writing():
+            last, applied_bytes = applier.last_id, applier.applied_bytes
+            metadata = applier.metadata(self._view().cluster_id)
+            with closing(contents.Capture(self._machine, applier.sessions.export())) as capture:
+                async with aclosing(capture.chunks()) as chunks:
+                    snapshot = await inventory.archive.write(last, metadata, chunks)
+            inventory.add_pending(snapshot)
+        inventory.mark(last.index, applied_bytes)
+        self._last_index, self._last_bytes = last.index, applied_bytes
+        self._last_size = capture.size
+        self._warn_of_results(capture.unavailable)
+        self._prune_target = inventory.prune_target(snapshot)
+        prune_to = self._prunable(inventory, self._view())
+        self._compact(snapshot, prune_to)
+        if not await self._wait_for_log(
+            lambda: not inventory.is_pending(snapshot) and inventory.pruned_index >= prune_to
+        ):
+            raise SnapshotUnavailable(
+                f"the log did not record the snapshot within {_RECORD_TIMEOUT:g} s; check its disk"
+            )
+        message = "%s: took a snapshot at index %d (%d bytes) in %.2f s; the log starts at index %d"
+        seconds = self._loop.time() - started_at
+        log.info(
+            message, self._name, last.index, snapshot.size, seconds, inventory.pruned_index + 1
+        )
+        return snapshot
+
+    def _warn_of_results(self, class_name: str) -> None:
+        if class_name and not self._has_warned_of_results:
+            self._has_warned_of_results = True
+            log.warning(
+                "%s: a session's result of type %s cannot be stored in a snapshot, so a restored "
+                "replica cannot return it to a retry; declare its classes in result_type",
+                self._name,
+                class_name,
+            )
+
+    async def _wait_for_log(self, condition: Callable[[], bool]) -> bool:
+        """Wait for a condition on the log's durable state. Return False after a timeout."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_RECORD_TIMEOUT):
+                while not condition():
+                    self._recorded.clear()
+                    await self._recorded.wait()
+        return condition()
+
+    def _prunable(self, inventory: Inventory, view: View) -> int:
+        applied_bytes = self._applier.applied_bytes
+        return inventory.prunable(
+            self._prune_target, view.retain_index, applied_bytes, self._last_size
+        )
+
+    def _compact(self, snapshot: SnapshotRef, prune_to: int) -> None:
+        self._host.submit(Compact(snapshot, prune_to))
+        if prune_to >= self._prune_target:
+            self._prune_target = 0
+
+    def _prune_released(self, inventory: Inventory, view: View) -> None:
+        """Finish a prune that was held back, once the members have caught up."""
+        target, recorded = self._prune_target, inventory.recorded
+        if not target or recorded is None or self._prunable(inventory, view) < target:
+            return
+        if any(index_of(each) >= target for each in inventory.valid):
+            self._compact(recorded, target)
+
+    async def _scan(self, inventory: Inventory) -> None:
+        if self._needs_scan:
+            await inventory.scan(self._view().cluster_id)
+            self._needs_scan = False
+
+    async def _clean(self, inventory: Inventory) -> None:
+        try:
+            await self._scan(inventory)
+            await inventory.delete_unused(self._view().retain_index)
+        except Exception as error:  # noqa: BLE001 - as in `_take`
+            inventory.has_garbage = True
+            self._pause_after("unused snapshots could not be deleted", error)
+
+    # -- restoring ----------------------------------------------------------------------------------
+
+    async def _restore(self) -> None:
+        """Make the machine whole again, at or after the pruned index. An error ends the group."""
+        while True:
+            self._recorded.clear()
+            problem = await self._restore_locally()
+            if problem is None:
+                return
+            view = self._view()
+            if not view.pruned_index:
+                self.is_restoring, self._is_cancelled = False, True  # This job is done.
+                self._host.reset_machine()
+                return
+            if self._recorded.is_set():
+                continue
+            if view.snapshot is None or self.fetch_from_peer is None:
+                raise type(problem)(
+                    f"the log is pruned up to index {view.pruned_index}, and no snapshot can replace "
+                    f"those entries: {problem}. Put the snapshot back, restore a backup, or run "
+                    "`mosaik log reset` to rejoin as a new member"
+                ) from problem
+            await self._fetch(self.fetch_from_peer, view.snapshot)
+
+    async def _restore_locally(self) -> InvalidSnapshot | SnapshotUnavailable | None:
+        """Restore the newest valid snapshot and return None, or return why the recorded one failed."""
+        view, inventory = self._view(), self.inventory
+        if view.snapshot is None:
+            return SnapshotUnavailable("the log records no snapshot")
+        if inventory is None or not self._machine.supports_snapshots:
+            reason = NO_STORE if self._machine.supports_snapshots else self._unsupported()
+            if not view.pruned_index:
+                return SnapshotUnavailable(reason)
+            raise ConfigError(
+                f"the log is pruned up to index {view.pruned_index} and needs a snapshot, but {reason}"
+            )
+        problem = await self._try_restore(inventory, view.snapshot)
+        if problem is None:
+            return None
+        await self._scan_until_reachable(inventory)
+        for snapshot in inventory.valid[::-1]:
+            if await self._try_restore(inventory, snapshot) is None:
+                return None
+        return problem
+
+    async def _scan_until_reachable(self, inventory: Inventory) -> None:
+        """Scan the store. If it is unreachable, fail at the start of the group and retry later on."""
+        while True:
+            self._needs_scan = True
+            try:
+                return await self._scan(inventory)
+            except SnapshotUnavailable as error:
+                if not self._applier.applied:
+                    raise
+                pause = self._next_backoff()
+                message = "%s: the snapshot store failed: %s; retrying in %g s"
+                log.error(message, self._name, error, pause)  # noqa: TRY400 - the message suffices
+                await asyncio.sleep(pause)
+
+    async def _try_restore(
+        self, inventory: Inventory, snapshot: SnapshotRef
+    ) -> InvalidSnapshot | SnapshotUnavailable | None:
+        started_at = self._loop.time()
+        try:
+            await inventory.archive.verify(snapshot)
+            restored = await contents.restore(self._machine, inventory.archive, snapshot)
+        except (InvalidSnapshot, SnapshotUnavailable) as error:
+            self.report_invalid(snapshot, error)
+            return error
+        self._applier.resume(snapshot, restored.sessions)
+        self._last_index, self._last_bytes = index_of(snapshot), self._applier.applied_bytes
+        self._last_size = restored.size
+        message = "%s: restored the snapshot at index %d (%d bytes) in %.2f s"
+        seconds = self._loop.time() - started_at
+        log.info(message, self._name, index_of(snapshot), snapshot.size, seconds)
+        self.is_restoring = False
+        self._host.on_restored(snapshot)
+        return None
+
+    async def _fetch(
+        self, fetch: Callable[[SnapshotRef], Awaitable[object]], recorded: SnapshotRef
+    ) -> None:
+        """Wait until a peer's snapshot has replaced the recorded one."""
+        inventory = self.require_inventory()
+        fetching = asyncio.ensure_future(fetch(recorded))
+        tasks = [fetching, self._loop.create_task(self._recorded.wait())]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            if fetching.done():
+                fetching.result()
+                await self._wait_for_log(lambda: not inventory.is_recorded_invalid)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,67 @@
+"""The choice of the snapshot store for a log. The snapshots must last as long as the log."""
+
+from __future__ import annotations
+
+import weakref
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from mosaik.errors import ConfigError
+from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotStore, open_snapshot_store
+from mosaik.storage.url import is_memory_url
+
+__all__ = ["NO_STORE", "choose_store"]
+
+#: Why a node has no snapshot store, and the remedy.
+NO_STORE: Final = (
+    "this node has no snapshot store; set [network] data_dir or [snapshots] url, or call "
+    "with_snapshots(SnapshotPolicy(url=...))"
+)
+
+#: The snapshots of the in-memory log stores that the application owns, by the store's ``id()``.
+#: Such a store may be joined again after its group was closed.
+_companions: Final[dict[int, MemorySnapshotStore]] = {}
+
+
+def choose_store(
+    policy: SnapshotPolicy, *, log_url: str, volatile: bool, owner: object, data_dir: Path | None
+) -> SnapshotStore | None:
+    """Return the snapshot store for a log, or None if the node has no suitable place.
+
+    Args:
+        policy: The node's policy.
+        log_url: The URL of the log's store.
+        volatile: The log may be lost when the process dies.
+        owner: The object that an in-memory log lasts as long as.
+        data_dir: The node's data directory.
+
+    Raises:
+        ConfigError: The log is durable and the snapshot store is not, or the URL is invalid.
+        StorageError: The URL's scheme is unknown, or its driver is missing.
+    """
+    store = policy.store
+    if store is None:
+        # A volatile log in a file survives a clean restart, so its snapshots must too.
+        if volatile and is_memory_url(log_url) and policy.url in (None, "memory"):
+            return _companion(owner)
+        if policy.url is None and data_dir is None:
+            return None
+        store = open_snapshot_store(policy.url, data_dir=data_dir)
+    if not volatile and not store.durable:
+        raise ConfigError(
+            f"the log in {log_url} is durable, but the snapshot store {store.url} is not, so a "
+            "restart would lose the pruned entries; choose a durable snapshot store, such as 'file'"
+        )
+    return store
+
+
+def _companion(owner: object) -> MemorySnapshotStore:
+    store = _companions.get(id(owner))
+    if store is None:
+        store = MemorySnapshotStore()
+        with suppress(TypeError):  # The owner's class has slots and allows no weak references.
+            weakref.finalize(owner, _companions.pop, id(owner), None)
+            _companions[id(owner)] = store
+    return store

@@ -1,0 +1,222 @@
+"""A node restores its machine from a valid snapshot, and no caller sees an incomplete state."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from mosaik import ApplyError, ConfigError, Consistency, GroupTerminated
+from mosaik.errors import InvalidSnapshot, ResultUnavailable, SnapshotUnavailable
+from mosaik.groups.runtime.snapshots import contents
+from mosaik.machines import ApplyContext, Counter, Map
+from mosaik.primitives.hard_state import SnapshotRef
+from tests.groups.runtime.snapshots.harness import (
+    ONE,
+    VALUE,
+    AnyGroup,
+    Gate,
+    Probe,
+    corrupt,
+    fail,
+    files,
+    fill,
+    pruned_index,
+    running,
+)
+from tests.waiting import until
+
+
+async def cause_of_end(group: AnyGroup) -> BaseException | None:
+    with pytest.raises(GroupTerminated) as ended:
+        await group.when().online()
+    return ended.value.__cause__
+
+
+@pytest.mark.parametrize("padding", [0, 60])
+async def test_restart_restores_newest_snapshot_and_replays_the_rest(
+    tmp_path: Path, padding: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    """With padding, the snapshot is too large to be read ahead."""
+    caplog.set_level(logging.INFO, "mosaik.groups")
+    await fill(tmp_path, 2, Probe(padding=padding))
+    async with running(tmp_path, machine := Probe(padding=padding)) as group:
+        assert (await group.query(VALUE), machine.applied) == (25, 5)
+    assert "restored the snapshot at index" in caplog.text
+
+
+async def test_snapshot_of_restored_replica_keeps_cluster_facts(tmp_path: Path) -> None:
+    """The configuration, the bootstrap and the first command are all in pruned entries."""
+    seen: list[Any] = []
+    for start in range(3):
+        async with running(tmp_path, keep=1) as group:
+            assert (await group.execute(ONE)).result == start + 1
+            assert (await group.snapshot()).index == await pruned_index(group)
+            snapshot = group._driver.snapshots.require_inventory().valid[-1]
+            seen.append(snapshot.metadata)
+    assert seen[0].first_command > seen[0].bootstrapped > 0
+    assert 0 < seen[0].time_ms <= seen[1].time_ms <= seen[2].time_ms
+    assert msgspec.structs.replace(seen[2], time_ms=seen[0].time_ms) == seen[0]
+
+
+@pytest.mark.parametrize(("snapshots", "spoil"), [(2, corrupt), (2, Path.unlink), (1, corrupt)])
+async def test_unusable_snapshot_is_replaced_by_older_one_or_whole_log(
+    tmp_path: Path, snapshots: int, spoil: Any
+) -> None:
+    *_, newest = await fill(tmp_path, snapshots)
+    spoil(newest)
+    machine, restores = Probe(), list[None]()
+    machine.in_restore = lambda: restores.append(None)
+    async with running(tmp_path, machine) as group:
+        assert (await group.query(VALUE), machine.applied) == (snapshots * 10 + 5, 15)
+        assert len(restores) == snapshots - 1
+        await until(lambda: newest not in files(tmp_path) and len(files(tmp_path)) == snapshots)
+
+
+async def test_snapshot_is_verified_before_machine_sees_any_of_it(tmp_path: Path) -> None:
+    (file,) = await fill(tmp_path, 1, Probe(padding=60), keep=1)
+    file.write_bytes(file.read_bytes()[:-1])
+    machine, restores = Probe(padding=60), list[None]()
+    machine.in_restore = lambda: restores.append(None)
+    async with running(tmp_path, machine, online=False) as group:
+        cause = await cause_of_end(group)
+    assert isinstance(cause, InvalidSnapshot)
+    assert file.name in str(cause)
+    assert (restores, files(tmp_path)) == ([], [file])
+
+
+async def test_older_snapshot_without_its_log_is_not_restored(tmp_path: Path) -> None:
+    (old,) = await fill(tmp_path, 1, keep=1)
+    data = old.read_bytes()
+    (new,) = await fill(tmp_path, 1, keep=1)
+    old.write_bytes(data)
+    new.unlink()
+    async with running(tmp_path, online=False) as group:
+        assert isinstance(await cause_of_end(group), SnapshotUnavailable)
+    assert files(tmp_path) == [old]
+
+
+async def test_snapshot_in_newer_layout_is_not_restored(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(contents, "_VERSION", 2)
+        await fill(tmp_path, 1, keep=1)
+    async with running(tmp_path, online=False) as group:
+        assert "upgrade mosaik" in str(await cause_of_end(group))
+
+
+async def test_corrupt_snapshot_is_replaced_through_peer_hook(tmp_path: Path) -> None:
+    (file,) = await fill(tmp_path, 1, keep=1)
+    data = file.read_bytes()
+    corrupt(file)
+
+    async def blocks() -> AsyncGenerator[bytes, None]:
+        yield data
+
+    async def fetch(recorded: SnapshotRef) -> None:
+        await group._driver.snapshots.receive(recorded, blocks())
+
+    async with running(tmp_path, online=False) as group:
+        group._driver.snapshots.fetch_from_peer = fetch
+        await group.when().online()
+        assert await group.query(VALUE) == 15
+        await until(lambda: [each.read_bytes() for each in files(tmp_path)] == [data])
+
+
+async def test_restore_that_raises_ends_group_and_deletes_nothing(tmp_path: Path) -> None:
+    before = await fill(tmp_path, 2)
+    machine = Probe()
+    machine.in_restore = fail(KeyError("name"))
+    async with running(tmp_path, machine, online=False, keep=1) as group:
+        cause = await cause_of_end(group)
+    assert isinstance(cause, ApplyError)
+    assert isinstance(cause.__cause__, KeyError)
+    assert files(tmp_path) == before
+
+
+async def test_machine_without_snapshots_stops_on_pruned_log(tmp_path: Path) -> None:
+    class NoSnapshots(Counter):
+        supports_snapshots = False
+
+    await fill(tmp_path, 2)
+    async with running(tmp_path, NoSnapshots(), online=False) as group:
+        cause = await cause_of_end(group)
+    assert isinstance(cause, ConfigError)
+    assert "NoSnapshots does not support snapshots" in str(cause)
+
+
+async def test_queries_and_online_wait_for_restore(tmp_path: Path) -> None:
+    await fill(tmp_path, 1)
+    machine = Probe()
+    machine.in_restore = gate = Gate()
+    async with running(tmp_path, machine, online=False) as group:
+        await gate.reached.wait()
+        weak, strong = group.query(VALUE, Consistency.WEAK), group.query(VALUE)
+        online = group.when().online()
+        await group.when().is_leader()
+        await until(lambda: group.commit_index == group.log_position.index)
+        assert (await group.inspect()).restoring
+        assert not any((weak.done(), strong.done(), online.done(), machine.applied))
+        gate.open()
+        assert (await weak, await strong, await online) == (10, 15, True)
+
+
+@pytest.mark.parametrize("padding", [0, 60])
+async def test_close_waits_for_thread_that_runs_restore(tmp_path: Path, padding: int) -> None:
+    await fill(tmp_path, 1, Probe(padding=padding))
+    machine = Probe(padding=padding)
+    machine.in_restore = gate = Gate()
+    async with running(tmp_path, machine, online=False) as group:
+        await gate.reached.wait()
+        closing = asyncio.create_task(group.close())
+        await until(lambda: group._driver.view is None)
+        assert not (await asyncio.wait([closing], timeout=0.05))[0]
+        gate.open()
+        await closing
+
+
+class Point(msgspec.Struct):
+    x: int
+    path: tuple[int, ...]
+
+
+async def test_retry_after_restore_returns_cached_result_with_its_type(tmp_path: Path) -> None:
+    first, second = (Map.Insert("a", Point(n, (n,))) for n in (1, 2))
+    async with running(tmp_path, Map(str, Point), keep=1) as group:
+        await group.execute(first)
+        session = await group.session()
+        sequence = session.next_sequence
+        applied = await session.execute(second)
+        await group.snapshot()
+    async with running(tmp_path, Map(str, Point)) as group:
+        session = await group.session(session.id, next_sequence=sequence + 1)
+        retried = await session.execute(second, sequence=sequence)
+        assert (retried, retried.result) == (applied, Point(1, (1,)))
+
+
+async def test_retry_after_restore_is_not_applied_again_if_result_cannot_be_encoded(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Opaque(Probe):
+        supports_snapshots = True
+
+        def apply(self, command: Any, context: ApplyContext) -> Any:
+            return ValueError(super().apply(command, context))
+
+    async with running(tmp_path, Opaque(), keep=1) as group:
+        session = await group.session()
+        sequence = session.next_sequence
+        applied = await session.execute(ONE)
+        await group.snapshot()
+    assert "result of type ValueError cannot be stored" in caplog.text
+    async with running(tmp_path, Opaque()) as group:
+        session = await group.session(session.id, next_sequence=sequence + 1)
+        with pytest.raises(ResultUnavailable) as raised:
+            await session.execute(ONE, sequence=sequence)
+        assert (raised.value.index, await group.query(VALUE)) == (applied, 1)
