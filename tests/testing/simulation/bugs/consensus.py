@@ -128,12 +128,12 @@ def suspect_tail_is_dropped_without_quorum(patch: pytest.MonkeyPatch) -> None:
 def corrupt_config_change_is_forgotten(patch: pytest.MonkeyPatch) -> None:
     """The next hard state omits the unreadable configuration, so the old voters decide again."""
 
-    def durable(marks: LogSummary, written: int) -> Any:
-        marks.forget_corrupt()
-        return original(marks, written)
+    def indices_to_persist(summary: LogSummary, written: int) -> Any:
+        summary.forget_corrupt()
+        return original(summary, written)
 
     original = LogSummary.indices_to_persist
-    patch.setattr(LogSummary, "indices_to_persist", durable)
+    patch.setattr(LogSummary, "indices_to_persist", indices_to_persist)
 
 
 @bug(Property.CONFIRMED_CHANGE, seeds=20)
