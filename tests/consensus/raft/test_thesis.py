@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any
+
 import pytest
+from msgspec.structs import replace
 
 from mosaik.consensus.state.core import Core
-from tests.consensus.rules.registry import Edit
+from mosaik.primitives.hard_state import HardState
 from tests.consensus.transcript import Transcript
 
 
@@ -51,18 +55,38 @@ def test_3_4_one_vote_per_term_across_restart() -> None:
     second_request_in_same_term()
 
 
-@pytest.mark.parametrize(
-    "edit",
-    [
-        Edit(Core.__init__, "self.voted_for = hard.voted_for", "self.voted_for = None"),
-        Edit(Core._hard_state, "voted_for=self.voted_for", "voted_for=None"),
-        Edit(Core.__init__, "self.term = hard.term", "self.term = min(1, hard.term)"),
-    ],
-    ids=["the vote is not read", "the vote is not written", "the term is not read"],
-)
-def test_planted_bug_that_forgets_vote_is_caught(edit: Edit) -> None:
+def ignores_stored_vote(patch: pytest.MonkeyPatch) -> None:
+    def init(core: Core, *arguments: Any) -> None:
+        original(core, *arguments)
+        core.voted_for = None
+
+    original = Core.__init__
+    patch.setattr(Core, "__init__", init)
+
+
+def does_not_store_vote(patch: pytest.MonkeyPatch) -> None:
+    def hard_state(core: Core, written: int) -> HardState:
+        return replace(original(core, written), voted_for=None)
+
+    original = Core._hard_state
+    patch.setattr(Core, "_hard_state", hard_state)
+
+
+def ignores_stored_term(patch: pytest.MonkeyPatch) -> None:
+    def init(core: Core, *arguments: Any) -> None:
+        original(core, *arguments)
+        core.term = min(1, core.term)
+
+    original = Core.__init__
+    patch.setattr(Core, "__init__", init)
+
+
+@pytest.mark.parametrize("plant", [ignores_stored_vote, does_not_store_vote, ignores_stored_term])
+def test_planted_bug_that_forgets_vote_is_caught(
+    plant: Callable[[pytest.MonkeyPatch], None],
+) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        edit.plant(patch)
+        plant(patch)
         with pytest.raises(AssertionError):
             second_request_in_same_term()
 
