@@ -39,7 +39,7 @@ class Recorder:
     recorder = Recorder()
     await recorder.execute(node, Map.Insert("colour", "red"))
     assert await recorder.query(other, Map.Get("colour")) == "red"
-    assert_linearizable(recorder.history.operations(), MapEntry())
+    assert_linearizable(recorder.history.operations(), MapModel())
     ```
 
     A command that was certainly rejected is left out of the history. A command with an unknown
