@@ -9,6 +9,7 @@ import pytest
 from mosaik.cli.app import main
 from mosaik.cli.storage.check import url_template
 from mosaik.errors import ConfigError
+from mosaik.testing.storage.report_card import NOT_SELECTED
 
 
 def test_check_prints_verdict_for_each_guarantee(capsys: pytest.CaptureFixture[str]) -> None:
@@ -25,7 +26,7 @@ def test_check_prints_verdict_for_each_guarantee(capsys: pytest.CaptureFixture[s
     ]
     assert lines[3].startswith("kill-safe             not claimed   2 failed")
     assert "failed: READ-06 · A clean close immediately after" in "\n".join(lines)
-    assert "not asked" not in "\n".join(lines)
+    assert NOT_SELECTED not in "\n".join(lines)
 
 
 def test_check_prints_report_card_as_json(capsys: pytest.CaptureFixture[str]) -> None:
