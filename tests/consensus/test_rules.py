@@ -25,7 +25,7 @@ def test_scenario_fails_on_planted_bug(rule: Rule, bug: Bug) -> None:
         with pytest.raises(AssertionError) as failure:
             rule.scenario()
     # An exception in the core does not show that the scenario tests the rule.
-    crashed = isinstance(failure.value, Violation) and " raises " in failure.value.detail
+    crashed = isinstance(failure.value, Violation) and failure.value.__cause__ is not None
     assert not crashed, str(failure.value)
 
 
