@@ -172,7 +172,8 @@ class GroupLog(Protocol[C]):
         "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018). The store therefore
         neither returns these entries nor forgets that they existed. The range shrinks as entries
         are appended, and is cleared by a batch with ``truncate_from`` or ``reset_to`` that covers
-        it. Both ends are included.
+        it. A reset that also records a snapshot keeps the part after that snapshot, unless it
+        starts a new replica. Both ends are included.
         """
         ...
 

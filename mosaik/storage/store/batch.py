@@ -100,6 +100,8 @@ def plan_batch(
             draft.replace(batch.hard_state, emptied=batch.reset_to is not None)
         if batch.reset_to is not None:
             draft.reset(batch.reset_to)
+            if batch.snapshot is not None:
+                draft.keep_suspect(state)
         if batch.truncate_from is not None:
             draft.truncate(batch.truncate_from)
         if batch.entries:
@@ -213,6 +215,13 @@ class _Draft:
         self.suspect = None
         self.has_corrupt_tail = False
         self.record_is_current = False
+
+    def keep_suspect(self, before: LogState) -> None:
+        """Keep the suspect range beyond an installed snapshot. This replica may have acknowledged it."""
+        old, new = before.hard_state, self.hard_state
+        is_same_replica = (old.store, old.incarnation) == (new.store, new.incarnation)
+        if is_same_replica and before.suspect and before.suspect.end > self.last_id.index:
+            self.suspect = IndexRange(self.last_id.index + 1, before.suspect.end)
 
     def truncate(self, at: int) -> None:
         """Remove the entries from ``at`` on, or all of them if ``at`` is pruned already."""

@@ -10,6 +10,7 @@ from tests.consensus.simulation.network import LinkQuality
 __all__ = [
     "BOOTSTRAP",
     "CHURN",
+    "COMPACTION",
     "EARLY",
     "FIVE",
     "GROWTH",
@@ -92,3 +93,5 @@ MERGE = Scenario(
 )
 #: The same, with the first command arriving as they meet.
 MERGE_UNDER_LOAD = replace(MERGE, submit_every=0.04, submit_from=2.0)
+#: Leader changes while the logs are compacted, so that isolated and restarted nodes need snapshots.
+COMPACTION = replace(CHURN, snapshot_every=5, tail_entries=4)

@@ -52,6 +52,7 @@ class Faults:
             "write failure": self._write_failure,
             "disk wipe": self._wipe,
             "corrupt tail": self._corrupt_tail,
+            "corrupt snapshot": self._corrupt_snapshot,
             "leadership transfer": self._transfer,
             "remove member": self._remove,
             "leave": self._leave,
@@ -257,12 +258,18 @@ class Faults:
             return
         has_other_voters = len(node.core.view.configuration.voters) > 1
         self.simulation.crash(node)
-        if has_other_voters and node.store.last > 1:
+        stored = len(node.store.entries) + bool(node.store.last_pruned.index)
+        if has_other_voters and stored > 1:
             # Lose either a few entries, or so many that the leader needs several writes to replace
             # them.
-            lost = self.rng.randrange(1, min(self.rng.choice((5, 50)), node.store.last))
+            lost = self.rng.randrange(1, min(self.rng.choice((5, 50)), stored))
             node.store.corrupt_from(node.store.last - lost + 1)
         self._later(0.05, 2.0, lambda: self.simulation.start(node))
+
+    def _corrupt_snapshot(self) -> None:
+        node, source = self._random_node(), self._random_node()
+        if node is not None and source is not None:
+            self.simulation.snapshots.replace_file(node, source)
 
     # -- administrative requests -------------------------------------------------------------------
 

@@ -22,7 +22,7 @@ __all__ = [
 
 #: The minimum mean per seed of each coverage counter.
 MIN_COVERAGE: Final[Mapping[str, float]] = dict.fromkeys(
-    ("elections", "truncations", "config changes", "restarts"), 1.0
+    ("elections", "truncations", "config changes", "restarts", "prunes", "installs"), 1.0
 )
 
 

@@ -33,6 +33,7 @@ FAULTS: Mapping[str, int] = {
     "remove member": 1,
     "leave": 1,
     "join": 3,
+    "corrupt snapshot": 2,
 }
 
 
@@ -67,6 +68,7 @@ class Scenario:
         message_bytes, write_bytes, tail_entries, tail_bytes, window: See `Parameters`.
         joiners: Maximum number of nodes that join later.
         jitter: The jitter of the election timeout. Without it, votes split.
+        snapshot_every: The number of applied entries between two snapshots, or 0 for none.
     """
 
     nodes: tuple[NodePlan, ...] = (NodePlan(), NodePlan(), NodePlan())
@@ -89,6 +91,7 @@ class Scenario:
     jitter: float = 0.5
     joiners: int = 2
     reset_on_state_loss: bool = False
+    snapshot_every: int = 0
 
     def parameters(self, plan: NodePlan) -> Parameters:
         """Return the parameters of a node, with timeouts that are shorter than the defaults."""
@@ -175,4 +178,5 @@ def draw_scenario(rng: random.Random) -> Scenario:
         window=rng.choice((1, 4, 64)),
         max_voters=rng.choice((3, 5, 5)),
         reset_on_state_loss=rng.random() < 0.5,
+        snapshot_every=rng.choice((0, 0, 1, 3, 10, 10, 30, 30)),
     )

@@ -8,7 +8,7 @@ from typing import Any, Final
 from mosaik.consensus import Accepted, Done, ReadReady, Refused
 from mosaik.consensus import messages as m
 from mosaik.primitives.entry import Entry, EntryKind, split_sealed
-from mosaik.primitives.hard_state import WriteBatch
+from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.membership import Configuration, Replica, Role, configuration_codec
 
 __all__ = ["Names", "Show"]
@@ -66,6 +66,10 @@ class Show:
             text += f"({self.names.cluster_id(entry.payload)})"
         return f"{text}/t{entry.term}"
 
+    def snapshot(self, snapshot: SnapshotRef) -> str:
+        last, (_, configuration) = snapshot.last_included, snapshot.metadata.configs[-1]
+        return f"snapshot {last.index}/t{last.term}{self.configuration(configuration)}"
+
     def batch(self, batch: WriteBatch[Any]) -> str:
         """Describe what a write changes."""
         parts: list[str] = []
@@ -78,10 +82,14 @@ class Show:
                 f"{self.names.cluster_id(hard.cluster_id)} t{hard.term}{vote}{incarnation}{quarantine}"
             )
         if batch.reset_to is not None:
-            parts.append("reset")
+            parts.append(f"reset to {batch.reset_to.index}" if batch.reset_to.index else "reset")
         if batch.truncate_from is not None:
             parts.append(f"truncate {batch.truncate_from}..")
         parts.extend(self.entry(entry) for entry in batch.entries)
+        if batch.snapshot is not None:
+            parts.append(self.snapshot(batch.snapshot))
+        if batch.prune_to is not None:
+            parts.append(f"prune ..{batch.prune_to}")
         return ", ".join(parts) or "nothing"
 
     # -- answers ------------------------------------------------------------------------------------
@@ -177,6 +185,7 @@ _BODIES: Final[dict[type, Callable[[Show, Any], str]]] = {
     m.Status: _status,
     m.AppendEntries: _append,
     m.AppendEntriesReply: _append_reply,
+    m.InstallSnapshot: lambda show, body: f" t{body.term} {show.snapshot(body.snapshot)}",
     m.RequestVote: _vote,
     m.RequestVoteReply: _vote_reply,
     m.BootstrapRequest: _bootstrap_request,

@@ -43,6 +43,7 @@ from tests.consensus.simulation.node import SimNode
 from tests.consensus.simulation.recovery import Recovery
 from tests.consensus.simulation.scenario import NodePlan, Scenario, draw_scenario
 from tests.consensus.simulation.show import Names, Show
+from tests.consensus.simulation.snapshots import Snapshots
 from tests.consensus.simulation.workload import Workload
 
 __all__ = ["Simulation"]
@@ -80,6 +81,7 @@ class Simulation:
         self.network = SimNetwork(self.scenario.quality, self.rng)
         self.nodes: dict[bytes, SimNode] = {}
         self.faults = Faults(self)
+        self.snapshots = Snapshots(self)
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
         self._order = 0
         self._trace = trace
@@ -214,6 +216,7 @@ class Simulation:
             f"#{node.log.last.checksum:08x} {len(effects.send)}"
         )
         self.observe(node, inputs, before, effects)
+        self.snapshots.after_step(node, view, effects)
         self._perform(node, effects)
         if node.commit > committed:
             self.workload.on_commit(node)

@@ -57,6 +57,7 @@ def test_correct_core_passes_random_scenarios(
 SPECIAL = {
     "churn": scenarios.CHURN,
     "split votes": scenarios.SPLIT,
+    "compaction": replace(scenarios.GROWTH, snapshot_every=3, tail_entries=4),
     "growth": scenarios.GROWTH,
     "bootstrap": scenarios.BOOTSTRAP,
     "overlapping proposals": scenarios.OVERLAP,

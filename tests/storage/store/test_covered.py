@@ -351,3 +351,32 @@ def test_reset_forgets_snapshot_unless_log_continues_it(tmp_path: Path) -> None:
         store = stored.open()
         assert (store.log(identity()).snapshot is not None) == is_kept
         store.close()
+
+
+@pytest.mark.parametrize(
+    ("index", "discards", "expected"),
+    [(9, False, IndexRange(10, COUNT)), (9, True, None), (COUNT, False, None)],
+)
+def test_installed_snapshot_keeps_suspect_range_beyond_it(
+    tmp_path: Path, index: int, discards: bool, expected: IndexRange | None
+) -> None:
+    stored = StoredLog(tmp_path, 1)
+    stored.flip(5, PAYLOAD)
+    store = stored.open()
+    mark_faulty(store, 5)
+    log, included = store.log(identity()), end_of(stored.run[:index])
+    suspect_term, truncate_from = log.suspect_term, index + 1 if discards else None
+    log.write(
+        WriteBatch(reset_to=included, truncate_from=truncate_from, snapshot=snapshot_at(included))
+    )
+    for _ in range(2):
+        log = store.log(identity())
+        assert (log.last_id, log.suspect) == (included, expected)
+        assert expected is None or log.suspect_term == suspect_term
+        abandon(store)
+        store = stored.open()
+    log = store.log(identity())
+    log.append([*stored.run[index:], *entries(1, end_of(stored.run), term=9)])
+    assert log.suspect is None
+    store.verify(log)
+    store.close()

@@ -3,7 +3,8 @@
 The checks only observe. They do not depend on the simulated world, so the simulator of the bare
 consensus core in the test suite uses them too.
 
-- `monitor` is the entry point. It calls `raft` and `membership`, which have one function per check.
+- `monitor` is the entry point. It calls `raft`, `membership` and `snapshot`, which have one function
+  per check.
 - `results` checks what clients received, with the help of `reference_map`.
 - `ledger` records the run, `node` exposes one node, and `store` is the reference model of a disk.
 """

@@ -20,12 +20,12 @@ from mosaik.consensus.messages import (
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import Configuration, configuration_codec
-from mosaik.testing.simulation.checks import membership, raft
+from mosaik.testing.simulation.checks import membership, raft, snapshot
 from mosaik.testing.simulation.checks.ledger import ClusterLedger, LeaderRecord, Ledger
 from mosaik.testing.simulation.checks.node import MonitoredNode
 from mosaik.testing.simulation.checks.violation import Property
 
-__all__ = ["after_step", "after_write", "before_write"]
+__all__ = ["after_step", "after_write", "before_write", "log_entries"]
 
 _MESSAGE_CHECKS: Final[dict[type, Callable[[Ledger, MonitoredNode, Envelope, bytes], None]]] = {
     RequestVoteReply: raft.on_vote_reply,
@@ -43,6 +43,8 @@ def before_write(ledger: Ledger, node: MonitoredNode, batch: WriteBatch[Any]) ->
         raft.check_truncation(ledger, cluster, node, batch)
         if batch.truncate_from <= node.store.last:
             ledger.counts["truncations"] += 1
+    if batch.reset_to is not None and batch.reset_to.index:
+        snapshot.check_install(ledger, node, batch)
 
 
 def after_write(ledger: Ledger, node: MonitoredNode, batch: WriteBatch[Any]) -> None:
@@ -53,6 +55,13 @@ def after_write(ledger: Ledger, node: MonitoredNode, batch: WriteBatch[Any]) -> 
         raft.on_vote_persisted(ledger, node, hard_state)
     if batch.entries:
         raft.check_log_matching(ledger, ledger.cluster(hard_state.cluster_id), batch.entries)
+    if batch.snapshot is not None:
+        snapshot.check_recorded(ledger, node)
+        ledger.counts["snapshots" if batch.reset_to is None else "installs"] += 1
+    if batch.prune_to is not None:
+        ledger.counts["prunes"] += 1
+    if (batch.snapshot, batch.prune_to, batch.reset_to) != (None, None, None):
+        snapshot.check_pruned_is_covered(ledger, node)
 
 
 def after_step(ledger: Ledger, node: MonitoredNode, effects: Effects, before: View) -> View:
@@ -68,12 +77,14 @@ def after_step(ledger: Ledger, node: MonitoredNode, effects: Effects, before: Vi
         _on_leader_reset(ledger, node, before)
     if view.cluster_id != node.cluster_id or effects.reset_machine:
         node.cluster_id, node.commit = view.cluster_id, 0
+    if node.log.last_pruned.index:
+        cluster = ledger.cluster(view.cluster_id)
+        snapshot.check_is_committed(ledger, cluster, node, node.log.last_pruned)
     leader = _leader_term(ledger, node, view) if view.is_leader else None
     if view.commit_index > node.commit:
         configurations = (before.configuration, view.configuration)
-        _on_commit_advanced(
-            ledger, node, view, node.entries(node.commit + 1, view.commit_index), configurations
-        )
+        entries = log_entries(ledger, node, node.commit + 1, view.commit_index)
+        _on_commit_advanced(ledger, node, view, entries, configurations)
     if leader is not None and view.last_index > len(leader.log):
         _on_leader_appended(ledger, node, leader)
     for outgoing in effects.send:
@@ -89,6 +100,15 @@ def after_step(ledger: Ledger, node: MonitoredNode, effects: Effects, before: Vi
             f"{node.name} reported a bug: {event.detail}",
         )
     return view
+
+
+def log_entries(ledger: Ledger, node: MonitoredNode, first: int, last: int) -> list[Entry[Any]]:
+    """Return entries of a running node's log. The committed ones stand in for those that it has pruned."""
+    pruned = node.log.last_pruned.index
+    if first > pruned:
+        return node.entries(first, last)
+    committed = ledger.cluster(node.cluster_id).committed
+    return committed[first - 1 : min(last, pruned)] + node.entries(pruned + 1, last)
 
 
 def _leader_term(ledger: Ledger, node: MonitoredNode, view: View) -> LeaderRecord | None:
@@ -122,23 +142,24 @@ def _leader_term(ledger: Ledger, node: MonitoredNode, view: View) -> LeaderRecor
 def _on_elected(
     ledger: Ledger, cluster: ClusterLedger, node: MonitoredNode, view: View
 ) -> LeaderRecord:
-    log = [(entry.term, entry.checksum) for entry in node.entries(1, view.last_index)]
+    entries = log_entries(ledger, node, 1, view.last_index)
+    log = [(entry.term, entry.checksum) for entry in entries]
     inherited = sum(1 for term, _ in log if term < view.term) if view.term > 1 else 1
     leader = LeaderRecord(node.replica, node.generation, log[:inherited], inherited)
-    for entry in node.entries(1, inherited):
+    for entry in entries[:inherited]:
         leader.record(entry)
     cluster.leaders[view.term] = leader
     if len(cluster.leaders) > 1:  # the first leader bootstraps without an election
         ledger.counts["elections"] += 1
     raft.check_leader_completeness(ledger, cluster, node, view.term, leader.log)
-    configuration = _configuration_at(node, inherited)[1]
+    configuration = _configuration_at(ledger, node, inherited)[1]
     raft.check_election_quorum(ledger, cluster, node, view.term, configuration)
     return leader
 
 
-def _configuration_at(node: MonitoredNode, index: int) -> tuple[int, Configuration]:
+def _configuration_at(ledger: Ledger, node: MonitoredNode, index: int) -> tuple[int, Configuration]:
     """Return the index and the content of the latest configuration at or before `index`."""
-    for entry in reversed(node.entries(1, index)):
+    for entry in reversed(log_entries(ledger, node, 1, index)):
         if entry.kind is EntryKind.CONFIG:
             return entry.index, configuration_codec.decode(entry.payload)
     return 0, Configuration()
@@ -147,7 +168,7 @@ def _configuration_at(node: MonitoredNode, index: int) -> tuple[int, Configurati
 def _on_leader_appended(ledger: Ledger, node: MonitoredNode, leader: LeaderRecord) -> None:
     """Record and check the entries that a leader has appended."""
     cluster = ledger.cluster(node.cluster_id)
-    entries = node.entries(len(leader.log) + 1, node.log.last_index)
+    entries = log_entries(ledger, node, len(leader.log) + 1, node.log.last_index)
     raft.check_log_matching(ledger, cluster, entries)
     # Use the commit index after the step: one step may commit `BOOTSTRAPPED` and append queued
     # commands.
@@ -168,7 +189,7 @@ def _on_leader_appended(ledger: Ledger, node: MonitoredNode, leader: LeaderRecor
                 cluster,
                 node,
                 (entry.index, new),
-                _configuration_at(node, entry.index - 1),
+                _configuration_at(ledger, node, entry.index - 1),
             )
 
 

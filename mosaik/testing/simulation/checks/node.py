@@ -62,10 +62,11 @@ class MonitoredNode:
         return next((configuration for at, configuration in reversed(known) if at <= index), None)
 
     def entries(self, first: int, last: int) -> list[Entry[Any]]:
-        """Return entries of the core's log. Those that it no longer caches are read from the disk model."""
+        """Return the unpruned entries of the core's log. Uncached ones are read from the disk model."""
+        log = self.log
+        first = max(first, log.last_pruned.index + 1)
         if last < first:
             return []
-        log = self.log
         cached = log.entries(first, last)
         if cached is not None:
             return cached

@@ -214,6 +214,8 @@ def on_append_reply(ledger: Ledger, node: MonitoredNode, envelope: Envelope, pee
     cluster = ledger.cluster(envelope.cluster_id)
     leader = cluster.leaders.get(body.term)
     stored = node.store.entry(body.match_index)
+    if body.match_index <= min(node.store.last_pruned.index, len(cluster.committed)):
+        stored = cluster.committed[body.match_index - 1]  # The snapshot on its disk covers it.
     same = (
         leader is not None
         and leader.replica.peer == peer

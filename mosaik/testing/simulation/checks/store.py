@@ -6,7 +6,7 @@ from typing import Any
 
 from mosaik.consensus import RecoveredState
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.membership import Configuration, configuration_codec
 from mosaik.storage.contract import GroupLog
 from mosaik.testing.simulation.checks.violation import Property, Violation
@@ -23,6 +23,7 @@ class PlainStore:
     """The hard state and the entries that one disk should contain.
 
     Attributes:
+        snapshot: The recorded snapshot.
         suspect: The last index of the suspect tail, or 0. Entries up to it may have been
             acknowledged but can no longer be read.
         suspect_term: The highest term of any such entry.
@@ -32,6 +33,7 @@ class PlainStore:
     def __init__(self, store_id: bytes) -> None:
         self.hard_state = HardState(store=store_id)
         self.last_pruned = LogId()
+        self.snapshot: SnapshotRef | None = None
         self.entries: list[Entry[Any]] = []
         self.suspect = 0
         self.suspect_term = 0
@@ -42,6 +44,7 @@ class PlainStore:
         """Read a real log completely and return its model."""
         store = cls(log.hard_state.store)
         store.hard_state, store.last_pruned = log.hard_state, log.last_pruned
+        store.snapshot = log.snapshot
         first, last = log.last_pruned.index + 1, log.last_id.index
         while first <= last:
             chunk = log.get_range(first, last)
@@ -57,14 +60,25 @@ class PlainStore:
 
     def configurations(self) -> list[Configuration]:
         """Return the configurations whose indexes are in the hard state."""
-        referenced = [self.entry(index) for index in self.hard_state.configs]
-        return [configuration_codec.decode(e.payload) for e in referenced if e is not None]
+        return [configuration for _, configuration in self._indexed_configurations()]
+
+    def _indexed_configurations(self) -> list[tuple[int, Configuration]]:
+        compacted = dict(self.snapshot.metadata.configs) if self.snapshot is not None else {}
+        found: list[tuple[int, Configuration]] = []
+        for index in self.hard_state.configs:
+            if index <= self.last_pruned.index:
+                _require(index in compacted, f"the snapshot lacks the configuration at {index}")
+                found.append((index, compacted[index]))
+            elif (entry := self.entry(index)) is not None:
+                found.append((index, configuration_codec.decode(entry.payload)))
+        return found
 
     def has_same_content(self, other: PlainStore) -> bool:
         """Return whether both stores have the same hard state and the same entries."""
         return (
             self.hard_state == other.hard_state
             and self.last_pruned == other.last_pruned
+            and self.snapshot == other.snapshot
             and [entry.sealed for entry in self.entries]
             == [entry.sealed for entry in other.entries]
         )
@@ -105,6 +119,7 @@ class PlainStore:
             [*self.entries],
         )
         copy.suspect, copy.suspect_term = self.suspect, self.suspect_term
+        copy.snapshot = self.snapshot
         copy.unreadable = [*self.unreadable]
         return copy
 
@@ -153,9 +168,9 @@ class PlainStore:
         Raises:
             Violation: The batch breaks the storage contract. The store is then unchanged.
         """
-        last_pruned, entries = self.last_pruned, self.entries
+        last_pruned, entries, snapshot = self.last_pruned, self.entries, self.snapshot
         if batch.reset_to is not None:
-            last_pruned, entries = batch.reset_to, []
+            last_pruned, entries, snapshot = batch.reset_to, [], None
         if batch.truncate_from is not None:
             at = batch.truncate_from
             last = entries[-1].index if entries else last_pruned.index
@@ -172,14 +187,24 @@ class PlainStore:
         last = entries[-1].index if entries else last_pruned.index
         truncates = batch.reset_to is not None or batch.truncate_from is not None
         # New entries replace the corrupt ones. If they cover only a part, the rest stays suspect.
-        suspect = 0 if truncates or last >= self.suspect else self.suspect
+        # So does the part that follows an installed snapshot.
+        installs = batch.snapshot is not None and batch.truncate_from is None
+        suspect = 0 if (truncates and not installs) or last >= self.suspect else self.suspect
         if batch.hard_state is not None or truncates or self.suspect:
             _check_references(hard, last_pruned, entries, suspect)
         _require(
             not entries or entries[-1].term <= hard.term,
             "an entry has a higher term than the hard state",
         )
+        if batch.prune_to is not None and batch.prune_to > last_pruned.index:
+            _require(
+                batch.prune_to <= last, f"pruning to {batch.prune_to} a log that ends at {last}"
+            )
+            end = entries[batch.prune_to - last_pruned.index - 1]
+            entries = entries[batch.prune_to - last_pruned.index :]
+            last_pruned = LogId(end.term, end.index, end.checksum)
         self.hard_state, self.last_pruned, self.entries = hard, last_pruned, entries
+        self.snapshot = batch.snapshot or snapshot
         self.suspect = suspect
         if truncates or batch.entries:
             self.unreadable = []
@@ -194,21 +219,17 @@ class PlainStore:
         for entry in self.entries:
             if not starts or starts[-1][1] != entry.term:
                 starts.append((entry.index, entry.term))
-        referenced = [self.entry(index) for index in self.hard_state.configs]
         return RecoveredState(
             peer=peer,
             hard_state=self.hard_state,
             last_pruned=self.last_pruned,
             last_id=self.tail,
             term_starts=starts,
-            configurations=[
-                (entry.index, configuration_codec.decode(entry.payload))
-                for entry in referenced
-                if entry is not None
-            ],
+            configurations=self._indexed_configurations(),
             recent_entries=self.entries[-newest:],
             suspect=self.suspect,
             suspect_term=self.suspect_term,
+            snapshot=self.snapshot,
         )
 
 

@@ -29,6 +29,11 @@ class Property(StrEnum):
     DURABLE_ACCEPT = "Bootstrap Decision Persisted before Send"
     STORE_CONTRACT = "Storage Contract"
 
+    # Snapshots and log compaction (thesis chapter 5).
+    SNAPSHOT_IS_COMMITTED = "Snapshot Equals the Committed Prefix"
+    SNAPSHOT_METADATA = "Snapshot Keeps the Control Entries"
+    PRUNED_IS_COVERED = "Snapshot Covers All Pruned Entries"
+
     # Guarantees to clients.
     ACKNOWLEDGED = "Acknowledged Means Committed"
     SESSION_RESULT_KEPT = "Session Keeps Undelivered Results"
