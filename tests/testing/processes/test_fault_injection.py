@@ -27,6 +27,7 @@ from mosaik.testing import (
     assert_nothing_lost,
     assert_replicas_agree,
 )
+from mosaik.testing.checks.apply_trace import RESTORED, read_traces
 from mosaik.testing.processes import fault_injection
 
 FAST: dict[str, Any] = {
@@ -434,3 +435,33 @@ async def test_missing_source_address_is_reported_with_remedy(
     monkeypatch.setattr(fault_injection, "source_address", unavailable)
     with pytest.raises(ConfigError, match=r"needs the address 192\.0\.2\.1.*on Linux"):
         await make_cluster(tmp_path).start()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("error", [0, 1], ids=["exact", "off by one"])
+async def test_replicas_are_compared_across_a_restore(tmp_path: Path, error: int) -> None:
+    (tmp_path / "restoring.py").write_text(
+        "from mosaik.machines import Counter\n"
+        "class Restoring(Counter):\n"
+        "    def restore(self, chunks):\n"
+        "        super().restore(chunks)\n"
+        f"        self._value += {error}\n"
+    )
+    options: dict[str, Any] = {"machine": "restoring:Restoring", "snapshots": {"entries": 10}}
+    async with make_cluster(tmp_path, path=[tmp_path], **options) as cluster:
+        leader = await cluster.leader()
+        await cluster.wait_online()
+        follower = next(node for node in cluster.nodes if node is not leader)
+        executed, seen = 0, set[Path]()
+        # A snapshot is deleted only after the log has durably recorded a newer one.
+        while all(path.exists() for path in seen):
+            seen.update(follower.data_dir.glob("snapshots/*.snap"))
+            await leader.execute(Counter.Increment(1))
+            executed += 1
+        await follower.restart()
+        if error:
+            with pytest.raises(ReplicasDiffer, match=f"{follower.name} restored a snapshot that"):
+                await assert_replicas_agree(cluster)
+        else:
+            assert await assert_replicas_agree(cluster) == executed
+        assert RESTORED in read_traces(follower.data_dir)[-1]
