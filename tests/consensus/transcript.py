@@ -6,7 +6,7 @@ A transcript is a sequence of blocks. Each block has commands, a line of dashes,
 is delivered, no write completes and no time passes unless a command says so:
 
 ``node 1 2 3 expect=3``     Start nodes. Other options: ``observer``, ``volatile``, ``reluctant``, and the
-                            byte limits ``message=1`` and ``write=1``.
+                            limits ``message=1``, ``write=1`` (bytes), ``tail=2`` and ``window=1``.
 ``bond all``, ``bond 1 2``  Make bonds. ``unbond 1 2`` and ``unbond 1 2 died`` end one.
 ``tick 3.1``                Advance time and step the nodes whose deadlines pass. Nothing is delivered.
 ``deliver``                 Complete writes and deliver messages until none are left.
@@ -20,6 +20,8 @@ is delivered, no write completes and no time passes unless a command says so:
 ``wipe 1``                  Give a stopped node an empty store.
 ``save 1``, ``roll back 1`` Copy a node's store, and later replace the store with that copy.
 ``corrupt 1 3``             Make a node's log unreadable from index 3 on.
+``snapshot 1``              Snapshot all that a node may apply, and prune it all, or up to ``prune=3``.
+``download 3``              Complete the download of the first snapshot that a node was offered.
 ``cut 1/2,3``, ``heal``     Partition the network, and remove all partitions.
 ``status``                  Show the state of every node.
 
@@ -36,6 +38,7 @@ from typing import Any, Final
 
 from mosaik.consensus import (
     Bonded,
+    Compact,
     Effects,
     EventKind,
     Input,
@@ -43,12 +46,16 @@ from mosaik.consensus import (
     Persist,
     Persisted,
     Received,
+    SnapshotReceived,
     View,
 )
 from mosaik.consensus import messages as m
+from mosaik.primitives.hard_state import LogId, SnapshotRef
+from mosaik.testing.simulation.checks.snapshot import expected_metadata
 from mosaik.testing.simulation.checks.store import PlainStore
 from tests.consensus.simulation import NodePlan, Property, Scenario, Simulation
 from tests.consensus.simulation.node import SimNode
+from tests.consensus.simulation.snapshots import snapshot_ref
 
 __all__ = ["Transcript", "commands_of", "render"]
 
@@ -65,6 +72,7 @@ class Transcript(Simulation):
         self.faults.active = False
         self.lines: list[str] = []
         self._under_way: deque[tuple[SimNode, Outgoing]] = deque()
+        self.downloads: dict[str, SnapshotRef] = {}
         self._brief = False
         self._saved: dict[str, PlainStore] = {}
         self._generation = 0
@@ -89,6 +97,8 @@ class Transcript(Simulation):
             "save": self._save,
             "roll": self._roll_back,
             "corrupt": self._corrupt,
+            "snapshot": self._snapshot,
+            "download": self._download,
             "cut": self._cut,
             "heal": lambda words: self.network.cut.clear(),
             "status": self._status,
@@ -121,6 +131,10 @@ class Transcript(Simulation):
             self._print(f"  {name} commits {view.commit_index}")
         if effects.write is not None and not self._brief:
             self._print(f"  {name} writes: {self.show.batch(effects.write.batch)}")
+        if (download := effects.download) is not None and node.name not in self.downloads:
+            self.downloads[node.name] = download.snapshot
+            index, source = download.snapshot.last_included.index, self.nodes[download.peer]
+            self._print(f"  {name} downloads snapshot {index} from {source.name}")
         for event in effects.events:
             # Each start draws a wall clock that is up to ten seconds off.
             if event.kind not in (EventKind.CONFIGURATION, EventKind.CLOCK_JUMP):
@@ -187,7 +201,13 @@ class Transcript(Simulation):
 
     def _node(self, words: list[str]) -> None:
         numbers = [int(word) for word in words if word.isdigit()]
-        fields = {"expect": "expect", "message": "message_bytes", "write": "write_bytes"}
+        fields = {
+            "expect": "expect",
+            "message": "message_bytes",
+            "write": "write_bytes",
+            "tail": "tail_entries",
+            "window": "window",
+        }
         options = (word.partition("=") for word in words)
         changes: dict[str, Any] = {
             fields[name]: int(value) for name, equals, value in options if equals
@@ -309,6 +329,25 @@ class Transcript(Simulation):
         node = self._one(words[0])
         assert not node.up, "crash it first"
         node.store.corrupt_from(int(words[1]))
+
+    def snapshot_of(self, number: int, index: int) -> SnapshotRef:
+        """Return the snapshot of the entries up to ``index`` that are committed in a node's cluster."""
+        cluster = self.ledger.cluster(self._one(str(number)).cluster_id)
+        last = cluster.committed[index - 1]
+        return snapshot_ref(
+            LogId(last.term, index, last.checksum), expected_metadata(cluster, index)
+        )
+
+    def _snapshot(self, words: list[str]) -> None:
+        core = self._one(words[0]).core
+        assert core is not None
+        index = core.view.applicable_index
+        prune_to = int(words[1].removeprefix("prune=")) if words[1:] else index
+        self._ask(words[0], Compact(self.snapshot_of(int(words[0]), index), prune_to))
+
+    def _download(self, words: list[str]) -> None:
+        assert f"n{words[0]}" in self.downloads, "no snapshot was offered"
+        self._ask(words[0], SnapshotReceived(self.downloads.pop(f"n{words[0]}")))
 
     def _cut(self, words: list[str]) -> None:
         inside, outside = (

@@ -38,6 +38,7 @@ __all__ = [
     "on_in_transit",
     "on_leader_lost",
     "on_offer",
+    "on_snapshot",
     "reject_stale_leader",
 ]
 
@@ -111,6 +112,12 @@ def on_offer(core: Core, index: int) -> None:
     """Record that the leader has offered a snapshot up to ``index``, which this log lacks."""
     core.follower.offered_index = max(core.follower.offered_index, index)
     core.follower.online = False
+
+
+def on_snapshot(core: Core, index: int) -> None:
+    """Count a received snapshot as matching the leader's log, if an offer proves that the leader has it."""
+    if index <= core.follower.offered_index:
+        core.follower.match_index = max(core.follower.match_index, index)
 
 
 def _validate_entries(core: Core, message: AppendEntries, entries: list[Entry[Any]]) -> None:

@@ -143,9 +143,7 @@ def on_received(core: Core, snapshot: SnapshotRef) -> None:
         _record(core, snapshot)
     else:
         _replace_log(core, snapshot)
-    if last.index <= core.follower.offered_index:
-        # Only an offer proves that the current leader has these entries too.
-        follower.advance_commit(core, last.index, last.index)
+    follower.on_snapshot(core, last.index)
 
 
 def _replace_log(core: Core, snapshot: SnapshotRef) -> None:

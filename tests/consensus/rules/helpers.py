@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from mosaik.consensus import Input, Received
+from mosaik.consensus import Input, Received, View
 from mosaik.consensus.membership import durability
 from mosaik.consensus.messages import AnyBody, Envelope, Phase, Status, Target
 from mosaik.consensus.state.core import Core
@@ -25,6 +25,7 @@ __all__ = [
     "mixed_group",
     "replicate",
     "status",
+    "view_of",
     "voters",
 ]
 
@@ -83,6 +84,12 @@ def core_of(transcript: Transcript, number: int) -> Core:
     node = transcript._one(str(number))
     assert node.core is not None
     return node.core._core
+
+
+def view_of(transcript: Transcript, number: int) -> View:
+    node = transcript._one(str(number))
+    assert node.core is not None
+    return node.core.view
 
 
 def kinds(core: Core) -> list[EntryKind]:

@@ -2,12 +2,24 @@
 
 from tests.consensus.rules.raft import (
     commit,
+    compaction,
     election,
     follower,
+    install,
     log_summary,
     read_index,
     replication,
     transfer,
 )
 
-__all__ = ["commit", "election", "follower", "log_summary", "read_index", "replication", "transfer"]
+__all__ = [
+    "commit",
+    "compaction",
+    "election",
+    "follower",
+    "install",
+    "log_summary",
+    "read_index",
+    "replication",
+    "transfer",
+]
