@@ -116,11 +116,11 @@ def log_with_last_entry_is_kept() -> None:
 )
 def snapshot_is_written_with_its_entries() -> None:
     transcript = group(1, 2, 3, more="write=1")
-    do(transcript, "submit 1 a b c", "deliver 1>2 1>3")
+    do(transcript, "submit 1 a", "run 1", "submit 1 b c d", "deliver 1>2 1>3")
     do(transcript, *["deliver persist=1 persist=2"] * 3, "deliver 2>1")
-    feed(transcript, 3, SnapshotReceived(transcript.snapshot_of(1, 5)))
+    feed(transcript, 3, SnapshotReceived(transcript.snapshot_of(1, 6)))
     do(transcript, "deliver")
-    assert view_of(transcript, 3).snapshot == transcript.snapshot_of(1, 5)
+    assert view_of(transcript, 3).snapshot == transcript.snapshot_of(1, 6)
     # An install, entries and a newer snapshot all wait for the same write.
     transcript = with_download("write=1")
     do(transcript, "submit 1 d e", "run 1")

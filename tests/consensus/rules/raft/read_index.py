@@ -55,7 +55,12 @@ def read_waits_for_its_own_round() -> None:
     "the reply to a message of an earlier term confirms no round of the current term",
     bug(
         "the rejection echoes the round",
-        edits(follower.on_append_entries, "False, 0, 0, ", "False, 0, message.round, "),
+        edits(
+            follower.on_append_entries,
+            "if reject_stale_leader(core, sender, message.term):",
+            "if message.term < core.term:\n        "
+            "core.send(sender, AppendEntriesReply(core.term, False, 0, message.round))",
+        ),
     ),
 )
 def stale_message_confirms_no_round() -> None:
