@@ -34,7 +34,13 @@ from mosaik.groups.manager import Groups
 from mosaik.groups.results import AppliedRange, Consistency, Pending
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.session import Session
-from mosaik.groups.status import GroupReport, LogReport, MemberReport, SnapshotReport
+from mosaik.groups.status import (
+    GroupReport,
+    LogReport,
+    MemberReport,
+    SnapshotReport,
+    TransferReport,
+)
 from mosaik.groups.when import When
 from mosaik.tickets.validator import TicketValidator
 
@@ -65,5 +71,6 @@ __all__ = [
     "SnapshotReport",
     "StorageStage",
     "TicketValidator",
+    "TransferReport",
     "When",
 ]

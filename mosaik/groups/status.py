@@ -15,6 +15,7 @@ __all__ = [
     "LogReport",
     "MemberReport",
     "SnapshotReport",
+    "TransferReport",
     "build_report",
     "snapshot_report",
 ]
@@ -86,6 +87,24 @@ class SnapshotReport(msgspec.Struct, frozen=True, kw_only=True):
     url: str
 
 
+class TransferReport(msgspec.Struct, frozen=True, kw_only=True):
+    """A snapshot that this node is receiving or sending.
+
+    Attributes:
+        direction: ``"download"`` or ``"upload"``.
+        peer: The id of the other node, in hex.
+        index: The index of the last entry that the snapshot includes.
+        size: The snapshot's stored size in bytes.
+        transferred: The bytes that have been transferred.
+    """
+
+    direction: Literal["download", "upload"]
+    peer: str
+    index: int
+    size: int
+    transferred: int
+
+
 class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     """This node's view of a group at one moment.
 
@@ -114,6 +133,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         log: The log and its store, or None while the store is not open.
         snapshot: The newest snapshot that the log records, or None.
         restoring: True while the state machine is being restored from a snapshot.
+        transfers: The snapshots that this node is receiving or sending.
     """
 
     group: str
@@ -136,6 +156,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     log: LogReport | None
     snapshot: SnapshotReport | None = None
     restoring: bool = False
+    transfers: tuple[TransferReport, ...] = ()
 
 
 def snapshot_report(snapshot: SnapshotRef, url: str) -> SnapshotReport:
@@ -186,6 +207,23 @@ async def build_report(running: RunningGroup) -> GroupReport:
         log=log,
         snapshot=snapshot_report(view.snapshot, snapshot_url) if view.snapshot else None,
         restoring=running.driver.applier.is_suspended,
+        transfers=_transfer_reports(running),
+    )
+
+
+def _transfer_reports(running: RunningGroup) -> tuple[TransferReport, ...]:
+    transfers = running.driver.transfers
+    download = transfers.download
+    return tuple(
+        TransferReport(
+            direction="download" if each is download else "upload",
+            peer=each.peer.hex(),
+            index=each.snapshot.last_included.index,
+            size=each.snapshot.size,
+            transferred=each.offset,
+        )
+        for each in (download, *transfers.uploader.uploads.values())
+        if each is not None
     )
 
 

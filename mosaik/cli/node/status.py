@@ -145,4 +145,8 @@ def _group_fields(group: GroupReport) -> list[tuple[str, object]]:
             ("snapshot", f"index {snapshot.index}, {snapshot.size:,} bytes{state}"),
             ("snapshot store", snapshot.url or "none"),
         ]
+    for each in group.transfers:
+        peer = f"{'from' if each.direction == 'download' else 'to'} {each.peer[:10]}"
+        progress = f"{each.transferred:,} of {each.size:,} bytes"
+        fields.append((f"snapshot {each.direction}", f"index {each.index} {peer}, {progress}"))
     return fields

@@ -9,10 +9,13 @@ from msgspec import Meta
 
 from mosaik.consensus import Envelope
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.position import MAX_COUNT
+from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.primitives.position import MAX_COUNT, Count
 
 __all__ = [
     "MAX_HANDSHAKE",
+    "MAX_SNAPSHOT_CHUNK",
+    "MAX_SNAPSHOT_WINDOW",
     "PROTOCOL",
     "BondFormed",
     "BondMessage",
@@ -30,6 +33,14 @@ __all__ = [
     "Receiving",
     "RepairRequest",
     "RepairResponse",
+    "SnapshotAvailable",
+    "SnapshotChunk",
+    "SnapshotCredit",
+    "SnapshotEnd",
+    "SnapshotMessage",
+    "SnapshotQuery",
+    "SnapshotRefused",
+    "SnapshotRequest",
     "bond_codec",
     "comparison_codec",
     "end_codec",
@@ -43,6 +54,9 @@ PROTOCOL: Final = "mosaik/groups/1"
 _MAX_MESSAGE: Final = 19 * 1024 * 1024
 #: The size limit of a handshake frame, whose sender has not proved the key yet.
 MAX_HANDSHAKE: Final = 1024 * 1024
+#: The most bytes of a snapshot in one message, and the most that may be requested but not yet sent.
+MAX_SNAPSHOT_CHUNK: Final = 32 * 1024
+MAX_SNAPSHOT_WINDOW: Final = 16 * MAX_SNAPSHOT_CHUNK
 
 _Id = Annotated[bytes, Meta(min_length=32, max_length=32)]
 _Entry = Annotated[bytes, Meta(max_length=128 * 1024)]
@@ -159,15 +173,83 @@ class RepairRequest(_Message, frozen=True, tag=10):
 
 
 class RepairResponse(_Message, frozen=True, tag=11):
-    """Encoded entries from index ``first`` on. Without entries, it says that the sender is participating."""
+    """Encoded entries from index ``first`` on. Without entries, it says that the sender is participating.
+
+    ``is_pruned`` adds that the sender has replaced that entry with a snapshot.
+    """
 
     first: Annotated[int, Meta(ge=1, le=MAX_COUNT)]
     entries: bytes
+    is_pruned: bool = False
 
 
 class Receiving(_Message, frozen=True, tag=12):
     """A keep-alive: the sender is receiving a large message, so its replies are delayed."""
 
+
+class SnapshotRequest(_Message, frozen=True, tag=13):
+    """A request for the stored bytes of the snapshot with this digest, from ``offset`` up to ``until``.
+
+    It replaces the sender's previous request. The other messages of the transfer repeat ``token``.
+    """
+
+    token: Count
+    digest: Annotated[bytes, Meta(max_length=64)]
+    offset: Count
+    until: Count
+
+
+class SnapshotCredit(_Message, frozen=True, tag=14):
+    """The extension of a `SnapshotRequest` up to the offset ``until``."""
+
+    token: Count
+    until: Count
+
+
+class SnapshotChunk(_Message, frozen=True, tag=15):
+    """The next bytes of a requested snapshot."""
+
+    token: Count
+    offset: Count
+    data: Annotated[bytes, Meta(min_length=1, max_length=MAX_SNAPSHOT_CHUNK)]
+
+
+class SnapshotRefused(_Message, frozen=True, tag=16):
+    """The reply that no more chunks follow. Without ``retry``, the sender lacks the snapshot."""
+
+    token: Count
+    retry: bool
+
+
+class SnapshotEnd(_Message, frozen=True, tag=17):
+    """The end of a `SnapshotRequest`. ``is_invalid`` says that the bytes failed their verification."""
+
+    token: Count
+    is_invalid: bool = False
+
+
+class SnapshotQuery(_Message, frozen=True, tag=18):
+    """A search for a snapshot that includes the entry at ``index``, because the sender's own is lost."""
+
+    cluster_id: _Id
+    index: Count
+
+
+class SnapshotAvailable(_Message, frozen=True, tag=19):
+    """The reply to a `SnapshotQuery` from a member that has such a snapshot."""
+
+    snapshot: SnapshotRef
+
+
+SnapshotMessage = (
+    SnapshotRequest
+    | SnapshotCredit
+    | SnapshotChunk
+    | SnapshotRefused
+    | SnapshotEnd
+    | SnapshotQuery
+    | SnapshotAvailable
+)
 
 BondMessage = (
     Ping
@@ -182,6 +264,7 @@ BondMessage = (
     | RepairRequest
     | RepairResponse
     | Receiving
+    | SnapshotMessage
 )
 
 bond_codec: Codec[BondMessage] = Codec(BondMessage, limit=_MAX_MESSAGE)

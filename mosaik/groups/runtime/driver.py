@@ -73,6 +73,7 @@ from mosaik.groups.bonds.wire import (
     Receiving,
     RepairRequest,
     RepairResponse,
+    SnapshotMessage,
 )
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.results import Pending
@@ -86,6 +87,7 @@ from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
 from mosaik.groups.runtime.reads import ReadQueue
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState, StatePublisher
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.entry import Entry
@@ -135,7 +137,9 @@ class Driver:
         self._bonds = bonds
         self._publisher = StatePublisher(self._name, state)
         self.repair_fetcher: Final = RepairFetcher(
-            bonds, lambda: self.view is not None and self.view.last_index > 0
+            bonds,
+            lambda: self.view is not None and self.view.last_index > 0,
+            lambda: self.view.pruned_index if self.view is not None else 0,
         )
         self._on_storage_error = on_storage_error
         self._on_fatal = on_fatal
@@ -143,6 +147,9 @@ class Driver:
         self.applier = Applier(machine, config.group_id, self.on_applied, self._run_guarded)
         self.snapshots: Final = SnapshotManager(
             self._name, policy, machine, self.applier, self, on_fatal
+        )
+        self.transfers: Final = SnapshotTransfers(
+            self._name, config.consensus, bonds, self.snapshots, self, on_fatal
         )
         self.codec = CommandCodec(machine)
         self.pipeline = ProposalPipeline(self, config.consensus.forward_timeout)
@@ -214,6 +221,7 @@ class Driver:
         self._inbox = []
         self.applier.detach()
         self.snapshots.detach()
+        self.transfers.cancel()
         changes, self._pending_changes = self._pending_changes, set()
         for pending in changes:
             if not pending.done():
@@ -272,6 +280,7 @@ class Driver:
         if termination.departed:
             self.pipeline.on_goodbye(bond.remote)
         self.pipeline.on_disconnected(bond.remote)
+        self.transfers.on_unbonded(bond)
         self._push(Unbonded(bond.remote, termination.died, termination.is_graceful))
 
     def on_message(self, bond: Bond, message: BondEvent) -> None:
@@ -299,6 +308,8 @@ class Driver:
             self._push(InTransit(bond.remote, inbound=isinstance(message, PartialMessage)))
         elif isinstance(message, RepairRequest | RepairResponse):
             self.repair_fetcher.on_message(bond, message)
+        elif isinstance(message, SnapshotMessage):
+            self.transfers.on_message(bond, message)
 
     def request_change(
         self, request: Callable[[int], TransferLeadership | Leave]
@@ -511,6 +522,9 @@ class Driver:
             self._fetch(log_io, fetch)
         view = self.view = core.view
         self._publisher.publish(view, writable=not log_io.write_error)
+        self.transfers.after_step(view)
+        if effects.download is not None:
+            self.transfers.on_offer(effects.download.peer, effects.download.snapshot)
 
     def _send(self, effects: Effects) -> None:
         get = self._bonds.get
@@ -584,8 +598,12 @@ class Driver:
         self.wake()
         if self.view is not None:
             self._publisher.publish(self.view, writable=False)
-            if self.view.is_leader:
-                self._push(TransferLeadership(self._register(lambda result: None)))
+        self.resign()
+
+    def resign(self) -> None:
+        """Hand leadership to another voter, if this node is the leader."""
+        if self.view is not None and self.view.is_leader:
+            self._push(TransferLeadership(self._register(lambda result: None)))
 
     def _note_pruning(self, batch: WriteBatch[Any]) -> None:
         if batch.reset_to is not None:

@@ -12,9 +12,10 @@ built from what the store holds, never from memory. The state machine keeps its 
 store still holds the last applied entry, as identified by its chained checksum. Otherwise the
 machine is reset and the log is replayed, or it is restored from a snapshot. Bonds stay up throughout.
 
-If an acknowledged entry is corrupt, the node first tries to repair it from its peers. If that
-fails, the log is opened without that entry and all later ones. The replica then neither leads nor
-counts towards a quorum until a leader has resent them. If there is no other voter, the group ends.
+If an acknowledged entry is corrupt, the node prunes the log up to its snapshot, which may remove
+the entry. Otherwise it tries to repair the entry from its peers. If that fails, the log is opened
+without that entry and all later ones. The replica then neither leads nor counts towards a quorum
+until a leader has resent them or sent a snapshot. If there is no other voter, the group ends.
 
 The group also ends after `MAX_FAILURES` consecutive failures, at once on an error that reopening
 cannot fix, and if the store cannot be opened at the start. Once the group has served, transient
@@ -64,7 +65,7 @@ from mosaik.groups.results import Pending
 from mosaik.groups.runtime.bootstrap_guard import BootstrapGuard
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
-from mosaik.groups.runtime.log.repair import repair
+from mosaik.groups.runtime.log.repair import discard_covered, repair
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.store_choice import choose_store
@@ -153,6 +154,8 @@ class RunningGroup:
         #: The corruption that could not be repaired, and the indices that were.
         self._corruption: CorruptEntry | None = None
         self._repaired: set[int] = set()
+        #: The corrupt entries for which pruning the log up to its snapshot was tried.
+        self._pruned_for: set[int] = set()
         self.opened: OpenedLog | None = None
         """The log, or None while it is not open."""
         self._stop = asyncio.Event()
@@ -235,10 +238,14 @@ class RunningGroup:
             await asyncio.wait_for(self._stop.wait(), seconds)
 
     async def _try_repair(self, index: int) -> bool:
-        """Try to repair a corrupt entry from the peers, once per index. Return True on success."""
+        """Try to prune a corrupt entry, or repair it from the peers. Return True on success."""
         if not index or index in self._repaired:
             return False  # Index 0 is metadata. A repeat means that the disk loses writes.
         open_store = partial(open_corrupt_log, self.storage, self.config, self.node)
+        if index not in self._pruned_for:
+            self._pruned_for.add(index)
+            if await discard_covered(str(self.config), index, open_store):
+                return True
         fetcher = self.driver.repair_fetcher
         if not await repair(str(self.config), index, open_store, fetcher, self._stop):
             return False
@@ -307,6 +314,7 @@ class RunningGroup:
             else:
                 self.driver.detach()
             try:
+                await self.driver.transfers.wait_idle()
                 await self.driver.snapshots.wait_idle()
             finally:
                 await opened.close()
@@ -335,6 +343,7 @@ class RunningGroup:
 
     async def _delete_snapshots(self) -> None:
         """Delete the snapshots of a log that was deleted. In the other order, a crash would lose data."""
+        await self.driver.transfers.wait_idle()
         await self.driver.snapshots.wait_idle()
         if self._archive is not None:
             try:

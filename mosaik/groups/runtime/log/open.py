@@ -248,6 +248,13 @@ class CorruptLog:
             return index
         return await self._writer.call(lambda: store.first_corrupt(identity, index))
 
+    async def discard_covered(self) -> bool:
+        """Prune the log up to its snapshot, and return True if it has changed; see `Repairable`."""
+        store, identity = self._writer.store, self._identity
+        return await self._writer.call(
+            lambda: isinstance(store, Repairable) and store.discard_covered(identity)
+        )
+
     async def repair(self, entries: Sequence[Entry[Any]]) -> bool:
         """Write fetched entries back, and return True if that repaired the log; see `Repairable`."""
         store, identity = self._writer.store, self._identity

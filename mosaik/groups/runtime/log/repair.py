@@ -11,9 +11,26 @@ from mosaik.errors import StorageError
 from mosaik.groups.runtime.log.open import CorruptLog
 from mosaik.groups.runtime.log.repair_fetch import MAX_WAIT, RepairFetcher
 
-__all__ = ["repair"]
+__all__ = ["discard_covered", "repair"]
 
 log = logging.getLogger("mosaik.groups")
+
+
+async def discard_covered(
+    name: str, index: int, open_store: Callable[[], Awaitable[CorruptLog]]
+) -> bool:
+    """Prune the log up to its snapshot. Return True if that may have removed the corrupt entry."""
+    try:
+        opened = await open_store()
+        try:
+            has_changed = await opened.discard_covered()
+        finally:
+            await opened.close()
+    except StorageError:
+        return False  # The next attempt to open the log reports the error.
+    if has_changed:
+        log.warning("%s: entry %d is corrupt; pruned the log up to its snapshot", name, index)
+    return has_changed
 
 
 async def repair(

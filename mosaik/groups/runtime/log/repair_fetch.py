@@ -12,6 +12,9 @@ its vote. But giving up helps only if another replica can lead, and one with a c
 cannot. So a replica that is running with a log (is *participating*) says so in an empty response.
 The requester gives up after `PEER_WAIT` seconds in the presence of such a peer. Otherwise, for
 example while machines start one after another, it waits up to `MAX_WAIT`.
+
+If every bonded peer has pruned the entry, the requester gives up at once. It starts without the entry,
+and the leader sends it a snapshot.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ import asyncio
 import math
 from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import Any, Final
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from mosaik.groups.bonds.bond import Bond, Bonds
 from mosaik.groups.bonds.wire import RepairRequest, RepairResponse
@@ -49,15 +52,24 @@ class RepairFetcher:
     Args:
         bonds: The connections to the other members.
         is_participating: Returns True if this replica is running and has a log.
+        pruned_index: Returns the index up to which this replica's log is pruned.
 
     Attributes:
         reader: Reads this node's log for a peer. None while the store is not open.
     """
 
-    def __init__(self, bonds: Bonds, is_participating: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        bonds: Bonds,
+        is_participating: Callable[[], bool],
+        pruned_index: Callable[[], int] = lambda: 0,
+    ) -> None:
         self._bonds = bonds
         self._is_participating = is_participating
+        self._pruned_index = pruned_index
         self._first = 0
+        #: The peers that have pruned the requested entry.
+        self._have_pruned: WeakSet[Bond] = WeakSet()
         #: When each peer last reported that it is participating.
         self._last_seen: WeakKeyDictionary[Bond, float] = WeakKeyDictionary()
         self._responses: asyncio.Queue[Sequence[Entry[Any]]] = asyncio.Queue(maxsize=16)
@@ -67,10 +79,13 @@ class RepairFetcher:
         """Handle a request or response. Raise `CodecError` if a response holds invalid entries."""
         if isinstance(message, RepairRequest):
             if self._is_participating():
-                bond.send(RepairResponse(message.first, b""))
+                is_pruned = message.first <= self._pruned_index()
+                bond.send(RepairResponse(message.first, b"", is_pruned))
             self._serve(bond, message.first)
         elif not message.entries:
             self._last_seen[bond] = asyncio.get_running_loop().time()
+            if message.is_pruned and message.first == self._first:
+                self._have_pruned.add(bond)
         elif message.first == self._first and not self._responses.full():
             self._responses.put_nowait(split_sealed(message.entries, first=message.first))
 
@@ -105,9 +120,12 @@ class RepairFetcher:
         """Return when the repair should be given up."""
         clock = asyncio.get_running_loop().time
         end, remaining = clock() + MAX_WAIT, PEER_WAIT
+        self._have_pruned.clear()
         while remaining > 0 and clock() < end:
             started_at = clock()
             await asyncio.sleep(_RESEND_INTERVAL)  # Peers respond once per interval.
+            if {bond in self._have_pruned for bond in self._bonds} == {True}:
+                return
             recent = clock() - _SILENT_INTERVALS * _RESEND_INTERVAL
             if any(self._last_seen.get(bond, -math.inf) >= recent for bond in self._bonds):
                 remaining -= clock() - started_at

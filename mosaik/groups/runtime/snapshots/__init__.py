@@ -5,6 +5,7 @@
 * `inventory` tracks the files: which are valid, which may be deleted, and how far to prune.
 * `contents` turns the session table and the state machine into chunks and back. `cached_results`
   encodes the results in the session table.
+* `transfer` decides when to get a snapshot from a peer. `download` and `upload` move its bytes.
 """
 
 __all__: list[str] = []

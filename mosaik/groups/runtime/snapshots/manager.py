@@ -52,6 +52,8 @@ _MIN_BACKOFF: Final = 1.0
 _MAX_BACKOFF: Final = 60.0
 #: Seconds to wait for the log to record a snapshot.
 _RECORD_TIMEOUT: Final = 30.0
+#: The number of peers' snapshots that one restore tries. They may all be in a newer layout.
+_MAX_FETCHES: Final = 3
 
 
 class SnapshotHost(Protocol):
@@ -95,8 +97,7 @@ class SnapshotManager:
         inventory: The local snapshots. None while the log is closed, or if there is no snapshot store.
         fetch_from_peer: Called when the log is pruned and no local snapshot is valid, with the
             snapshot that the log records. It passes a snapshot that is at least as new to `receive`,
-            or raises a `MosaikError` that ends the group. It is cancelled when the log records
-            another snapshot.
+            and returns False if it finds none. It is cancelled when the log records another snapshot.
     """
 
     def __init__(
@@ -116,7 +117,7 @@ class SnapshotManager:
         self._on_fatal = on_fatal
         self._loop = asyncio.get_running_loop()
         self.inventory: Inventory | None = None
-        self.fetch_from_peer: Callable[[SnapshotRef], Awaitable[object]] | None = None
+        self.fetch_from_peer: Callable[[SnapshotRef], Awaitable[bool]] | None = None
         self._job: asyncio.Task[None] | None = None
         self._is_cancelled = False
         self.is_restoring = False
@@ -129,6 +130,8 @@ class SnapshotManager:
         self._serving: list[asyncio.Future[SnapshotRef]] = []
         #: The applied index and bytes at the last snapshot, and its size before compression.
         self._last_index = self._last_bytes = self._last_size = 0
+        #: The index that a peer needs a snapshot of.
+        self._wanted_index = 0
         #: The index up to which to prune once no member holds pruning back, or 0.
         self._prune_target = 0
         self._backoff = _MIN_BACKOFF
@@ -188,6 +191,11 @@ class SnapshotManager:
         self._requests.append(request)
         self._host.wake()
         return await request
+
+    def want(self, index: int) -> None:
+        """Make a snapshot due unless the last one includes ``index``, because a peer needs it."""
+        self._wanted_index = index
+        self._host.wake()
 
     def require_inventory(self) -> Inventory:
         """Return `inventory`. Raise `StorageUnavailable` or `ConfigError` if there is none."""
@@ -285,9 +293,11 @@ class SnapshotManager:
 
     def _is_due(self) -> bool:
         policy, size = self.policy, self._applier.applied_bytes - self._last_bytes
+        applied = self._applier.applied
+        has_grown = applied - self._last_index >= policy.entries or size >= policy.size
+        is_wanted = self._last_index < self._wanted_index <= applied
         return (
-            (self._applier.applied - self._last_index >= policy.entries or size >= policy.size)
-            and size >= self._last_size
+            ((has_grown and size >= self._last_size) or is_wanted)
             and policy.enabled
             and self._can_take
         )
@@ -458,6 +468,7 @@ class SnapshotManager:
 
     async def _restore(self) -> None:
         """Make the machine whole again, at or after the pruned index. An error ends the group."""
+        fetches = 0
         while True:
             self._recorded.clear()
             problem = await self._restore_locally()
@@ -470,13 +481,13 @@ class SnapshotManager:
                 return
             if self._recorded.is_set():
                 continue
-            if view.snapshot is None or self.fetch_from_peer is None:
+            fetches += 1
+            if fetches > _MAX_FETCHES or not await self._fetch(view.snapshot):
                 raise type(problem)(
                     f"the log is pruned up to index {view.pruned_index}, and no snapshot can replace "
                     f"those entries: {problem}. Put the snapshot back, restore a backup, or run "
                     "`mosaik log reset` to rejoin as a new member"
                 ) from problem
-            await self._fetch(self.fetch_from_peer, view.snapshot)
 
     async def _restore_locally(self) -> InvalidSnapshot | SnapshotUnavailable | None:
         """Restore the newest valid snapshot and return None, or return why the recorded one failed."""
@@ -533,18 +544,20 @@ class SnapshotManager:
         self._host.on_restored(snapshot)
         return None
 
-    async def _fetch(
-        self, fetch: Callable[[SnapshotRef], Awaitable[object]], recorded: SnapshotRef
-    ) -> None:
-        """Wait until a peer's snapshot has replaced the recorded one."""
+    async def _fetch(self, recorded: SnapshotRef | None) -> bool:
+        """Wait until a peer's snapshot has replaced the recorded one. Return False if none does."""
+        if recorded is None or self.fetch_from_peer is None:
+            return False
         inventory = self.require_inventory()
-        fetching = asyncio.ensure_future(fetch(recorded))
+        fetching = asyncio.ensure_future(self.fetch_from_peer(recorded))
         tasks = [fetching, self._loop.create_task(self._recorded.wait())]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             if fetching.done():
-                fetching.result()
+                if not fetching.result():
+                    return False
                 await self._wait_for_log(lambda: not inventory.is_recorded_invalid)
+            return True
         finally:
             for task in tasks:
                 task.cancel()

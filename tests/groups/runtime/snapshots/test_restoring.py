@@ -119,8 +119,9 @@ async def test_corrupt_snapshot_is_replaced_through_peer_hook(tmp_path: Path) ->
     async def blocks() -> AsyncGenerator[bytes, None]:
         yield data
 
-    async def fetch(recorded: SnapshotRef) -> None:
+    async def fetch(recorded: SnapshotRef) -> bool:
         await group._driver.snapshots.receive(recorded, blocks())
+        return True
 
     async with running(tmp_path, online=False) as group:
         group._driver.snapshots.fetch_from_peer = fetch

@@ -1,0 +1,251 @@
+"""The transfer of snapshots between members: when to download one, and from whom.
+
+Theory of operation
+-------------------
+A node downloads a snapshot for one of two reasons, and one at a time:
+
+* **The leader offers one**, because it has pruned entries that this node lacks. The download is finished
+  even if the leader offers a newer snapshot meanwhile. Otherwise it might never end under steady writes.
+  It is cancelled if the commit index advances, because some leader then has the entries after all.
+* **Its own snapshots are lost** and its log is pruned. It asks all peers for a snapshot that is at least as
+  new as the one that its log records. A peer that has none takes one. The node keeps voting and storing
+  entries meanwhile, but hands over leadership, because it can neither apply nor send a snapshot.
+
+A failed download is not retried here. The leader repeats its offer, and the search repeats its query.
+Both are ignored for a time that doubles with each failure.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Final, Protocol
+
+from mosaik.consensus import View
+from mosaik.errors import ConfigError, MosaikError
+from mosaik.groups.bonds.bond import Bond, Bonds
+from mosaik.groups.bonds.wire import (
+    SnapshotAvailable,
+    SnapshotChunk,
+    SnapshotCredit,
+    SnapshotEnd,
+    SnapshotMessage,
+    SnapshotQuery,
+    SnapshotRefused,
+    SnapshotRequest,
+)
+from mosaik.groups.config import ConsensusConfig
+from mosaik.groups.runtime.snapshots.download import Download
+from mosaik.groups.runtime.snapshots.inventory import index_of
+from mosaik.groups.runtime.snapshots.manager import SnapshotManager
+from mosaik.groups.runtime.snapshots.upload import Uploader
+from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.primitives.ids import short
+
+__all__ = ["SEARCH_TIMEOUT", "SnapshotTransfers", "TransferHost"]
+
+log = logging.getLogger("mosaik.groups")
+
+#: Seconds for which a node without a valid snapshot waits for a peer to start sending one.
+SEARCH_TIMEOUT: Final = 60.0
+#: The most seconds between a failed download and the next.
+_MAX_BACKOFF: Final = 15.0
+
+
+class TransferHost(Protocol):
+    """The transfers' access to the driver."""
+
+    view: View | None
+
+    def resign(self) -> None:
+        """Hand leadership to another voter, if this node is the leader."""
+        ...
+
+
+class SnapshotTransfers:
+    """The downloads and uploads of one group on this node.
+
+    Args:
+        name: The group's name, for log messages.
+        config: The group's timing.
+        bonds: The connections to the other members.
+        manager: The local snapshots.
+        host: The driver.
+        on_fatal: Called when the group cannot continue.
+
+    Attributes:
+        download: The download in progress, if any.
+        uploader: The uploads.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        config: ConsensusConfig,
+        bonds: Bonds,
+        manager: SnapshotManager,
+        host: TransferHost,
+        on_fatal: Callable[[MosaikError], None],
+    ) -> None:
+        self._name = name
+        self._config = config
+        self._bonds = bonds
+        self._manager = manager
+        self._host = host
+        self._on_fatal = on_fatal
+        self._loop = asyncio.get_running_loop()
+        self.uploader: Final = Uploader(name, manager.policy.rate, manager.report_invalid)
+        self.download: Download | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._tokens = itertools.count(1)
+        #: The commit index at which the download was started.
+        self._commit_index = 0
+        self._paused_until = -math.inf
+        self._backoff = config.heartbeat_interval
+        #: The lost snapshot for which a replacement is being searched.
+        self._lost: SnapshotRef | None = None
+        manager.fetch_from_peer = self._replace
+
+    # -- events -------------------------------------------------------------------------------------
+
+    def on_offer(self, peer: bytes, snapshot: SnapshotRef) -> None:
+        """Start to download a peer's snapshot, unless a download is in progress or paused."""
+        view = self._host.view
+        if self.download is not None:
+            self.download.offered_by = peer
+        if view is None or self._task is not None or self._loop.time() < self._paused_until:
+            return
+        if self._is_needed(snapshot, view, view.commit_index):
+            self._commit_index = view.commit_index
+            interval = self._config.heartbeat_interval
+            self.download = Download(
+                self._name, snapshot, peer, self._bonds, self._tokens, interval
+            )
+            self._task = self._loop.create_task(self._run(self.download), name="mosaik download")
+            self._task.add_done_callback(self._on_done)
+
+    def after_step(self, view: View) -> None:
+        """Cancel a download that is no longer needed."""
+        download = self.download
+        if download is not None and not self._is_needed(
+            download.snapshot, view, self._commit_index
+        ):
+            self._cancel_download()
+
+    def _is_needed(self, snapshot: SnapshotRef, view: View, commit_index_at_start: int) -> bool:
+        if snapshot.metadata.cluster_id != view.cluster_id:
+            return False
+        if self._lost is not None:
+            return index_of(snapshot) >= index_of(self._lost)
+        return view.commit_index == commit_index_at_start < index_of(snapshot)
+
+    def on_message(self, bond: Bond, message: SnapshotMessage) -> None:
+        """Handle a peer's message. Raise `ProtocolViolation` if it is out of bounds."""
+        match message:
+            case SnapshotRequest():
+                self.uploader.on_request(bond, message, self._manager.inventory)
+            case SnapshotCredit() | SnapshotEnd():
+                self.uploader.on_message(bond, message)
+            case SnapshotChunk() | SnapshotRefused():
+                if self.download is not None:
+                    self.download.on_message(bond, message)
+            case SnapshotQuery():
+                self._on_query(bond, message)
+            case SnapshotAvailable():
+                if self._lost is not None and self._task is None:
+                    self.on_offer(bond.remote, message.snapshot)
+
+    def on_unbonded(self, bond: Bond) -> None:
+        """Let the download turn to another peer."""
+        if self.download is not None:
+            self.download.on_unbonded(bond)
+
+    def cancel(self) -> None:
+        """End all transfers. Call `wait_idle` before the log is opened again."""
+        self._cancel_download()
+        self.uploader.cancel()
+
+    async def wait_idle(self) -> None:
+        """Wait until the cancelled transfers have closed their files."""
+        if self._task is not None:
+            await asyncio.wait([self._task])
+        await self.uploader.wait_idle()
+
+    # -- downloading --------------------------------------------------------------------------------
+
+    async def _run(self, download: Download) -> None:
+        try:
+            await download.run(partial(self._manager.receive, download.snapshot))
+        except ConfigError as error:
+            self._on_fatal(ConfigError(f"this node needs a snapshot to catch up, but {error}"))
+        except Exception as error:
+            pause, self._backoff = self._backoff, min(2 * self._backoff, _MAX_BACKOFF)
+            self._paused_until = self._loop.time() + pause
+            log.warning(
+                "%s: the download of the snapshot at index %d from %s failed: %s; retrying in %g s",
+                self._name,
+                index_of(download.snapshot),
+                short(download.peer),
+                error,
+                pause,
+                exc_info=not isinstance(error, MosaikError),
+            )
+        else:
+            # The leader offers its newest snapshot until it learns that entries now suffice.
+            self._paused_until = self._loop.time() + self._config.election_timeout
+            self._backoff = self._config.heartbeat_interval
+
+    def _on_done(self, _: asyncio.Task[None]) -> None:
+        self._task = self.download = None
+
+    def _cancel_download(self) -> None:
+        download, self.download = self.download, None
+        if download is not None and self._task is not None:
+            self._task.cancel()
+
+    # -- replacing a lost snapshot ------------------------------------------------------------------
+
+    async def _replace(self, lost: SnapshotRef) -> bool:
+        """Download a replacement for the recorded snapshot; see `SnapshotManager.fetch_from_peer`.
+
+        Give up at once if there is no other member, and otherwise after `SEARCH_TIMEOUT` in which no
+        download has come further than the earlier ones.
+        """
+        view, inventory = self._host.view, self._manager.require_inventory()
+        if view is None or len(view.configuration.members) < 2:
+            return False
+        message = (
+            "%s: no local snapshot is usable; requesting one from the other members for up to %g s"
+        )
+        log.warning(message, self._name, SEARCH_TIMEOUT)
+        self._lost = lost
+        deadline, furthest = self._loop.time() + SEARCH_TIMEOUT, 0
+        resign_at = -math.inf
+        try:
+            while inventory.is_recorded_invalid and (now := self._loop.time()) < deadline:
+                if now >= resign_at:
+                    resign_at = now + 2 * self._config.election_timeout
+                    self._host.resign()
+                if self.download is None:
+                    for bond in self._bonds:
+                        bond.send(SnapshotQuery(lost.metadata.cluster_id, index_of(lost)))
+                elif self.download.offset > furthest:
+                    deadline, furthest = now + SEARCH_TIMEOUT, self.download.offset
+                # Poll, because a peer may connect, catch up or take a snapshot later.
+                await asyncio.sleep(self._config.heartbeat_interval)
+        finally:
+            self._lost = None
+        return not inventory.is_recorded_invalid
+
+    def _on_query(self, bond: Bond, query: SnapshotQuery) -> None:
+        view, inventory = self._host.view, self._manager.inventory
+        if view is None or inventory is None or query.cluster_id != view.cluster_id:
+            return
+        if inventory.valid and index_of(inventory.valid[-1]) >= query.index:
+            bond.send(SnapshotAvailable(inventory.valid[-1]))
+        elif query.index <= view.commit_index:
+            self._manager.want(query.index)

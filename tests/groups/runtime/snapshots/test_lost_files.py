@@ -1,0 +1,161 @@
+"""A member whose snapshots or entries are corrupt recovers from its peers, although logs are pruned."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik import GroupTerminated, SnapshotPolicy
+from mosaik.errors import InvalidSnapshot
+from mosaik.groups.bonds.wire import SnapshotAvailable, SnapshotRequest
+from mosaik.groups.runtime.log import repair_fetch
+from mosaik.groups.runtime.snapshots import contents, transfer
+from tests.groups.runtime.log.test_repair import Engine, Site
+from tests.groups.runtime.snapshots.harness import ONE, VALUE, corrupt
+from tests.groups.runtime.snapshots.members import Member, Members, count_and_prune
+from tests.storage.support import open_disk
+from tests.waiting import until
+
+
+async def value_of(member: Member) -> int:
+    await member.group.when().online()
+    value: int = await member.group.query(VALUE)
+    return value
+
+
+@pytest.mark.parametrize("spoil", [corrupt, Path.unlink])
+async def test_lost_snapshot_is_replaced_from_peer(members: Members, spoil: Any) -> None:
+    """The second time, the replacement has the same name as the lost file."""
+    leader, other, victim = await members.form(3)
+    await count_and_prune(leader, other, victim)
+    for count in (11, 12):
+        await leader.group.execute(ONE)
+        await victim.group.close()
+        (file,) = victim.files
+        spoil(file)
+        victim.start()
+        assert (await value_of(victim), victim.machine.restores) == (count, 1)
+        await until(lambda: len(victim.files) == 1)
+
+
+async def test_peer_takes_snapshot_for_member_that_lost_its_own(members: Members) -> None:
+    _, _, victim = await members.form(3)
+    await count_and_prune(victim)
+    await victim.group.close()
+    victim.files[0].unlink()
+    victim.start()
+    assert await value_of(victim) == 10
+
+
+@pytest.mark.slow
+async def test_leader_without_snapshot_resigns_and_answers_no_query(members: Members) -> None:
+    leader, other, victim = await members.form(3)
+    await count_and_prune(leader, other, victim)
+    await victim.group.close()
+    victim.files[0].unlink()
+    victim.drop = lambda message: isinstance(message, SnapshotAvailable)
+    victim.start()
+    await until(lambda: victim.received and victim.group.leader is not None)
+    await leader.group.transfer_leadership(victim.node.peer)
+    await until(lambda: leader.group.leader not in (None, victim.node.peer))
+    query = asyncio.ensure_future(victim.group.query(VALUE))
+    assert (await leader.group.execute(ONE)).result == 11
+    assert not query.done()
+    query.cancel()
+    victim.drop = lambda _: False
+    assert await value_of(victim) == 11
+
+
+async def test_search_gives_up_names_file_and_deletes_nothing(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(transfer, "SEARCH_TIMEOUT", 0.1)
+    leader, victim = await members.form(2)
+    await count_and_prune(leader, victim)
+    await victim.group.close()
+    (file,) = victim.files
+    corrupt(file)
+    leader.drop = lambda _: True
+    with pytest.raises(GroupTerminated, match=rf"{file.name}.*restore a backup") as ended:
+        await victim.start().when().online()
+    assert isinstance(ended.value.__cause__, InvalidSnapshot)
+    assert victim.files == [file]
+
+
+@pytest.mark.slow
+async def test_search_gives_up_if_peers_have_only_a_newer_layout(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (leader,) = await members.form(1)
+    with monkeypatch.context() as patch:
+        patch.setattr(contents, "_VERSION", 2)
+        await count_and_prune(leader)
+    new = await members.add()
+    with pytest.raises(GroupTerminated, match="upgrade mosaik"):
+        await new.start().when().online()
+    assert len(leader.messages(SnapshotRequest)) <= 4
+
+
+class Faulty:
+    """A member's log on a disk whose entries a test can corrupt."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self.site = Site(member.node, member.directory / "log", member.voters)
+
+    def start(self) -> None:
+        member, site = self._member, self.site
+        member.storage = open_disk(site.disk, site.path, engine=Engine, peer=member.node.peer)
+        member.start()
+
+    async def stop(self) -> None:
+        await self._member.group.close()
+        self._member.storage.close()
+
+
+@pytest.fixture
+def long_repair(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make a repair that waits for its timeout fail the test."""
+    monkeypatch.setattr(repair_fetch, "PEER_WAIT", repair_fetch.MAX_WAIT)
+
+
+@pytest.mark.usefixtures("long_repair")
+async def test_corrupt_entry_that_own_snapshot_covers_is_pruned(members: Members) -> None:
+    """The only member has no peer to ask."""
+    member = await members.add(keep=SnapshotPolicy().keep)
+    (faulty := Faulty(member)).start()
+    await member.group.when().online()
+    index = [await member.group.execute(ONE) for _ in range(10)][-1]
+    await member.group.snapshot()
+    await member.group.execute(ONE)
+    assert member.pruned_index == 0
+    await faulty.stop()
+    faulty.site.flip(index - 3)
+    faulty.start()
+    async with asyncio.timeout(20):
+        assert (await value_of(member), member.pruned_index) == (11, index)
+    await faulty.stop()
+
+
+@pytest.mark.usefixtures("long_repair")
+async def test_corrupt_entry_that_peers_have_pruned_is_replaced_by_snapshot(
+    members: Members,
+) -> None:
+    leader, other = await members.form(2)
+    victim = await members.add()
+    (faulty := Faulty(victim)).start()
+    await victim.group.when().voter()
+    index = await count_and_prune(leader, other)
+    await victim.group.when().committed().reaches(await leader.group.execute(ONE))
+    await faulty.stop()
+    faulty.site.flip(index - 3)
+    faulty.start()
+    async with asyncio.timeout(20):
+        assert (await value_of(victim), victim.machine.restores) == (11, 1)
+    await other.group.close()
+    await leader.group.when().online()
+    assert (await victim.group.execute(ONE)).result == 12  # It counts towards the quorum again.
+    await faulty.stop()
