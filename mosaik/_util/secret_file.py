@@ -67,7 +67,8 @@ class FileAccess:
             )
         if self._mode & stat.S_IRWXG and not self._allowed:
             return (
-                f"can be read by others (mode {self._mode:04o}); run: chmod 600 {self._path}{_HINT}"
+                f"can be read by others in its group (mode {self._mode:04o}); "
+                f"run: chmod 600 {self._path}{_HINT}"
             )
         return None
 

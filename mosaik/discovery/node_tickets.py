@@ -62,7 +62,7 @@ class NodeTickets:
         try:
             token = KeyFile(path, "ticket", limit=MAX_TOKEN + 2).content.strip()
         except ConfigError as error:
-            _logger.warning("cannot load a new ticket: %s; %s", error, remedy)
+            _logger.warning("cannot load this node's ticket: %s; %s", error, remedy)
             return
         if reason := self._rejection_reason(token, me):
             published = [ticket.data for ticket in me.tickets if ticket.class_ == Jwt.class_]

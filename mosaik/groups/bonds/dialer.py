@@ -60,7 +60,7 @@ class DialLimits:
         )
 
     def for_address(self, peer: PeerId, address: str) -> DialLimit:
-        """Return the limit for this address of ``peer``."""
+        """Return the limit on concurrent dials to this address of ``peer``, creating it if needed."""
         return self._limits.setdefault((peer, address), DialLimit())
 
 

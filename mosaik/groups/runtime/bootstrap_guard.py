@@ -201,7 +201,8 @@ def _too_few_nodes_message(waiting: BootstrapProgress, waited: float, own: int) 
     hint = (
         "a peer may have a log whose other voters are down; see that peer's messages"
         if waiting.may_join
-        else "the others may be down, or have other bootstrap addresses, another key or another machine"
+        else "the others may be down, lack a ticket, or have other bootstrap addresses, "
+        "another key or another state machine"
     )
     if waiting.mixed and not waiting.may_join:
         hint = (

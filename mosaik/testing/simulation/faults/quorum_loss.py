@@ -39,7 +39,7 @@ class QuorumLoss:
 
     @property
     def has_occurred(self) -> bool:
-        """Whether the data has been destroyed. The fault waits until there are three voters."""
+        """Whether the fault has destroyed the majority's data. It first waits for three voters."""
         return self._last_order is not None
 
     def schedule(self) -> None:
