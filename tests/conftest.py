@@ -17,6 +17,7 @@ SLOW_RULES: Final = frozenset(
     | {"KILL-01", "KILL-03", "KILL-05", "POWER-03", "POWER-04"}
     | {"ERR-01", "ERR-02", "ERR-03", "ERR-04", "ERR-09"}
     | {"CORR-01", "CORR-02", "CORR-05", "CORR-06"}
+    | {"SPACE-01", "SPACE-02", "SPACE-04"}
 )
 
 

@@ -223,7 +223,9 @@ class GroupLog(Protocol[C]):
             InvalidBatch: The batch does not fit the log. Nothing was written.
             CorruptEntry: The entry at a truncation or pruning boundary is corrupt. Nothing was
                 written. A prune up to the snapshot's last entry does not need that entry.
-            StorageFull: There is no space. Nothing was written, and the batch may be retried.
+            StorageFull: There is no space. Nothing was written, and the batch may be retried. A
+                batch with only ``prune_to`` and ``snapshot`` is the exception: a full store
+                records the snapshot and prunes in steps, and may get only part of the way.
             StoragePoisoned: The commit failed, and its outcome is unknown.
         """
         ...

@@ -17,7 +17,7 @@ last entry and that revision, so it detects the loss of any kind of batch.
 Truncation and pruning can fall inside a segment. Truncation rewrites the shortened segment in the
 same transaction. Pruning advances ``last_pruned``, which readers obey, and deletes only the
 segments that lie entirely below it. A prune up to the snapshot succeeds even if the entries that it
-removes are corrupt; see `mosaik.storage.store.covered`.
+removes are corrupt; see `mosaik.storage.store.repair`.
 
 The snapshot never lies beyond the end of the log. A batch that would put it there is invalid, and
 a reset forgets the snapshot unless the log continues after its last entry.
@@ -43,11 +43,10 @@ from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBat
 from mosaik.primitives.position import MAX_COUNT, IndexRange
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
-from mosaik.storage.store.covered import uncovered_segments
 from mosaik.storage.store.format.metadata import log_record
 from mosaik.storage.store.format.segments import EntryLocation, ReadSegments, Segment, find, pack
 from mosaik.storage.store.format.watermark import Mark
-from mosaik.storage.store.repair import overwrite_entries
+from mosaik.storage.store.repair import overwrite_entries, uncovered_segments
 from mosaik.storage.store.state import LogState, starts_before, starts_from, term_at
 
 __all__ = ["STORE_ID_SIZE", "BatchPlan", "plan_batch"]

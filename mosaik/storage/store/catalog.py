@@ -18,7 +18,6 @@ from mosaik.primitives.ids import short
 from mosaik.primitives.position import MAX_COUNT
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change, Engine
-from mosaik.storage.store.covered import has_hidden_start, pruned_record, uncovered_segments
 from mosaik.storage.store.crash_recovery import (
     describe_stale_record,
     has_other_voters,
@@ -30,7 +29,7 @@ from mosaik.storage.store.format.metadata import STORE_KEY, LogRecord, log_recor
 from mosaik.storage.store.format.segments import ReadSegments, find, read
 from mosaik.storage.store.format.watermark import MAX_LOGS, Mark, Watermark
 from mosaik.storage.store.ownership import check_components, is_former_identity, is_unused
-from mosaik.storage.store.repair import splice
+from mosaik.storage.store.repair import has_hidden_start, pruned_record, splice, uncovered_segments
 from mosaik.storage.store.state import LogState
 
 __all__ = ["LogCatalog", "record_suspect_range"]

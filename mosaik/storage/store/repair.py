@@ -1,8 +1,13 @@
-"""Replacement of corrupt entries with copies from another replica.
+"""Repair of corrupt entries: replacement with another replica's copies, or removal.
 
 Each entry contains the checksum of its predecessor. A run of entries that links to the valid
 entries on both sides of a gap is therefore the run that was there originally. At the end of the
 log, the watermark takes the place of the following entry.
+
+Entries that the log's snapshot covers are removed instead, without being read. An ordinary prune
+reads its last entry, and keeps the segment that holds it. Here the snapshot supplies the id of that
+entry, and the later entries of the segment move to a segment of their own. Nothing at or below the
+snapshot then remains that could hide them.
 """
 
 from __future__ import annotations
@@ -12,8 +17,11 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from mosaik.primitives.entry import Corruption, Entry
 from mosaik.primitives.hard_state import LogId
+from mosaik.storage.store.format.metadata import LogRecord
 from mosaik.storage.store.format.segments import (
     HEAD_SIZE,
     ReadSegments,
@@ -21,10 +29,19 @@ from mosaik.storage.store.format.segments import (
     find,
     pack,
     read_valid,
+    segment_after,
     segment_suffix,
 )
+from mosaik.storage.store.state import LogState, starts_from
 
-__all__ = ["overwrite_entries", "splice"]
+__all__ = [
+    "has_hidden_start",
+    "overwrite_entries",
+    "pruned_record",
+    "pruned_state",
+    "splice",
+    "uncovered_segments",
+]
 
 _MAX_INDEX: Final = (1 << 63) - 1
 
@@ -117,3 +134,54 @@ def _segments_after(segments: ReadSegments, index: int) -> Iterator[tuple[int, b
             return  # The engine has no more segments.
         limit = 2 * size + 1
         index = following[-1][0] if following else index
+
+
+def uncovered_segments(segments: ReadSegments, last_included: LogId) -> list[Segment]:
+    """Return what to store again after deleting every segment that begins at or below an entry."""
+    following = last_included.index + 1
+    for first, blob in segments(following, following, 1)[:1]:
+        if first < following and (rest := segment_after(first, blob, last_included)):
+            return [rest]
+    return []
+
+
+def has_hidden_start(segments: ReadSegments, last_pruned: LogId) -> bool:
+    """Return True if corruption among the pruned entries makes the first entry unreachable."""
+    with suppress(Corruption):
+        find(segments, last_pruned.index + 1)
+        return False
+    return bool(uncovered_segments(segments, last_pruned))
+
+
+def pruned_record(record: LogRecord, last_included: LogId, max_index: int) -> LogRecord:
+    """Return a log's record after a prune up to its snapshot.
+
+    Args:
+        record: The current record.
+        last_included: The snapshot's last entry.
+        max_index: The highest index that the log may have held.
+    """
+    following, starts = last_included.index + 1, record.term_starts
+    has_more = max(max_index, record.suspect, starts[-1][0] if starts else 0) >= following
+    return replace(
+        record,
+        last_pruned=last_included,
+        # A term start proves that its entry existed, so there must be none beyond the end.
+        term_starts=starts_from(starts, following) if has_more and starts else (),
+        suspect=record.suspect if record.suspect >= following else 0,
+        faulty_index=max(record.faulty_index, following) if has_more and record.faulty_index else 0,
+        revision=record.revision + 1,
+    )
+
+
+def pruned_state(state: LogState, record: LogRecord) -> LogState:
+    """Return the state of an open log after `pruned_record` was stored."""
+    following = record.last_pruned.index + 1
+    has_more = state.last_id.index >= following
+    return replace(
+        state,
+        last_pruned=record.last_pruned,
+        term_starts=starts_from(state.term_starts, following) if has_more else (),
+        last_time_ms=state.last_time_ms if has_more else 0,
+        revision=record.revision,
+    )

@@ -50,7 +50,6 @@ from mosaik.storage.contract import Description, GroupLog, LogIdentity, SyncMode
 from mosaik.storage.engine import Change, Engine, Fenced
 from mosaik.storage.store.batch import BatchPlan, plan_batch
 from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
-from mosaik.storage.store.covered import pruned_state
 from mosaik.storage.store.fork_safety import ForkSafeLock, close_engine
 from mosaik.storage.store.format.metadata import LogRecord, StoreRecord, log_record
 from mosaik.storage.store.format.segments import ReadSegments, all_segments
@@ -62,6 +61,7 @@ from mosaik.storage.store.ownership import (
     new_log_record,
     plain_identity,
 )
+from mosaik.storage.store.repair import pruned_state
 from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.verify import verify
 
@@ -157,10 +157,11 @@ class EngineStore:
             engine = self._require_usable()
             if self._watermark is not None and self._watermark.is_overdue:
                 self.flush_watermark()
-            with self.translate_errors():
-                plans = self._plan(batches)
-            if plans:
-                self._apply(engine, plans)
+            try:
+                self._commit(engine, batches)
+            except StorageFull:
+                if len(batches) != 1 or not self._prune_in_steps(engine, *batches[0]):
+                    raise
 
     def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
         """See `Store.verify`."""
@@ -453,6 +454,35 @@ class EngineStore:
         return log.slot
 
     # -- Committing batches ------------------------------------------------------------------------
+
+    def _commit(
+        self, engine: Engine, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]
+    ) -> None:
+        with self.translate_errors():
+            plans = self._plan(batches)
+        if plans:
+            self._apply(engine, plans)
+
+    def _prune_in_steps(self, engine: Engine, log: GroupLog[Any], batch: WriteBatch[Any]) -> bool:
+        """Apply a batch that only prunes in several transactions. Return True if it is complete.
+
+        The space that a deletion needs grows with its size, and each step frees space for the next.
+        The first step records the snapshot, so the log is valid after every step.
+        """
+        if batch.prune_to is None or not replace(batch, prune_to=None, snapshot=None).is_empty:
+            return False
+        target = min(batch.prune_to, log.last_id.index)
+        step = (target - log.last_pruned.index) // 2
+        while step > 0:
+            reached = min(log.last_pruned.index + step, target)
+            try:
+                self._commit(engine, [(log, replace(batch, prune_to=reached))])
+            except StorageFull:
+                step //= 2
+                continue
+            if reached == target:
+                return True
+        return False
 
     def _plan(
         self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]

@@ -110,9 +110,14 @@ class RuleContext:
         Args:
             name: A label for the directory's name. It need not be unique.
         """
+        return self._make_scratch(_TMPFS if self.opens_on_tmpfs else None, name)
+
+    @property
+    def opens_on_tmpfs(self) -> bool:
+        """True if this machine has space on tmpfs, and the backend works there."""
         if self.backend not in _opens_on_tmpfs:
             _opens_on_tmpfs[self.backend] = _has_free_space(_TMPFS) and self._can_open_under(_TMPFS)
-        return self._make_scratch(_TMPFS if _opens_on_tmpfs[self.backend] else None, name)
+        return _opens_on_tmpfs[self.backend]
 
     def _make_scratch(self, parent: Path | None, name: str) -> Path:
         scratch = tempfile.TemporaryDirectory(prefix=f"mosaik-{name}-", dir=parent)

@@ -5,13 +5,15 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Callable, Generator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from mosaik.errors import CorruptEntry
-from mosaik.storage import open_storage
+from mosaik.errors import CorruptEntry, StorageFull
+from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
+from mosaik.storage import GroupLog, open_storage
 from tests.storage.stores import child, require, url_of
 from tests.storage.support import PEER, entries, identity
 
@@ -82,6 +84,37 @@ def test_full_disk_refuses_writes_until_there_is_space(
         assert writer.until("ack")[-1] == f"ack {acknowledged[-1]}"
         writer.kill()
     assert_store_holds(durable_backend, place, acknowledged)
+
+
+def fill(log: GroupLog[Any], size: int) -> int:
+    """Append until not even the smallest entry fits, and return how many of this size did."""
+    count = 0
+    for each in (size, 16):
+        with suppress(StorageFull):
+            while True:
+                log.append(entries(1, log.last_id, size=each))
+                count += each == size
+    return count
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("size", [1_500, 60_000])
+def test_full_disk_can_be_pruned_repeatedly_across_restarts(
+    durable_backend: str, small: tuple[Path, Resize], size: int
+) -> None:
+    url = url_of(durable_backend, small[0], QUERY.get(durable_backend, ""))
+    counts: list[int] = []
+    for _ in range(3):
+        with closing(open_storage(url, peer=PEER)) as store:
+            counts.append(fill(store.log(identity()), size))
+        with closing(open_storage(url, peer=PEER)) as store:
+            log = store.log(identity())
+            fill(log, size)
+            kept = log.get_range(log.last_id.index - 2, log.last_id.index)
+            snapshot = SnapshotRef(log.last_id, "snapshot", 1, bytes(32))
+            log.write(WriteBatch(prune_to=kept[0].index - 1, snapshot=snapshot))
+            assert (log.get_range(0, log.last_id.index), log.snapshot) == (kept, snapshot)
+    assert min(counts) > 0.75 * counts[0] > 20
 
 
 @pytest.mark.slow

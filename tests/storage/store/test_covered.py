@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.errors import CorruptEntry, InvalidBatch, StoragePoisoned
+from mosaik.errors import CorruptEntry, InvalidBatch, StorageFull, StoragePoisoned
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef, WriteBatch
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.position import IndexRange
@@ -318,6 +318,29 @@ def test_prune_of_whole_log_keeps_suspect_tail(tmp_path: Path) -> None:
     log = store.log(identity())
     assert (log.last_id, log.suspect) == (stored.included, IndexRange(8, COUNT))
     log.append(stored.run[7:])
+    stored.assert_pruned_and_intact(store)
+
+
+class DeletesLittle(DiskEngine):
+    """Has space to delete only two segments at a time."""
+
+    def commit(self, changes: Sequence[Change]) -> None:
+        below = changes[0].delete_below or 0
+        if sum(log == LOG and 0 < first < below for log, first in self.disk.cache) > 2:
+            raise StorageFull("no space for so large a deletion")
+        super().commit(changes)
+
+
+def test_full_store_prunes_in_steps_but_only_if_batch_does_nothing_else(tmp_path: Path) -> None:
+    stored = SnapshottedLog(tmp_path, 1, 3)
+    store = open_disk(stored.disk, tmp_path, engine=DeletesLittle)
+    log, snapshot = store.log(identity()), snapshot_at(end_of(stored.run[:11]))
+    with pytest.raises(StorageFull):
+        log.write(WriteBatch(hard_state=hard(log, term=3), prune_to=11, snapshot=snapshot))
+    assert (log.hard_state.term, log.last_pruned.index) == (2, 0)
+    log.write(WriteBatch(prune_to=11, snapshot=snapshot))
+    assert log.snapshot == snapshot
+    stored.covered, stored.included = 11, snapshot.last_included
     stored.assert_pruned_and_intact(store)
 
 

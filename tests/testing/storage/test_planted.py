@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from mosaik.testing.storage import BackendUnderTest, Guarantee, Rule, RuleOutcome, rules, run_rule
+from mosaik.testing.storage import (
+    BackendUnderTest,
+    Guarantee,
+    Rule,
+    RuleOutcome,
+    RuleResult,
+    rules,
+    run_rule,
+)
 from tests.storage.stores import require
 from tests.testing.storage.planted import BUGS, Bug
 from tests.testing.storage.test_mutants import ALSO_CAUGHT_BY, CAUGHT_BY, KILLED_SERVER
@@ -12,16 +20,28 @@ from tests.testing.storage.test_mutants import ALSO_CAUGHT_BY, CAUGHT_BY, KILLED
 #: Functional rules run in memory for speed. The others run on LMDB, the fastest durable backend.
 MEMORY = BackendUnderTest("memory://{name}")
 LMDB = BackendUnderTest("lmdb://{dir}/store")
+ROCKSDB = BackendUnderTest("rocksdb://{dir}/store")
+#: Functional rules that need files or a memory map, and those whose bugs are in the RocksDB engine.
+NEED_LMDB = {"ERR-08", "SPACE-01", "SPACE-03"}
+NEED_ROCKSDB = {"SPACE-02", "SPACE-04"}
 RULES = {rule.id: rule for rule in rules()}
 #: Rules that need a real server, and are tested with the SQL backends.
 SERVERS = {"CORR-04"}
 
 
 def backend_for(rule: Rule) -> BackendUnderTest:
-    if rule.guarantee is Guarantee.FUNCTIONAL and rule.id != "ERR-08":  # ERR-08 needs a memory map.
+    if rule.id in NEED_ROCKSDB:
+        require("rocksdb")
+        return ROCKSDB
+    if rule.guarantee is Guarantee.FUNCTIONAL and rule.id not in NEED_LMDB:
         return MEMORY
     require("lmdb")
     return LMDB
+
+
+def skip_without_root(result: RuleResult) -> None:
+    if result.outcome is RuleOutcome.NOT_APPLICABLE and "only root" in result.detail:
+        pytest.skip(result.detail)
 
 
 @pytest.mark.slow
@@ -31,6 +51,7 @@ def test_planted_bug_fails_intended_rule(bug: Bug, monkeypatch: pytest.MonkeyPat
     backend = backend_for(rule)
     bug.plant(monkeypatch)
     result = run_rule(rule, backend)
+    skip_without_root(result)
     assert result.outcome is RuleOutcome.FAILED
     assert bug.message in result.detail
 
@@ -39,6 +60,7 @@ def test_planted_bug_fails_intended_rule(bug: Bug, monkeypatch: pytest.MonkeyPat
 @pytest.mark.parametrize("id_", sorted({bug.rule for bug in BUGS}))
 def test_rule_passes_without_planted_bug(id_: str) -> None:
     result = run_rule(RULES[id_], backend_for(RULES[id_]))
+    skip_without_root(result)
     assert result.outcome is RuleOutcome.PASSED, result.detail
 
 

@@ -3,7 +3,9 @@
 Each commit is one *frame*, which holds all its changes, including truncation and pruning, with a
 checksum and a sequence number. The frame is appended and synced. Opening reads the file once and
 builds an index of where each segment is. Deleted data stays in the file until it makes up most of
-it. Compaction then writes the live data to a new file, which replaces the old one.
+it. Compaction then writes the live data to a new file, which replaces the old one. Segments are
+refused while a little space is still left on the disk, so that a prune can be recorded. The space
+comes back as soon as the remaining entries fit into the free space.
 
 A frame is written only after the previous one was synced. So a crash can tear only the last frame,
 which is dropped. A bad frame that is followed by an intact one is corruption. Every frame starts
@@ -44,6 +46,8 @@ _FRAME: Final = struct.Struct(">8sIQQ")  # marker, checksum, sequence number, bo
 _EncodedChange = tuple[bytes, bool, int | None, int | None, bytes | None, list[tuple[int, int]]]
 _HEADER_SIZE: Final = _FRAME.size + 8
 _NO_SPACE: Final = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
+#: The bytes of disk space that only frames without segments may use.
+_RESERVE: Final = 1 << 20
 
 
 class FileOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -134,7 +138,13 @@ class FileEngine:
         if self._end > self._limit:
             self._compact()
         body = _encode(changes)
+        if any(change.segments for change in changes):
+            space = os.fstatvfs(self._file)
+            if space.f_bavail * space.f_frsize < len(body) + _RESERVE:
+                raise StorageFull("the disk is full", url=self._url)
         self._apply(self._append(body), body)
+        if any(change.drop or change.delete_below for change in changes):
+            self._limit = 0  # The next commit checks whether to compact.
 
     def describe(self) -> Description:
         return Description(

@@ -15,6 +15,10 @@ The memory map has a fixed size. When it is full, LMDB aborts the transaction wi
 anything. The engine then doubles the map, up to ``max_map_size``, and retries. The file grows only
 as pages are used, and never shrinks.
 
+Even a deletion needs new pages. So segments are refused while a reserve is still left, both in the
+map and on the disk. Pages that a transaction frees can be reused only after the next one. If a
+commit finds no space, the engine therefore makes a trivial one and tries again.
+
 Reading a mapped page beyond the end of a truncated file would kill the process with SIGBUS. So the
 engine first extends the file with zeros, which are later reported as corruption. Corrupt tree pages
 can still crash the process, because LMDB trusts them. `examine_storage` checks them in Python,
@@ -40,6 +44,7 @@ import msgspec
 from mosaik._util.descriptors import close_on_exec
 from mosaik._util.fs import rewrite_and_sync, sync_directory
 from mosaik.errors import ConfigError, CorruptEntry, StorageFull, StorageUnavailable
+from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
 from mosaik.storage.backends.lmdb.preflight import LMDB_REMEDY, check_meta_pages
 from mosaik.storage.contract import Capability, Description, SyncMode
 from mosaik.storage.engine import Change, Location
@@ -58,6 +63,10 @@ _LEGACY_OPEN_COUNTER: Final = b"mosaik-opened"
 _ENGINE_0_9: Final = 0
 #: A rough upper bound, in bytes, on the tree pages that a transaction writes besides its segments.
 _TREE_OVERHEAD: Final = 1 << 18
+#: The fraction of ``max_map_size`` that is kept for commits without segments is one in this many.
+_MAP_RESERVE: Final = 16
+#: Bytes written between two checks of the reserves.
+_CHECK_INTERVAL: Final = 1 << 20
 #: LMDB uses the system's page size, up to this many bytes.
 _LARGEST_PAGE: Final = 1 << 15
 
@@ -94,6 +103,11 @@ class LmdbEngine:
         self._sync = options.sync
         self._max_map_size = options.max_map_size
         self._data = path / "data.mdb"
+        self._space = FreeSpace(path)
+        #: The bytes of pages that can be written before the reserves are checked again.
+        self._budget = 0
+        #: The last transaction may have freed pages that cannot be reused yet.
+        self._has_pinned_pages = True
         check_meta_pages(self._data, url)
         with self._translate_errors():
             self._environment = self._open(options)
@@ -219,6 +233,38 @@ class LmdbEngine:
         return None
 
     def commit(self, changes: Sequence[Change]) -> None:
+        if size := segment_bytes(changes):
+            self._require_space(size + PAGESIZE * sum([len(each.segments) for each in changes]))
+        try:
+            self._commit_growing(changes)
+        except StorageFull:
+            if not self._has_pinned_pages:
+                raise
+            self._commit_growing([Change(log=log, meta=self.meta(log)) for log in self.logs()[:1]])
+            self._has_pinned_pages = False
+            self._commit_growing(changes)
+        self._has_pinned_pages = True
+
+    def _require_space(self, size: int) -> None:
+        """Raise `StorageFull` if pages of this total size would use up a reserve."""
+        if size > self._budget:
+            with self._translate_errors(opening=False), self._environment.begin() as transaction:
+                stats = [transaction.stat(db) for db in (self._segments_db, self._meta_db)]
+            used = sum(
+                each["psize"] * (each["branch_pages"] + each["leaf_pages"] + each["overflow_pages"])
+                for each in stats
+            )
+            in_map = self._max_map_size - self._max_map_size // _MAP_RESERVE - used
+            # The free pages inside the file count as space, too.
+            on_disk = self._data.stat().st_blocks * 512 - used + self._space.spare()
+            if size > in_map:
+                raise self._map_full()
+            if size > on_disk:
+                raise StorageFull("the disk is full", url=self._url)
+            self._budget = min(in_map, on_disk, max(size, _CHECK_INTERVAL))
+        self._budget -= size
+
+    def _commit_growing(self, changes: Sequence[Change]) -> None:
         while True:
             try:
                 with self._translate_errors(opening=False):
@@ -241,8 +287,7 @@ class LmdbEngine:
         if error.code != errno.EIO:
             return error.code in {errno.ENOSPC, errno.EDQUOT}
         space = os.statvfs(self._path)
-        size = sum([len(blob) for change in changes for _, blob in change.segments])
-        return space.f_bavail * space.f_frsize < size + _TREE_OVERHEAD
+        return space.f_bavail * space.f_frsize < segment_bytes(changes) + _TREE_OVERHEAD
 
     def _is_usable(self) -> bool:
         """Return whether the store is still usable after a failed commit, which then had no effect.
@@ -290,11 +335,14 @@ class LmdbEngine:
     def _grow(self) -> None:
         size = int(self._environment.info()["map_size"])
         if size >= self._max_map_size:
-            raise StorageFull(
-                f"the LMDB map has reached its limit of {size} bytes; raise max_map_size",
-                url=self._url,
-            )
+            raise self._map_full()
         self._environment.set_mapsize(min(2 * size, self._max_map_size))
+
+    def _map_full(self) -> StorageFull:
+        return StorageFull(
+            f"the LMDB map has reached its limit of {self._max_map_size} bytes; raise max_map_size",
+            url=self._url,
+        )
 
     def describe(self) -> Description:
         flags = self._environment.flags()

@@ -17,6 +17,11 @@ log, flushes it to a table file and syncs it before the store can be used.
 
 If the disk fills up during a write or a background flush, RocksDB stops permanently and may leave
 part of a batch in its log. So the engine refuses a commit in advance when little space is left.
+A commit without segments, such as a prune, may use half of that reserve.
+
+Each prune deletes only from where the previous one ended, because the cost of a read grows with the
+square of the number of overlapping range deletions. The files are then compacted away; see
+`mosaik.storage.backends.rocksdb.reclaim`.
 """
 
 from __future__ import annotations
@@ -40,6 +45,7 @@ from mosaik.errors import (
     StorageLocked,
     StorageUnavailable,
 )
+from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
 from mosaik.storage.backends.rocksdb.preflight import (
     ROCKSDB_REMEDY,
     SAVED_COPY_NAME,
@@ -50,6 +56,7 @@ from mosaik.storage.backends.rocksdb.preflight import (
     saved_files,
     truncate_torn_batch,
 )
+from mosaik.storage.backends.rocksdb.reclaim import Reclaimer
 from mosaik.storage.contract import Capability, Description, SyncMode
 from mosaik.storage.engine import Change, Location
 from mosaik.storage.plugin import EnginePlugin
@@ -69,8 +76,8 @@ _STALL_TIMEOUT: Final = 60.0
 _BUFFERS: Final = 4
 #: Disk space kept free for flushes and compactions, in write buffers.
 _RESERVE: Final = 2 * _BUFFERS
-#: Bytes written between two checks of the free disk space.
-_SPACE_CHECK_INTERVAL: Final = 1 << 20
+#: The size in bytes at which RocksDB starts a new info log or manifest. Both grow with every flush.
+_BOOKKEEPING_SIZE: Final = 1 << 19
 _FORMAT: Final = b"f"
 _FORMAT_1: Final = b"mosaik 1"
 #: The entries of RocksDB's OPTIONS file that `describe` reports.
@@ -153,7 +160,10 @@ class RocksdbEngine:
         self._path = path
         self._sync = options.sync
         self._reserve = _RESERVE * options.write_buffer
-        self._space_budget = 0
+        self._space = FreeSpace(path, self._reserve)
+        #: For each log that was pruned since the open, an index below which it has no segment.
+        self._floors: dict[bytes, int] = {}
+        self._has_reclaimed_all = False
         self._write_options = rocksdict.WriteOptions()
         # A stalled write would block while holding the GIL. Have it fail instead, and retry it.
         self._write_options.no_slowdown = True
@@ -170,6 +180,7 @@ class RocksdbEngine:
         except BaseException:  # a failed open leaves the files as they were
             self._saved_copy.restore()
             raise
+        self._reclaimer = Reclaimer(self._db, options.write_buffer // 2, url)
 
     def _open(self, options: RocksdbOptions) -> Any:
         # Always pass options: without them, rocksdict would rewrite the mode in its config file.
@@ -264,14 +275,14 @@ class RocksdbEngine:
             return found
 
     def commit(self, changes: Sequence[Change]) -> None:
-        self._require_free_space(
-            sum([len(blob) for change in changes for _, blob in change.segments])
-        )
+        self._require_free_space(segment_bytes(changes))
         self._saved_copy.archive()
         refused_since: float | None = None
+        floors: dict[bytes, int] = {}
         while True:
+            floors.clear()
             try:
-                self._db.write(self._batch(changes), self._write_options)
+                self._db.write(self._batch(changes, floors), self._write_options)
                 break
             except Exception as error:  # rocksdict has no exception types
                 if not str(error).startswith(_STALLED):
@@ -290,21 +301,39 @@ class RocksdbEngine:
             time.sleep(_STALL_PAUSE)
         if self._sync is SyncMode.FULL:
             self._db.flush_wal(True)
+        self._floors.update(floors)
+        for change in changes:
+            if change.drop:
+                self._reclaimer.request(_key(change.log, 0), _end(change.log))
+            elif change.delete_below:
+                self._reclaimer.request(_key(change.log, 0), _key(change.log, change.delete_below))
 
     def _require_free_space(self, size: int) -> None:
-        if size > self._space_budget:
-            space = os.statvfs(self._path)
-            free = space.f_bavail * space.f_frsize
-            if free < self._reserve + size:
-                self._space_budget = 0
-                raise StorageFull(
-                    f"the disk has {free} bytes free, but RocksDB needs {self._reserve + size}",
-                    url=self._url,
-                )
-            self._space_budget = min(free - self._reserve, max(size, _SPACE_CHECK_INTERVAL))
-        self._space_budget -= size
+        if self._space.take(size):
+            return
+        needed = size or -self._reserve // 2
+        if size and self._space.spare() > -self._reserve // 2:
+            self._reclaim_all()
+        if (spare := self._space.spare()) < needed:
+            raise StorageFull(
+                f"the disk has {self._reserve + spare} bytes free, but RocksDB needs "
+                f"{self._reserve + needed}",
+                url=self._url,
+            )
 
-    def _batch(self, changes: Sequence[Change]) -> Any:
+    def _reclaim_all(self) -> None:
+        """Wait until pruned entries are compacted away, including those of a process that was killed."""
+        if not self._has_reclaimed_all:
+            self._has_reclaimed_all = True
+            for log in self.logs():
+                first = self.segments(log, 0, 0, 1)
+                self._reclaimer.request(
+                    _key(log, 0), _key(log, first[0][0]) if first else _end(log)
+                )
+        self._reclaimer.wait()
+
+    def _batch(self, changes: Sequence[Change], floors: dict[bytes, int]) -> Any:
+        """Return the write batch, and add to ``floors`` the floors that hold once it is written."""
         batch = self._rocksdict.WriteBatch(raw_mode=True)
         for change in changes:
             log = change.log
@@ -312,10 +341,14 @@ class RocksdbEngine:
                 batch.delete_range(_key(log, 0), _end(log))
             if change.delete_from is not None:
                 batch.delete_range(_key(log, change.delete_from), _end(log))
-            if change.delete_below is not None:
-                batch.delete_range(_key(log, 0), _key(log, change.delete_below))
+            floor = floors.get(log, self._floors.get(log, 0))
+            if change.delete_below is not None and change.delete_below > floor:
+                batch.delete_range(_key(log, floor), _key(log, change.delete_below))
+                floor = floors[log] = change.delete_below
             for first, blob in change.segments:
                 batch.put(_key(log, first), blob)
+                if first < floor:
+                    floor = floors[log] = first
             if change.meta:
                 batch.put(b"m" + log, change.meta)
             elif change.meta is not None:
@@ -344,6 +377,7 @@ class RocksdbEngine:
     def close(self) -> None:
         with self._translate_errors():
             try:
+                self._reclaimer.wait()
                 # Leave no write-ahead log to replay, so that the next open is fast.
                 self._db.flush(True)
             finally:
@@ -361,6 +395,11 @@ def _options(options: RocksdbOptions) -> Any:
     opts.set_max_write_buffer_number(_BUFFERS)
     opts.set_max_total_wal_size(_BUFFERS * options.write_buffer)
     opts.set_compression_type(rocksdict.DBCompressionType.none())
+    # A compaction after a prune rewrites the file that holds the boundary, so files are small.
+    opts.set_target_file_size_base(options.write_buffer)
+    opts.set_max_manifest_file_size(_BOOKKEEPING_SIZE)
+    opts.set_manifest_preallocation_size(_BOOKKEEPING_SIZE)
+    opts.set_max_log_file_size(_BOOKKEEPING_SIZE)
     opts.set_keep_log_file_num(2)
     opts.set_stats_dump_period_sec(0)
     opts.set_stats_persist_period_sec(0)

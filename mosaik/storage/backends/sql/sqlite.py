@@ -16,6 +16,10 @@ syncs it, before anything is served. Frames that the checkpoint would drop are s
 When the WAL has grown large, the next commit checkpoints it. SQLite's automatic checkpoints are
 disabled, because they hide write and sync errors.
 
+The pages of pruned entries are reused, and the file never shrinks. A prune needs space in the WAL. So
+when the disk is nearly full, every commit starts with an empty WAL, and segments may not grow the
+database file into the reserve.
+
 The connection holds SQLite's exclusive lock. This keeps other writers out, and avoids the
 shared-memory index, whose state could differ from the disk's.
 """
@@ -40,6 +44,7 @@ from mosaik.errors import (
     StorageLocked,
     StorageUnavailable,
 )
+from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
 from mosaik.storage.backends.sql.sqlite_wal import SavedWal, require_database
 from mosaik.storage.contract import Capability, Description, SyncMode
 from mosaik.storage.engine import Change, Layout, Location, Schema
@@ -57,6 +62,12 @@ _PAGE_SIZE: Final = 8192
 #: The approximate WAL size, in bytes, that triggers a checkpoint. It bounds the work of the next
 #: open.
 _CHECKPOINT_BYTES: Final = 4 << 20
+#: A WAL that one large transaction has grown beyond this many bytes is cut back to it.
+_WAL_LIMIT: Final = 2 * _CHECKPOINT_BYTES
+#: An estimate of the WAL bytes that deleting a segment takes.
+_DELETION_BYTES: Final = 1024
+#: A ``max_page_count`` that is no limit. SQLite lowers it to the highest that it supports.
+_MAX_PAGES: Final = (1 << 32) - 2
 _SYNCHRONOUS: Final = {0: "OFF", 1: "NORMAL", 2: "FULL", 3: "EXTRA"}
 _REPORTED: Final = ("locking_mode", "page_size")
 _WAL_CORRUPT: Final = (
@@ -156,6 +167,8 @@ class SqliteEngine:
         self._sync = options.sync
         self._is_open = True
         self._wal_bytes = 0
+        self._space = FreeSpace(path.parent)
+        self._is_limited = False
         self._saved_copy = SavedWal(path)
         self._saved_copy.restore()
         require_database(path, url)
@@ -196,6 +209,7 @@ class SqliteEngine:
         mode = run("PRAGMA journal_mode=WAL").fetchone()[0]
         run(f"PRAGMA synchronous={wanted}")
         run("PRAGMA wal_autocheckpoint=0")
+        run(f"PRAGMA journal_size_limit={_WAL_LIMIT}")
         run("PRAGMA secure_delete=OFF")  # some distributions enable it by default
         level = _SYNCHRONOUS[run("PRAGMA synchronous").fetchone()[0]]
         if mode != "wal" or level != wanted:
@@ -284,11 +298,16 @@ class SqliteEngine:
     def commit(self, changes: Sequence[Change]) -> None:
         cursor = self._cursor
         self._saved_copy.archive()
-        if self._wal_bytes >= _CHECKPOINT_BYTES:
-            self._checkpoint()
         # An estimate: each change writes a table page, an index page, and overflow pages for its
         # segments.
-        self._wal_bytes += sum([2 * _PAGE_SIZE + _size(change) for change in changes])
+        added = segment_bytes(changes)
+        size = added + 2 * _PAGE_SIZE * len(changes)
+        # The data is written twice: to the WAL now, and to the database file at the checkpoint.
+        is_tight = not self._space.take(2 * size, pending=self._wal_bytes)
+        if is_tight or self._wal_bytes >= _CHECKPOINT_BYTES:
+            self._checkpoint()
+        self._limit_growth(is_tight and added > 0)
+        self._wal_bytes += size
         cursor.execute("BEGIN IMMEDIATE")
         try:
             for change in changes:
@@ -304,6 +323,16 @@ class SqliteEngine:
             if _is_full(error):
                 raise self._translate(error) from error
             raise
+
+    def _limit_growth(self, is_limited: bool) -> None:
+        """Keep the database file from growing into the reserve, or lift that limit."""
+        if is_limited:
+            spare = max(0, self._space.spare()) // 2  # The WAL may need the other half.
+            pages = self._pragma("page_count") + spare // self._pragma("page_size")
+            self._pragma(f"max_page_count={pages}")
+        elif self._is_limited:
+            self._pragma(f"max_page_count={_MAX_PAGES}")
+        self._is_limited = is_limited
 
     def _checkpoint(self) -> None:
         """Checkpoint the WAL. If the disk is too full for that, the WAL keeps growing until the next
@@ -326,7 +355,8 @@ class SqliteEngine:
             statements.delete_segments.run(cursor, values)
         if change.delete_below:
             values = {"log_": log, "first_": 0, "last_": min(change.delete_below - 1, _MAX_INDEX)}
-            statements.delete_segments.run(cursor, values)
+            deleted = statements.delete_segments.run(cursor, values).rowcount
+            self._wal_bytes += deleted * _DELETION_BYTES
         for first, blob in change.segments:
             statements.put_segment.run(cursor, {"log": log, "first": first, "entries": blob})
         if change.meta:
@@ -367,10 +397,6 @@ class SqliteEngine:
             self._connection.close()
         self._engine.dispose()
         self._saved_copy.restore()
-
-
-def _size(change: Change) -> int:
-    return sum([len(blob) for _, blob in change.segments])
 
 
 def _is_full(error: sqlite3.Error) -> bool:

@@ -18,6 +18,7 @@ from mosaik.testing.storage.rulebook import (
     model,
     power,
     read,
+    space,
 )
 
 __all__ = [
@@ -34,6 +35,7 @@ __all__ = [
     "power",
     "read",
     "rules",
+    "space",
 ]
 
 

@@ -10,8 +10,10 @@ from msgspec.structs import replace
 
 from mosaik.errors import StorageClosed, StorageFull
 from mosaik.primitives.hard_state import HardState
-from mosaik.storage import LogIdentity
+from mosaik.storage import Change, LogIdentity
 from mosaik.storage.backends.lmdb.engine import LmdbEngine
+from mosaik.storage.backends.rocksdb.engine import RocksdbEngine
+from mosaik.storage.backends.rocksdb.reclaim import Reclaimer
 from mosaik.storage.store import catalog, open, ownership
 from mosaik.storage.store import store as store_module
 from mosaik.storage.store.format import metadata
@@ -66,6 +68,34 @@ def second_open_is_not_shared(
 def full_map_is_ignored(original: Original, *args: Any) -> None:
     with suppress(StorageFull):
         original(*args)
+
+
+@caught_by("SPACE-01", "the files take", (LmdbEngine, "_apply"))
+def pruned_segments_are_kept(
+    original: Original, engine: Any, transaction: Any, change: Change
+) -> None:
+    original(engine, transaction, replace(change, delete_below=None))
+
+
+@caught_by("SPACE-02", "after 500 prunes", (RocksdbEngine, "_batch"))
+def range_deletions_overlap(original: Original, engine: Any, changes: Any, _: Any) -> Any:
+    return original(engine, changes, {})
+
+
+@caught_by("SPACE-03", "still full after a prune", (LmdbEngine, "commit"))
+def freed_pages_stay_pinned(original: Original, engine: Any, changes: Any) -> None:
+    engine._has_pinned_pages = False
+    original(engine, changes)
+
+
+@caught_by("SPACE-04", "a prune was refused", (RocksdbEngine, "_require_free_space"))
+def prune_may_not_use_reserve(original: Original, engine: Any, size: int) -> None:
+    original(engine, size or 1 << 20)
+
+
+@caught_by("SPACE-04", "still full after a prune", (Reclaimer, "request"))
+def pruned_files_are_not_compacted(*_: Any) -> None:
+    """Do nothing."""
 
 
 _IDENTITY = (store_module, "check_identity")

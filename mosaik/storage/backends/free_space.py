@@ -1,0 +1,65 @@
+"""The disk space that an engine keeps free, so that a full store can still be pruned.
+
+A prune has to write before it frees anything. An engine therefore refuses to append while a reserve
+is still left, and lets commits without segments use that reserve.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from mosaik.storage.engine import Change
+
+__all__ = ["FreeSpace", "segment_bytes"]
+
+#: The default reserve in bytes. On a very small disk it is an eighth of the disk instead.
+_RESERVE: Final = 8 << 20
+#: Bytes written between two checks of the free disk space.
+_CHECK_INTERVAL: Final = 1 << 20
+
+
+class FreeSpace:
+    """The free space of the disk that holds ``path``.
+
+    Args:
+        path: A file or directory on the disk.
+        reserve: The bytes to keep free. None selects the default.
+    """
+
+    def __init__(self, path: Path, reserve: int | None = None) -> None:
+        self._path = path
+        self._reserve = reserve
+        self._budget = 0
+
+    def spare(self) -> int:
+        """Return the free bytes beyond the reserve. The result is negative if the reserve is in use."""
+        space = os.statvfs(self._path)
+        reserve = self._reserve
+        if reserve is None:
+            reserve = min(_RESERVE, space.f_blocks * space.f_frsize // 8)
+        return space.f_bavail * space.f_frsize - reserve
+
+    def take(self, size: int, *, pending: int = 0) -> bool:
+        """Account for a write, and return True if it leaves the reserve free.
+
+        Most calls make no system call.
+
+        Args:
+            size: The bytes that are about to be written.
+            pending: The bytes that earlier writes have yet to allocate.
+        """
+        if size > self._budget:
+            self._budget = min(self.spare() - pending, max(size, _CHECK_INTERVAL))
+            if size > self._budget:
+                self._budget = -1
+                return False
+        self._budget -= size
+        return True
+
+
+def segment_bytes(changes: Sequence[Change]) -> int:
+    """Return the total size of the segments that these changes store."""
+    return sum([len(blob) for change in changes for _, blob in change.segments])

@@ -1,0 +1,162 @@
+"""SPACE rules: pruning keeps a store small and fast, and is the way out of a full store."""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from collections.abc import Generator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from statistics import median
+from typing import Any, Final
+
+from mosaik.errors import ConfigError, StorageFull, StoragePoisoned
+from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
+from mosaik.storage import GroupLog
+from mosaik.testing.storage.builders import make_entries, make_identity
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import NotApplicable, RuleViolation
+from mosaik.testing.storage.rule import rule
+
+__all__: list[str] = []
+
+_MIB: Final = 1 << 20
+#: The size of an entry, and the number of entries that make up about a mebibyte.
+_ENTRY_SIZE: Final = 32_000
+_PER_MIB: Final = 32
+
+
+def _append(log: GroupLog[Any], count: int) -> None:
+    log.append(make_entries(count, log.last_id, size=_ENTRY_SIZE))
+
+
+def _stored_bytes(context: RuleContext, directory: Path) -> int:
+    total = 0
+    for path in context.backend.files(directory):
+        with suppress(FileNotFoundError):  # The engine may delete files in the background.
+            total += path.stat().st_blocks * 512
+    return total
+
+
+@rule(
+    "SPACE-01",
+    (
+        "A store gives back or reuses the space of pruned entries: with at most 4 MiB of entries "
+        "left at any time, its files stay below 48 MiB."
+    ),
+)
+def space_is_reused(context: RuleContext) -> None:
+    directory = context.make_fast_directory("space")
+    with closing(context.backend.open(directory)) as store:
+        log = store.log(make_identity())
+        if not context.backend.files(directory):
+            raise NotApplicable("the store has no local files")
+        for written in range(2, 66, 2):
+            _append(log, 2 * _PER_MIB)
+            log.prune_prefix(log.last_id.index - 2 * _PER_MIB)
+            if (size := _stored_bytes(context, directory)) > 48 * _MIB:
+                raise RuleViolation(
+                    f"after {written} MiB were written and all but 2 MiB were pruned, the files "
+                    f"take {size // _MIB} MiB"
+                )
+
+
+@rule("SPACE-02", "Pruning and reading do not get slower with the number of earlier prunes.")
+def cost_is_constant(context: RuleContext) -> None:
+    with closing(context.backend.open(context.make_fast_directory("prunes"))) as store:
+        log = store.log(make_identity())
+        log.append(make_entries(5))
+        costs: list[float] = []
+        for _ in range(500):
+            entries = make_entries(1, log.last_id)
+            began = time.process_time()  # Processor time does not depend on the machine's load.
+            log.write(WriteBatch(entries=entries, prune_to=log.last_id.index - 4))
+            log.get(log.last_id.index)
+            costs.append(time.process_time() - began)
+    early, late = median(costs[:50]), median(costs[-50:])
+    if late > 10 * early + 0.002:
+        raise RuleViolation(
+            f"a prune and a read took {early * 1000:.1f} ms of processor time at first, and "
+            f"{late * 1000:.1f} ms after {len(costs)} prunes"
+        )
+
+
+def _fill(log: GroupLog[Any], what: str) -> None:
+    try:
+        for _ in range(1000):
+            _append(log, 8)
+    except StorageFull:
+        return
+    except StoragePoisoned as error:
+        raise NotApplicable(f"a full {what} poisons the store") from error
+    raise RuleViolation(f"250 MiB were accepted into a small {what}")
+
+
+def _check_way_out(log: GroupLog[Any], what: str) -> None:
+    """Fill a store until it refuses, prune it to a new snapshot, and append. Do that three times."""
+    for _ in range(3):
+        _fill(log, what)
+        included = log.last_id
+        snapshot = SnapshotRef(included, f"snapshot-{included.index}", 10, bytes(32))
+        try:
+            log.write(WriteBatch(prune_to=included.index, snapshot=snapshot))
+        except StorageFull as error:
+            raise RuleViolation(f"a prune was refused on a full {what}: {error}") from error
+        if (log.last_pruned, log.snapshot) != (included, snapshot):
+            raise RuleViolation(f"a prune on a full {what} was acknowledged, but not applied")
+        try:
+            _append(log, 8)
+        except StorageFull as error:
+            raise RuleViolation(f"the {what} is still full after a prune: {error}") from error
+
+
+@rule(
+    "SPACE-03",
+    (
+        "A store with a `map_size` option whose map is full accepts a batch that records a "
+        "snapshot and prunes, and then accepts entries again."
+    ),
+)
+def full_map_can_be_pruned(context: RuleContext) -> None:
+    try:
+        store = context.backend.open(context.directory, query="map_size=2MiB&max_map_size=2MiB")
+    except ConfigError as error:
+        raise NotApplicable(f"the store has no map_size option: {error}") from error
+    with closing(store):
+        _check_way_out(store.log(make_identity()), "map")
+
+
+@contextmanager
+def _small_disk(directory: Path) -> Generator[None]:
+    """Mount a file system of 48 MiB on a directory."""
+
+    def run(*command: str) -> None:
+        subprocess.run([*command, str(directory)], check=True, capture_output=True)
+
+    try:
+        run("mount", "-t", "tmpfs", "-o", "size=48m,mode=700", "mosaik-kit")
+    except (OSError, subprocess.CalledProcessError) as error:
+        raise NotApplicable("only root can mount a small disk") from error
+    try:
+        yield
+    finally:
+        run("umount", "--lazy")
+
+
+@rule(
+    "SPACE-04",
+    (
+        "A store that has filled its disk and raised `StorageFull` accepts a batch that records a "
+        "snapshot and prunes, and then accepts entries again. The rule needs root, to mount a disk."
+    ),
+)
+def full_disk_can_be_pruned(context: RuleContext) -> None:
+    directory = context.make_fast_directory("probe")
+    with closing(context.backend.open(directory)):
+        if not context.backend.files(directory):
+            raise NotApplicable("the store has no local files")
+    if not context.opens_on_tmpfs:
+        raise NotApplicable("the store cannot be opened on tmpfs")
+    directory = context.make_directory("disk")
+    with _small_disk(directory), closing(context.backend.open(directory)) as store:
+        _check_way_out(store.log(make_identity()), "disk")
