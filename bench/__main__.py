@@ -1,4 +1,4 @@
-"""``make bench``: measures storage backends and three-node groups side by side.
+"""``make bench``: measures storage backends, three-node groups and snapshots.
 
 ``make bench ARGS="--only groups --runs 1 --seconds 2"`` is a quick look.
 """
@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import logging
 import os
 import platform
 import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
-from bench.chart import draw
+from bench import snapshots
+from bench.chart import draw, draw_disk_usage
 from bench.contestant import Contestant
 from bench.group_etcd import Etcd
 from bench.group_mosaik import Mosaik
@@ -22,6 +24,7 @@ from bench.groups import Results, compare, table
 from bench.load import summarize
 from bench.report import DOCS, write
 from bench.storage import run as run_storage
+from mosaik.cli.node.run import run_async
 
 __all__ = ["main"]
 
@@ -34,7 +37,8 @@ CHART_LOAD = 256
 def main(arguments: Sequence[str]) -> int:
     """Run the benchmarks and print their tables."""
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
-    parser.add_argument("--only", choices=["storage", "groups"])
+    parser.add_argument("--only", choices=PARTS)
+    parser.add_argument("--puts", type=int, default=3_000_000, help="length of the snapshot runs")
     parser.add_argument("--runs", type=int, default=5, help="alternating runs (default 5)")
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
     parser.add_argument("--outstanding", type=int, nargs="*", default=list(OUTSTANDING))
@@ -43,22 +47,42 @@ def main(arguments: Sequence[str]) -> int:
         "--write", action="store_true", help="update the documentation and its chart"
     )
     options = parser.parse_args(arguments)
-    report = [_machine()]
-    if options.only != "groups":
-        report += ["### Storage", run_storage(runs=options.runs)]
-    if options.only != "storage":
-        contestants: list[Contestant] = [*map(Mosaik, options.stores), Etcd(), PySyncObj()]
-        results, not_run = asyncio.run(
-            compare(contestants, options.outstanding, runs=options.runs, seconds=options.seconds)
-        )
-        report += ["### Three members", table(contestants, options.outstanding, results, not_run)]
+    for name in [options.only] if options.only else PARTS:
+        text = f"{_machine()}\n\n{PARTS[name](options)}"
+        print(f"### {name}\n\n{text}\n", flush=True)
         if options.write:
-            _draw_chart(contestants[-3:], results)
-    text = "\n\n".join(report)
-    print(text)
-    if options.write:
-        write(DOCS / "reference" / "benchmarks.md", "bench", text)
+            write(DOCS / "reference" / "benchmarks.md", name, text)
     return 0
+
+
+def _storage(options: argparse.Namespace) -> str:
+    return run_storage(runs=options.runs)
+
+
+def _groups(options: argparse.Namespace) -> str:
+    contestants: list[Contestant] = [*map(Mosaik, options.stores), Etcd(), PySyncObj()]
+    results, not_run = asyncio.run(
+        compare(contestants, options.outstanding, runs=options.runs, seconds=options.seconds)
+    )
+    if options.write:
+        _draw_chart(contestants[-3:], results)
+    return table(contestants, options.outstanding, results, not_run)
+
+
+def _snapshots(options: argparse.Namespace) -> str:
+    logging.getLogger("mosaik").setLevel(logging.ERROR)  # the client warns of each restarted node
+    small, middle, large = options.puts // 10, options.puts // 3, options.puts
+    runs: list[snapshots.Growth] = []
+    for storage in options.stores:
+        runs.append(run_async(snapshots.measure(storage, (small, middle, large), snapshots=True)))
+        runs.append(run_async(snapshots.measure(storage, (middle,), snapshots=False)))
+    if options.write:
+        draw_disk_usage(DOCS / "images" / "disk-usage.svg", runs)
+    joined = run_async(snapshots.join_under_load(options.stores[-1], keys=middle))
+    return f"{snapshots.table(runs)}\n\n{joined}"
+
+
+PARTS = {"storage": _storage, "groups": _groups, "snapshots": _snapshots}
 
 
 def _draw_chart(contestants: Sequence[Contestant], results: Results) -> None:

@@ -1,15 +1,18 @@
-"""Draws the README's chart of throughput and latency."""
+"""Draws the charts of the README and the documentation."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from itertools import cycle
 from pathlib import Path
 from typing import Any, Final
 
 import matplotlib as mpl
 from matplotlib.figure import Figure
 
-__all__ = ["draw"]
+from bench.snapshots import MIB, Growth
+
+__all__ = ["draw", "draw_disk_usage"]
 
 _COLORS: Final = ("#4051b5", "#7b8794", "#c99a2e")
 
@@ -25,13 +28,39 @@ def draw(
         latency: The median latency in milliseconds by system, with one command in flight.
         load: The number of commands in flight for `throughput`.
     """
-    # Keep text as text, and keep the file identical for identical numbers.
-    mpl.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "mosaik"})
     figure: Any = Figure(figsize=(9, 1.7), layout="constrained")
     left, right = figure.subplots(1, 2, sharey=True)
     _bars(left, f"Writes per second, {load} in flight", throughput, "{:,.0f}")
     _bars(right, "Median latency, one write in flight", latency, "{:.1f} ms")
     left.invert_yaxis()
+    _save(figure, path)
+
+
+def draw_disk_usage(path: Path, runs: Sequence[Growth]) -> None:
+    """Write an SVG file with each run's disk usage by the number of puts."""
+    figure: Any = Figure(figsize=(8, 3), layout="constrained")
+    axes = figure.subplots()
+    colors = dict(zip(dict.fromkeys(run.storage for run in runs), cycle(_COLORS)))
+    for run in runs:
+        puts = sorted(run.disk)
+        axes.plot(
+            [each / 1e6 for each in puts],
+            [run.disk[each] / MIB for each in puts],
+            color=colors[run.storage],
+            linestyle="-" if run.snapshots else "--",
+            linewidth=1.2,
+            label=run.storage if run.snapshots else f"{run.storage}, snapshots off",
+        )
+    axes.set(xlabel="Millions of puts on 10,000 keys", ylabel="Data directory, MiB")
+    axes.set(xlim=(0, None), ylim=(0, None))
+    axes.spines[["top", "right"]].set_visible(False)
+    axes.legend(frameon=False, loc="upper right")
+    _save(figure, path)
+
+
+def _save(figure: Any, path: Path) -> None:
+    # Keep text as text, and keep the file identical for identical numbers.
+    mpl.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "mosaik"})
     figure.savefig(path, metadata={"Date": None, "Creator": None})
 
 

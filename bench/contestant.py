@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import sys
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 import msgspec
 
 from bench.load import Sample
 
 __all__ = ["Contestant", "NotRun", "run_client"]
+
+T = TypeVar("T")
 
 
 class NotRun(Exception):
@@ -50,8 +52,8 @@ class Contestant(Protocol):
         ...
 
 
-async def run_client(module: str, *arguments: str) -> Sample:
-    """Run a client module in its own process, and parse the sample on its last line of output.
+async def run_client(result: type[T], module: str, *arguments: str) -> T:
+    """Run a client module in its own process, and parse the result on its last line of output.
 
     Raises:
         RuntimeError: The client failed. The message includes its error output.
@@ -73,4 +75,4 @@ async def run_client(module: str, *arguments: str) -> Sample:
         raise
     if child.returncode:
         raise RuntimeError(f"{module} failed: {errors.decode(errors='replace')[-2000:]}")
-    return msgspec.json.decode(output.splitlines()[-1], type=Sample)
+    return msgspec.json.decode(output.splitlines()[-1], type=result)

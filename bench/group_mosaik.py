@@ -22,7 +22,7 @@ from mosaik.machines import Map
 from mosaik.network import Network
 from mosaik.testing import Cluster
 
-__all__ = ["Mosaik"]
+__all__ = ["NETWORK", "Mosaik", "wait_caught_up"]
 
 NETWORK = "mosaik-bench"
 
@@ -50,7 +50,7 @@ class Mosaik:
         assert self._cluster is not None
         key = self._cluster.directory / "group.key"
         numbers = (str(outstanding), str(seconds), str(warm_up))
-        return await run_client(__name__, str(key), *numbers, *self._cluster.addresses)
+        return await run_client(Sample, __name__, str(key), *numbers, *self._cluster.addresses)
 
     async def stop(self) -> None:
         """Kill the nodes."""
@@ -66,7 +66,7 @@ async def _client(
         builder = network.groups().with_key(key).with_state_machine(Map(str, str))
         async with builder.with_consensus_config(config).join() as group:
             await group.when().online()
-            await _wait_caught_up(group)
+            await wait_caught_up(group)
             finished = asyncio.Event()
 
             def send(number: int) -> None:
@@ -85,7 +85,7 @@ async def _client(
             return loop.sample()
 
 
-async def _wait_caught_up(group: Group[Any, Any, Any]) -> None:
+async def wait_caught_up(group: Group[Any, Any, Any]) -> None:
     """Wait until this new observer has replayed the earlier clients' writes, which is not measured."""
     while True:
         try:

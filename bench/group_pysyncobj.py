@@ -56,7 +56,7 @@ class PySyncObj:
     async def measure(self, outstanding: int, seconds: float, warm_up: float) -> Sample:
         """Run this module as the client process."""
         numbers = (str(outstanding), str(seconds), str(warm_up))
-        return await run_client(__name__, "client", *self._addresses, "--load", *numbers)
+        return await run_client(Sample, __name__, "client", *self._addresses, "--load", *numbers)
 
     async def stop(self) -> None:
         """Kill the members."""

@@ -1,0 +1,200 @@
+"""Disk, memory, restart and catch-up time of a group as its history grows, with and without snapshots.
+
+Three nodes run with default settings. This process is the client. At each checkpoint the load pauses, a
+follower is killed and restarted, and a new member joins. Both times depend on the number of entries since
+the last snapshot, so they are the mean over `PHASES` points of one snapshot interval.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import tempfile
+import time
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from statistics import mean
+from typing import Any, Final, NamedTuple
+
+from bench.contestant import run_client
+from bench.group_mosaik import NETWORK
+from bench.load import KEYS, VALUE
+from bench.snapshot_member import Join, peak_memory
+from mosaik import Group, Network, SnapshotPolicy
+from mosaik.groups import Observer
+from mosaik.machines import Map
+from mosaik.testing import Cluster
+
+__all__ = ["MIB", "Growth", "join_under_load", "measure", "table"]
+
+MIB: Final = 1024 * 1024
+PHASES: Final = 5
+OUTSTANDING: Final = 1000
+#: The number of puts between two samples of the disk usage.
+SAMPLE_INTERVAL: Final = 5000
+
+
+class Checkpoint(NamedTuple):
+    """The measurements after a number of puts. Sizes are those of the largest node, in bytes."""
+
+    puts: int
+    rate: float
+    disk: int
+    peak_disk: int
+    peak_memory: int
+    restart: float
+    join: float
+    join_memory: int
+
+
+@dataclass
+class Growth:
+    """One run: its checkpoints, and the disk usage by number of puts."""
+
+    storage: str
+    snapshots: bool
+    checkpoints: list[Checkpoint] = field(default_factory=list[Checkpoint])
+    disk: dict[int, int] = field(default_factory=dict[int, int])
+
+
+class _Load:
+    """A cluster with a client that keeps `OUTSTANDING` puts in flight."""
+
+    def __init__(
+        self, cluster: Cluster, group: Group[Any, Any, Any], growth: Growth, keys: int
+    ) -> None:
+        self.cluster, self.group, self.growth = cluster, group, growth
+        self._keys = keys
+        self.puts = 0
+        self.limit = 0
+        self.seconds = 0.0
+
+    async def put_until(self, limit: int) -> None:
+        """Put until `limit` puts are done. The caller may lower `limit` meanwhile."""
+        self.limit, started = limit, time.perf_counter()
+        await asyncio.gather(*(self._put() for _ in range(OUTSTANDING)))
+        self.seconds += time.perf_counter() - started
+
+    async def _put(self) -> None:
+        while self.puts < self.limit:
+            number = self.puts = self.puts + 1
+            await self.group.execute(Map.Insert(f"key-{number % self._keys:012}", VALUE))
+            if number % SAMPLE_INTERVAL == 0:
+                self.growth.disk[number] = await asyncio.to_thread(self._disk_usage)
+
+    def _disk_usage(self) -> int:
+        return max(_allocated(node.data_dir) for node in self.cluster.nodes)
+
+    async def restart_follower(self) -> float:
+        """Kill a follower, and return the seconds until it has applied the whole log again."""
+        follower = next(node for node in self.cluster.nodes if node.peer != self.group.leader)
+        await follower.wait_applied(self.group.applied)
+        await follower.kill()
+        started = time.perf_counter()
+        await follower.start()
+        await follower.wait_applied(self.group.applied, timeout=300)
+        return time.perf_counter() - started
+
+    async def join(self) -> Join:
+        """Let a new member join in its own process."""
+        key = self.cluster.directory / "group.key"
+        arguments = (str(key), _on_off(self.growth.snapshots), *self.cluster.addresses)
+        return await run_client(Join, "bench.snapshot_member", *arguments)
+
+
+def _allocated(directory: Path) -> int:
+    size = 0
+    for path in directory.rglob("*"):
+        with suppress(FileNotFoundError):  # the node deletes files meanwhile
+            size += path.stat().st_blocks * 512
+    return size
+
+
+def _on_off(enabled: bool) -> str:
+    return "on" if enabled else "off"
+
+
+@asynccontextmanager
+async def _start(growth: Growth, keys: int) -> AsyncGenerator[_Load, None]:
+    settings = {"enabled": growth.snapshots}
+    with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as directory:
+        cluster = Cluster(directory, storage=growth.storage, network=NETWORK, snapshots=settings)
+        async with cluster, Network(NETWORK, bootstrap=cluster.addresses) as network:
+            await cluster.wait_online()
+            config = cluster.consensus.with_leadership(Observer())
+            builder = network.groups().with_key(cluster.key).with_consensus_config(config)
+            builder = builder.with_snapshots(SnapshotPolicy(enabled=growth.snapshots))
+            async with builder.with_state_machine(Map(str, str)).join() as group:
+                await group.when().online()
+                yield _Load(cluster, group, growth, keys)
+
+
+async def measure(storage: str, checkpoints: Sequence[int], *, snapshots: bool) -> Growth:
+    """Overwrite `KEYS` keys, and measure after each of these numbers of puts."""
+    growth, memory = Growth(storage, snapshots), 0
+    step = SnapshotPolicy().entries // PHASES
+    async with _start(growth, KEYS) as load:
+        for puts in checkpoints:
+            restarts: list[float] = []
+            joins: list[Join] = []
+            for phase in reversed(range(PHASES if snapshots else 1)):
+                await load.put_until(puts - phase * step)
+                memory = max(
+                    memory, *(peak_memory(node.process.pid) for node in load.cluster.nodes)
+                )
+                restarts.append(await load.restart_follower())
+                joins.append(await load.join())
+            checkpoint = Checkpoint(
+                puts=puts,
+                rate=puts / load.seconds,
+                disk=growth.disk[max(growth.disk)],
+                peak_disk=max(growth.disk.values()),
+                peak_memory=memory,
+                restart=mean(restarts),
+                join=mean(join.seconds for join in joins),
+                join_memory=max(join.memory for join in joins),
+            )
+            growth.checkpoints.append(checkpoint)
+            print(_row(growth, checkpoint), file=sys.stderr, flush=True)
+    return growth
+
+
+async def join_under_load(storage: str, keys: int) -> str:
+    """Let a member join a group with this many keys under full load. Return the result as a sentence."""
+    async with _start(Growth(storage, snapshots=True), keys) as load:
+        await load.put_until(keys)
+        term = load.group.term
+        putting = asyncio.create_task(load.put_until(sys.maxsize))
+        joining = asyncio.create_task(load.join())
+        stalls = [0.0]
+        while not joining.done():
+            stalls += await asyncio.gather(*(node.longest_stall(1) for node in load.cluster.nodes))
+        load.limit = 0
+        await putting
+        join, elections = await joining, load.group.term - term
+    return (
+        f"A member joined a `{storage}` group with {keys:,} keys under full load and caught up in "
+        f"{join.seconds:.1f} s. Snapshots downloaded: {join.downloads}. Elections: {elections}. Longest "
+        f"event-loop stall: {max(stalls) * 1000:.0f} ms on the voters, {join.stall * 1000:.0f} ms on "
+        "the new member."
+    )
+
+
+def table(runs: Sequence[Growth]) -> str:
+    """Return the checkpoints as a Markdown table."""
+    header = (
+        "| store | snapshots | puts | puts/s | disk MiB | peak disk MiB | peak memory MiB | restart s "
+        "| new member s | new member MiB |"
+    )
+    rows = [_row(run, checkpoint) for run in runs for checkpoint in run.checkpoints]
+    return "\n".join([header, "|---|---" + "|--:" * 8 + "|", *rows])
+
+
+def _row(run: Growth, at: Checkpoint) -> str:
+    return (
+        f"| {run.storage} | {_on_off(run.snapshots)} | {at.puts:,} | {at.rate:,.0f} | {at.disk / MIB:.0f} "
+        f"| {at.peak_disk / MIB:.0f} | {at.peak_memory / MIB:.0f} | {at.restart:.2f} | {at.join:.2f} "
+        f"| {at.join_memory / MIB:.0f} |"
+    )
