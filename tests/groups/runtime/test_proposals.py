@@ -41,6 +41,20 @@ async def test_command_resolves_when_its_entry_is_applied() -> None:
     assert len(harness.pipeline) == 0
 
 
+@pytest.mark.parametrize(
+    ("restored", "expected"), [(49, 50), (50, OutcomeUnknown), (100, OutcomeUnknown)]
+)
+async def test_command_has_unknown_outcome_if_snapshot_skips_it(
+    restored: int, expected: Any
+) -> None:
+    harness = PipelineHarness()
+    pending = harness.submit("one")
+    harness.accepted(harness.send(), first=50, term=1, applied=4)
+    harness.pipeline.on_restored(restored)
+    harness.apply(restored + 1, 1)
+    assert outcome(pending) == expected
+
+
 async def test_command_replaced_by_higher_term_is_offline() -> None:
     harness = PipelineHarness()
     one, two = harness.submit("one"), harness.submit("two")

@@ -18,6 +18,15 @@ from tests.groups.fakes import KEY, fast
 AnyGroup = Group[Any, Any, Any]
 ONE: Final = Counter.Increment(1)
 VALUE: Final = Counter.Value()
+#: A single voter needs no real timeouts. Queries must outlast a gate on a busy machine.
+QUICK: Final = fast(
+    heartbeat_interval=0.01,
+    election_timeout=0.04,
+    election_timeout_jitter=0.01,
+    bootstrap_delay=0.01,
+    forward_timeout=10.0,
+    query_timeout=10.0,
+)
 
 
 class Gate:
@@ -96,7 +105,7 @@ def join(
         .with_snapshots(SnapshotPolicy(**policy))
         .with_state_machine(machine)
         .with_log_storage(storage)
-        .with_consensus_config(fast(bootstrap_delay=0.01, election_timeout_jitter=0.01))
+        .with_consensus_config(QUICK)
         .join()
     )
 

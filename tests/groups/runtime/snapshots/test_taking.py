@@ -18,9 +18,10 @@ from mosaik.network import Network
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_storage
 from mosaik.storage.store.store import EngineStore
-from tests.groups.fakes import KEY, World, fast
+from tests.groups.fakes import KEY, World
 from tests.groups.runtime.snapshots.harness import (
     ONE,
+    QUICK,
     VALUE,
     FlakyStore,
     Gate,
@@ -64,7 +65,7 @@ async def test_snapshot_is_taken_when_configured_limit_is_reached(
     node = await world.node()
     arguments = {f"snapshots.{name}": str(value) for name, value in {**limit, "keep": 1}.items()}
     node.snapshots = Config.load(environ={}, arguments=arguments).snapshots.settings()
-    stage = node.groups.with_key(KEY).with_consensus_config(fast(bootstrap_delay=0.01))
+    stage = node.groups.with_key(KEY).with_consensus_config(QUICK)
     async with stage.with_state_machine(Counter()).join() as group:
         await group.when().online()
         await group.execute(ONE)
@@ -220,7 +221,7 @@ async def test_memory_store_of_application_keeps_snapshots_across_joins(world: W
     node: Any = await world.node()
     store = open_storage("memory://", peer=node.peer)
     for start in range(2):
-        stage = node.groups.with_key(KEY).with_consensus_config(fast(bootstrap_delay=0.01))
+        stage = node.groups.with_key(KEY).with_consensus_config(QUICK)
         stage = stage.with_state_machine(Counter()).with_snapshots(SnapshotPolicy(keep=1))
         async with stage.with_log_storage(store).join() as group:
             await group.when().online()
@@ -245,7 +246,7 @@ async def test_node_that_cannot_take_snapshots_warns_once(
     storage = "memory"
     if "store" in reason:
         machine, storage = Counter(), f"sqlite:///{tmp_path}/log.db"
-    stage = node.groups.with_key(KEY).with_consensus_config(fast(bootstrap_delay=0.01))
+    stage = node.groups.with_key(KEY).with_consensus_config(QUICK)
     async with stage.with_state_machine(machine).with_log_storage(storage).join() as group:
         await group.when().online()
         for _ in range(3):
