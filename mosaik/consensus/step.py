@@ -123,6 +123,11 @@ class Consensus:
         """This replica's id. It changes when the replica erases its state."""
         return self._core.me
 
+    @property
+    def unstable_bytes(self) -> int:
+        """The size of the entries that only memory holds, because their write has not completed."""
+        return self._core.log.unstable_bytes
+
     def entries(self, first: int, last: int) -> list[Entry[Any]] | None:
         """Return the entries from index ``first`` to ``last``, inclusive.
 

@@ -151,7 +151,8 @@ class Group(Generic[C, Q, R]):
         Raises:
             CodecError: The command is not of the machine's command type, is too large, or is nested
                 too deeply.
-            Offline: The command was not applied. Retrying is safe.
+            Offline: The command was not applied. Retrying is safe. The call itself raises it if
+                262,144 commands or 256 MiB are already waiting on this node.
             OutcomeUnknown: The command may have been applied.
             ClusterLost: A majority of a volatile group lost the log, or this node's store was
                 rolled back.
@@ -319,7 +320,8 @@ class Group(Generic[C, Q, R]):
             The state machine's result.
 
         Raises:
-            QueryOffline: The query did not complete within ``query_timeout``. Retrying is safe.
+            QueryOffline: The query did not complete within ``query_timeout``. Retrying is safe. The
+                call itself raises it if 262,144 queries are already waiting on this node.
             ConfigError: ``consistency`` is not a `Consistency` value.
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """

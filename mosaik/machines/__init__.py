@@ -4,5 +4,6 @@ from mosaik.machines.counter import Counter
 from mosaik.machines.machine import ApplyContext, StateMachine
 from mosaik.machines.map import Map
 from mosaik.machines.noop import NoOp
+from mosaik.primitives.hard_state import LogId
 
-__all__ = ["ApplyContext", "Counter", "Map", "NoOp", "StateMachine"]
+__all__ = ["ApplyContext", "Counter", "LogId", "Map", "NoOp", "StateMachine"]

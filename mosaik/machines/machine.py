@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 
@@ -25,11 +26,18 @@ class ApplyContext(NamedTuple):
             clock, advances by elapsed time while that clock is wrong, and never decreases. Use it
             instead of reading a clock.
         group: The group's id.
+        checksum: The entry's checksum, which also covers all earlier entries.
     """
 
     cursor: Cursor
     time_ms: int
     group: bytes
+    checksum: int = 0
+
+    @property
+    def log_id(self) -> LogId:
+        """The identity of the command's entry, for `StateMachine.last_applied`."""
+        return LogId(self.cursor.term, self.cursor.index, self.checksum)
 
 
 class StateMachine(ABC, Generic[C, Q, R]):
@@ -39,7 +47,7 @@ class StateMachine(ABC, Generic[C, Q, R]):
     `query`. Commands may be of any type that msgspec encodes.
 
     `apply` must depend only on the machine's state and its arguments: no clock, no randomness and
-    no I/O. All methods run on the event loop and must not block.
+    no I/O except to the machine's own state. All methods run on the event loop and must not block.
     """
 
     @property
@@ -100,9 +108,33 @@ class StateMachine(ABC, Generic[C, Q, R]):
     def reset(self) -> None:
         """Return to the empty state, before the log is applied from its start.
 
-        This is also called whenever the group starts. It discards anything that the application put
-        into the machine before joining, so all state must come from commands.
+        This is also called whenever the group starts, unless `last_applied` reports a command. It
+        discards anything that the application put into the machine before joining, so all state must
+        come from commands.
         """
+
+    def last_applied(self) -> LogId | None:
+        """Return the last command in the machine's own durable state, or None if it has none. Optional.
+
+        A machine that survives a restart, such as a database, overrides this method so that the log is
+        not replayed. It must store `ApplyContext.log_id` atomically with the effects of each command
+        or batch. It need not sync, because commands that it loses are applied again. The id is part of
+        the state: `snapshot` includes it, and `reset` and `restore` replace it. If a crash can
+        interrupt those two halfway, they must remove the id first, and `restore` must write it last.
+
+        mosaik calls this method once, when the group starts, and then does one of the following:
+
+        * It continues after that command.
+        * It rebuilds the machine with `restore` or `reset` and a replay. That happens if the newest
+          snapshot is ahead of the machine, if that snapshot or the log's tail is corrupt, or if a session
+          has not acknowledged the result of a command that followed the snapshot.
+        * It stops the group with `StorageMismatch` and leaves the machine untouched, if the log ends
+          before that command or has a different entry in its place.
+
+        Raises:
+            Exception: Any exception stops the group on this node with an `ApplyError`.
+        """
+        return None
 
     def snapshot(self) -> Iterable[bytes]:
         """Return the current state as a series of chunks (thesis §5.1). Optional.

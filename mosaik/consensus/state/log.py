@@ -97,6 +97,14 @@ class Log:
         """The last index that the recorded snapshot covers; 0 if there is none."""
         return self.snapshot.last_included.index if self.snapshot is not None else 0
 
+    @property
+    def unstable_bytes(self) -> int:
+        """The size of the entries that are not durable yet. They cannot be evicted."""
+        if not self._tail:
+            return 0
+        durable = self.stable - self._tail[0].index + 1
+        return self._ends[-1] - (self._ends[durable - 1] if durable > 0 else self._dropped)
+
     def term_at(self, index: int) -> int | None:
         """Return the term at an index; 0 for index 0, and None for an index outside the log.
 

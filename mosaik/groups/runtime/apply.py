@@ -42,11 +42,11 @@ from mosaik.groups.runtime.session_table import (
 from mosaik.machines.machine import ApplyContext, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
-from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
+from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SESSION_MARK, SessionOp, unwrap
 
-__all__ = ["Applier", "EntrySource"]
+__all__ = ["READ_BYTES", "Applier", "EntrySource", "apply_session_entry", "is_session_entry"]
 
 AnyMachine = StateMachine[Any, Any, Any]
 
@@ -62,9 +62,34 @@ READ_BYTES: Final = 32 * 1024
 _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit)
 
 
-def _is_session_entry(entry: Entry[Any]) -> bool:
+def is_session_entry(entry: Entry[Any]) -> bool:
+    """Return True if a command entry belongs to a session."""
     sealed = entry.sealed
     return len(sealed) > HEADER_SIZE and sealed[HEADER_SIZE] == SESSION_MARK
+
+
+def apply_session_entry(
+    sessions: SessionTable, entry: Entry[Any], apply: Callable[[Entry[Any], bytes], Any]
+) -> CachedResult | ResultDiscarded | UnknownSession | SequenceReused | None:
+    """Update the table with a session entry. Call ``apply`` unless the table already has its outcome."""
+    try:
+        header, payload = unwrap(entry.payload)
+    except CodecError as error:
+        raise ApplyError(f"entry {entry.index}: {error}", index=entry.index) from error
+    assert header is not None
+    if header.op is SessionOp.OPEN:
+        sessions.open(header.session, entry.time_ms)
+        return None
+    if header.op is SessionOp.CLOSE:
+        sessions.close(header.session)
+        return None
+    cached = sessions.find(header, entry.time_ms)
+    if cached is None:
+        cached = CachedResult(entry.index, apply(entry, payload), fingerprint(payload))
+        sessions.store(header, cached)
+    elif isinstance(cached, CachedResult) and cached.command != fingerprint(payload):
+        return SEQUENCE_REUSED
+    return cached
 
 
 class EntrySource(Protocol):
@@ -159,9 +184,9 @@ class Applier:
         self._discard_reads()
         self.is_suspended = True
 
-    def resume(self, snapshot: SnapshotRef, sessions: list[SessionState]) -> None:
-        """Continue after a snapshot, from which the machine has been restored."""
-        self._move_to(snapshot.last_included, snapshot.metadata, sessions)
+    def resume(self, last: LogId, metadata: SnapshotMetadata, sessions: list[SessionState]) -> None:
+        """Continue after ``last``, which the machine has from a snapshot or in its own durable state."""
+        self._move_to(last, metadata, sessions)
         self.is_suspended = False
 
     def _move_to(
@@ -289,7 +314,7 @@ class Applier:
         if not commands:
             return [None] * len(entries)
         results: list[Any] = []
-        for in_session, following in groupby(commands, _is_session_entry):
+        for in_session, following in groupby(commands, is_session_entry):
             run = list(following)
             run_results = (
                 self._apply_in_sessions(run, until) if in_session else self._apply_run(run, until)
@@ -314,35 +339,13 @@ class Applier:
         """Apply session entries, and return the results of the applied prefix."""
         results: list[Any] = []
         for entry in entries:
-            results.append(self._apply_session_entry(entry))
+            results.append(apply_session_entry(self.sessions, entry, self._apply_one))
             if time.perf_counter() > until:
                 break
         return results
 
-    def _apply_session_entry(
-        self, entry: Entry[Any]
-    ) -> CachedResult | ResultDiscarded | UnknownSession | SequenceReused | None:
-        """Apply a session entry, unless the session table already has its outcome."""
-        sessions, time_ms = self.sessions, entry.time_ms
-        try:
-            header, payload = unwrap(entry.payload)
-        except CodecError as error:
-            raise ApplyError(f"entry {entry.index}: {error}", index=entry.index) from error
-        assert header is not None
-        if header.op is SessionOp.OPEN:
-            sessions.open(header.session, time_ms)
-            return None
-        if header.op is SessionOp.CLOSE:
-            sessions.close(header.session)
-            return None
-        cached = sessions.find(header, time_ms)
-        if cached is None:
-            (result,) = self._apply_payloads([entry], [payload], 0.0)
-            cached = CachedResult(entry.index, result, fingerprint(payload))
-            sessions.store(header, cached)
-        elif isinstance(cached, CachedResult) and cached.command != fingerprint(payload):
-            return SEQUENCE_REUSED
-        return cached
+    def _apply_one(self, entry: Entry[Any], payload: bytes) -> Any:
+        return self._apply_payloads([entry], [payload], 0.0)[0]
 
     def _apply_payloads(
         self, entries: Sequence[Entry[Any]], payloads: Sequence[bytes], until: float
@@ -350,7 +353,10 @@ class Applier:
         group = self._group
         decoded = self._decode_all(entries, payloads)
         work = [
-            (command, ApplyContext(Cursor(entry.term, entry.index), entry.time_ms, group))
+            (
+                command,
+                ApplyContext(Cursor(entry.term, entry.index), entry.time_ms, group, entry.checksum),
+            )
             for command, entry in zip(decoded, entries, strict=True)
         ]
         return self._apply_each(work, until) if self._one_by_one else self._apply_many(work)

@@ -87,6 +87,7 @@ from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
 from mosaik.groups.runtime.reads import ReadQueue
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+from mosaik.groups.runtime.snapshots.resume import ResumePoint
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState, StatePublisher
 from mosaik.machines.machine import StateMachine
@@ -102,6 +103,10 @@ _Reply = Accepted | Refused | ReadReady | Done
 
 #: The bytes of entries to verify in one turn. This equals the size of the largest regular message.
 _STEP_BYTES: Final = 32 * 1024
+#: Forwarded commands wait while this many bytes of the leader's log are not durable. The followers
+#: can commit without the leader's disk, so their in-flight limits do not bound that backlog.
+#: It exceeds the leader's own in-flight limit, so that its own commands cannot starve the others.
+MAX_UNSTABLE_BYTES: Final = 32 * 1024 * 1024
 
 
 class Driver:
@@ -387,6 +392,8 @@ class Driver:
             before, leadership = leadership, self._leadership()
             if leadership != before and self.pipeline.has_queued:
                 self.wake()
+        if self._can_admit_forwarded():
+            self.wake()
         self.snapshots.poll()
         apply_at = self.pipeline.apply_from(leadership, now)
         if apply_at > now:
@@ -429,12 +436,10 @@ class Driver:
     def _collect_inputs(self, leadership: LeaderTerm | None, now: float) -> None:
         """Turn forwarded commands, local commands and strong queries into inputs."""
         write_error = self._log.write_error if self._log is not None else ""
-        if self._forwarded.has_queued:
+        if self._can_admit_forwarded():
             accepts = self.view is not None and self.view.is_leader and not write_error
             for bond, forward in self._forwarded.admit(leadership if accepts else None):
                 self._submit_forwarded(bond, forward)
-            if self._forwarded.has_queued:
-                self.wake()
         if self.pipeline.advance(leadership, now, write_error):
             self.wake()
         if self.reads.due(leadership) <= now:
@@ -444,6 +449,15 @@ class Driver:
                 token = self._register(self._on_read_reply)
                 self.reads.start_round(token, now, leadership)
                 self._inbox.append(ReadRequest(token))
+
+    def _can_admit_forwarded(self) -> bool:
+        """Return True if forwarded commands are queued, and can be appended or refused now."""
+        if not self._forwarded.has_queued:
+            return False
+        core, log_io = self._core, self._log
+        if core is None or log_io is None or log_io.write_error or not core.view.is_leader:
+            return True
+        return core.unstable_bytes < MAX_UNSTABLE_BYTES
 
     def _submit_forwarded(self, bond: Bond, forward: Forward) -> None:
         def on_reply(result: _Reply) -> None:
@@ -569,9 +583,16 @@ class Driver:
         self.reads.is_suspended = is_suspended
         self._publisher.set_suspended(is_suspended=is_suspended)
 
-    def on_restored(self, snapshot: SnapshotRef) -> None:
+    def resume_machine(self, point: ResumePoint, recorded: SnapshotRef | None) -> None:
+        """Continue after the last command in the machine's own durable state."""
+        self.applier.resume(point.last, point.metadata, point.sessions)
+        self.applier.applied_bytes += point.size
+        self.snapshots.on_machine_resumed(recorded)
+        self._publisher.on_committed(point.last.index)
+        self.on_restored(point.last.index)
+
+    def on_restored(self, index: int) -> None:
         """Resolve the commands and queries that were waiting for entries that a snapshot replaced."""
-        index = snapshot.last_included.index
         self.pipeline.on_restored(index)
         self._publisher.on_applied(index)
         self._set_suspended(is_suspended=False)

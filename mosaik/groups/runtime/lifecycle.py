@@ -68,9 +68,15 @@ from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
 from mosaik.groups.runtime.log.repair import discard_covered, repair
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+from mosaik.groups.runtime.snapshots.resume import (
+    find_resume_point,
+    may_be_durable,
+    read_last_applied,
+)
 from mosaik.groups.runtime.snapshots.store_choice import choose_store
 from mosaik.groups.runtime.state import GroupState
 from mosaik.machines.machine import StateMachine
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Role
 from mosaik.storage.snapshots import SnapshotArchive
 
@@ -174,6 +180,10 @@ class RunningGroup:
             on_fatal=self._on_fatal,
             on_left=self._on_left,
         )
+        #: The last command in the machine's own durable state, until it is compared with the log.
+        self._unverified: LogId | None = None
+        if may_be_durable(machine):
+            self.driver.suspend_machine()
         self.mesh = Mesh(node, config, self.bonds, self.driver, dial_limits)
         self._guard = self.driver.guard = BootstrapGuard(node, config, self.mesh)
         name = f"mosaik group {config.group_id.short}"
@@ -185,8 +195,10 @@ class RunningGroup:
         if after is not None:
             await asyncio.wait([after])
         try:
-            # The machine may hold state from an earlier run, or state that the application put there.
-            self.driver.reset_machine()
+            self._unverified = read_last_applied(self.machine)
+            if self._unverified is None:
+                # The machine may hold state from an earlier run, or state that the application put there.
+                self.driver.reset_machine()
             self._announce()
             await self._serve()
         except MosaikError as error:
@@ -281,6 +293,7 @@ class RunningGroup:
         try:
             if not self._can_keep_machine(opened):
                 self.driver.reset_machine()
+            await self._resume_machine(opened)
             self._volatile = opened.volatile
             parameters = config.consensus.parameters(config.group_id, volatile=opened.volatile)
             rng = random.Random(os.urandom(32))  # noqa: S311 - only for timer jitter
@@ -290,7 +303,7 @@ class RunningGroup:
             if self._stop.is_set():
                 return
             self._interrupt = self._loop.create_future()
-            self._attach_snapshots(opened)
+            self.driver.snapshots.attach(self._open_archive(opened), opened.checksum_at)
             self.opened = opened
             self.driver.attach(core, opened)
             self.driver.repair_fetcher.reader = opened.read_for_repair
@@ -326,7 +339,19 @@ class RunningGroup:
             return self.driver.previous_cluster_id in (b"", opened.recovered.hard_state.cluster_id)
         return opened.checksum_at_applied == applier.checksum
 
-    def _attach_snapshots(self, opened: OpenedLog) -> None:
+    async def _resume_machine(self, opened: OpenedLog) -> None:
+        """Resume a machine with durable state. Otherwise it stays suspended until it is restored."""
+        if self._unverified is None:
+            return
+        archive = self._open_archive(opened)
+        point = await find_resume_point(
+            str(self.config), self.machine, self._unverified, opened, archive, self._stop.is_set
+        )
+        self._unverified = None
+        if point is not None:
+            self.driver.resume_machine(point, opened.recovered.snapshot)
+
+    def _open_archive(self, opened: OpenedLog) -> SnapshotArchive | None:
         if self._archive is None:
             chosen = self.storage.storage
             store = choose_store(
@@ -339,7 +364,7 @@ class RunningGroup:
             if store is not None:
                 group, peer = self.config.group_id, self.node.peer
                 self._archive = SnapshotArchive(store, group=group, peer=peer)
-        self.driver.snapshots.attach(self._archive, opened.checksum_at)
+        return self._archive
 
     async def _delete_snapshots(self) -> None:
         """Delete the snapshots of a log that was deleted. In the other order, a crash would lose data."""

@@ -51,7 +51,7 @@ from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, Protocol
 
-from mosaik.errors import MosaikError
+from mosaik.errors import MosaikError, Offline
 from mosaik.groups.runtime.hold import Backoff, Hold
 from mosaik.groups.runtime.request import CommandRequest
 from mosaik.primitives.entry import Entry
@@ -65,6 +65,9 @@ MAX_BATCH_BYTES: Final = 512 * 1024
 #: Limits on one node's commands in flight. The excess waits in this node's memory, not the leader's.
 MAX_INFLIGHT_COMMANDS: Final = 16 * 1024
 MAX_INFLIGHT_BYTES: Final = 16 * 1024 * 1024
+#: Limits on that excess. Once one is reached, further calls are refused.
+MAX_QUEUED_COMMANDS: Final = 256 * 1024
+MAX_QUEUED_BYTES: Final = 256 * 1024 * 1024
 #: No batch is sent while this many bytes await the leader's reply.
 _MAX_BYTES_UNANSWERED: Final = MAX_BATCH_BYTES
 
@@ -127,7 +130,7 @@ class ProposalPipeline:
         self._dispatcher = dispatcher
         self._timeout = timeout
         self._queue: deque[CommandRequest] = deque()
-        self._queued = 0
+        self._queued = self._queued_bytes = 0
         #: The batches that await a reply, and the accepted ones. Both are in the order of sending.
         self._sent: deque[_Batch] = deque()
         self._accepted: deque[_Batch] = deque()
@@ -184,12 +187,23 @@ class ProposalPipeline:
     # -- sending ------------------------------------------------------------------------------------
 
     def submit(self, request: CommandRequest) -> None:
-        """Queue the commands of a request, or reject them if too many are held."""
+        """Queue the commands of a request, or reject them if too many are held.
+
+        Raises:
+            Offline: The queue is full. A failed future would not stop a caller that never awaits.
+        """
+        if self._queued >= MAX_QUEUED_COMMANDS or self._queued_bytes >= MAX_QUEUED_BYTES:
+            raise Offline(
+                f"not applied: {self._queued} commands of {self._queued_bytes} bytes are already "
+                "waiting on this node. Await earlier calls before making more. Retrying is safe",
+                request.commands,
+            )
         if not self._hold.admit(request):
             request.reject(f"too many commands are waiting for a leader ({self._hold.reason})")
             return
         self._queue.append(request)
         self._queued += len(request.commands)
+        self._queued_bytes += sum(map(len, request.payloads))
 
     def advance(self, leadership: LeaderTerm | None, now: float, write_error: str = "") -> bool:
         """Check the timeouts and send at most one batch. Return True if another turn could send more.
@@ -289,6 +303,7 @@ class ProposalPipeline:
         batch = _Batch(self._next_token, owners, size, now)
         self._next_token += 1
         self._inflight_commands += len(owners)
+        self._queued_bytes -= size
         self._inflight_bytes += size
         self._bytes_unanswered += size
         self._backoff.record_attempt(leadership, now)
@@ -407,6 +422,7 @@ class ProposalPipeline:
             request.sent -= 1
         self._release(batch)
         self._queued += len(batch.owners)
+        self._queued_bytes += batch.size
         self._returned.append(batch)
         self._hold.reason = reason
 
@@ -522,7 +538,8 @@ class ProposalPipeline:
     def _empty_queue(self) -> deque[CommandRequest]:
         """Remove and return the requests that wait to be sent, including the held ones."""
         self._requeue()
-        requests, self._queue, self._queued = self._queue, deque(), 0
+        requests, self._queue = self._queue, deque()
+        self._queued = self._queued_bytes = 0
         self._hold.end()
         self._retry_at = float("inf")
         return requests

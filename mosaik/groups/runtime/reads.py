@@ -12,7 +12,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from mosaik.errors import GroupTerminated, QueryOffline
 from mosaik.groups.results import Pending
@@ -20,6 +20,9 @@ from mosaik.groups.runtime.apply import SLICE
 from mosaik.groups.runtime.hold import Backoff
 
 __all__ = ["ReadQueue", "run_query"]
+
+#: The most queries that may wait. Further calls are refused.
+MAX_WAITING: Final = 256 * 1024
 
 
 def run_query(evaluate: Callable[[Any], Any], query: Any, pending: Pending[Any]) -> None:
@@ -76,6 +79,8 @@ class ReadQueue:
         self._timeout = timeout
         self._queued: list[_Query] = []
         self._batches: deque[_Batch] = deque()
+        #: The number of queries in both.
+        self._waiting = 0
         self._by_token: dict[int, list[_Batch]] = {}
         #: Batches that were refused and wait for the next round.
         self._held: list[_Batch] = []
@@ -104,14 +109,25 @@ class ReadQueue:
         return self._batches[0].deadline if self._batches else float("inf")
 
     def submit(self, query: Any, pending: Pending[Any]) -> None:
-        """Queue a query for the next round."""
+        """Queue a query for the next round. Raise `QueryOffline` if too many are waiting."""
+        self._admit(query)
         self._queued.append(_Query(query, pending, self._evaluate))
+
+    def _admit(self, query: Any) -> None:
+        if self._waiting >= MAX_WAITING:
+            raise QueryOffline(
+                f"query not served: {self._waiting} queries are already waiting on this node. Await "
+                "earlier calls before making more. Retrying is safe",
+                query,
+            )
+        self._waiting += 1
 
     def submit_weak(self, query: Any, pending: Pending[Any], now: float) -> None:
         """Run a query at once, or when the machine has been restored."""
         if not self.is_suspended:
             run_query(self._evaluate, query, pending)
             return
+        self._admit(query)
         batch = _Batch([_Query(query, pending, self._evaluate)], now + self._timeout)
         batch.index = 0
         self._batches.append(batch)
@@ -122,6 +138,7 @@ class ReadQueue:
         def do_nothing(_: object) -> None:
             """Return None without querying the machine."""
 
+        self._waiting += 1
         self._queued.append(_Query(None, pending, do_nothing))
 
     def start_round(self, token: int, now: float, leadership: object) -> None:
@@ -185,9 +202,11 @@ class ReadQueue:
             for count, read in enumerate(batch.queries, 1):
                 run_query(read.evaluate, read.query, read.pending)
                 if time.perf_counter() > until:
+                    self._waiting -= count
                     batch.queries = batch.queries[count:]
                     self._resume_later()
                     return
+            self._waiting -= len(batch.queries)
             batch.queries = []
         self._batches = deque(batch for batch in self._batches if batch.queries)
 
@@ -210,6 +229,7 @@ class ReadQueue:
 
     def _fail(self, batch: _Batch, reason: str) -> None:
         queries, batch.queries = batch.queries, []
+        self._waiting -= len(queries)
         for read in queries:
             if not read.pending.done():
                 error = f"query not served: {reason}. Retrying is safe"
@@ -220,6 +240,7 @@ class ReadQueue:
         batches, self._batches = self._batches, deque()
         self._by_token.clear()
         queued, self._queued, self._held = self._queued, [], []
+        self._waiting = 0
         for read in [*queued, *(q for batch in batches for q in batch.queries)]:
             if not read.pending.done():
                 read.pending.set_exception(error())

@@ -113,6 +113,10 @@ class StatePublisher:
             state.quorum_lost.set(False)
         state.log.set(Cursor(view.last_term, view.last_index))
 
+    def on_committed(self, index: int) -> None:
+        """Record that ``index`` is committed, although the core has yet to learn that."""
+        self._state.commit_index = max(self._state.commit_index, index)
+
     def on_applied(self, index: int) -> None:
         """Record that the state machine has applied the log up to ``index``."""
         self._state.applied.set(Index(index))

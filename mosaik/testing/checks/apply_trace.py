@@ -4,7 +4,8 @@ In an instrumented cluster a `TracingMachine` wraps each node's state machine. I
 per command: the index, the command, the result or exception, and a digest of the resulting state. A
 deterministic machine writes the same lines on every node and on every replay. Each run therefore
 has its own file, and is also compared with the node's earlier runs. A restore from a snapshot
-begins a new run, whose first line holds the restored state.
+begins a new run, whose first line holds the restored state. So does the start of a machine that
+kept its own durable state.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import Any, BinaryIO, Final, cast
 import msgspec
 
 from mosaik.machines.machine import ApplyContext, StateMachine
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of
 
@@ -164,6 +166,12 @@ class TracingMachine(StateMachine[Any, Any, Any]):
         self._machine.reset()
         self._end_run()
 
+    def last_applied(self) -> LogId | None:
+        last = self._machine.last_applied()
+        if last is not None:
+            self._begin_run_with_state("last_applied()")
+        return last
+
     @property
     def supports_snapshots(self) -> bool:
         return self._machine.supports_snapshots
@@ -173,8 +181,11 @@ class TracingMachine(StateMachine[Any, Any, Any]):
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         self._machine.restore(chunks)
+        self._begin_run_with_state("restore()")
+
+    def _begin_run_with_state(self, source: str) -> None:
         self._end_run()
-        self._append(TraceRecord(RESTORED, "", self._last_state, "restore()", "None"))
+        self._append(TraceRecord(RESTORED, "", self._last_state, source, "None"))
 
     def _end_run(self) -> None:
         self._last_state = self._describe_state()

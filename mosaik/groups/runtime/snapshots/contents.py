@@ -30,7 +30,7 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots import SnapshotArchive
 
-__all__ = ["Capture", "Restored", "restore"]
+__all__ = ["Capture", "Restored", "read_sessions", "restore"]
 
 AnyMachine = StateMachine[Any, Any, Any]
 
@@ -197,6 +197,13 @@ class _Feed:
         return self._ready.popleft()
 
 
+async def read_sessions(
+    machine: AnyMachine, archive: SnapshotArchive, snapshot: SnapshotRef
+) -> list[SessionState]:
+    """Return the sessions of a verified snapshot, and leave the machine as it is. See `restore`."""
+    return (await _read(machine, archive, snapshot, lambda _: None)).sessions
+
+
 async def restore(machine: AnyMachine, archive: SnapshotArchive, snapshot: SnapshotRef) -> Restored:
     """Restore a machine from a verified snapshot. After an error, its state is undefined.
 
@@ -205,7 +212,15 @@ async def restore(machine: AnyMachine, archive: SnapshotArchive, snapshot: Snaps
         SnapshotUnavailable: The snapshot cannot be read.
         ApplyError: The machine's ``restore()`` raised.
     """
+    return await _read(machine, archive, snapshot, machine.restore)
 
+
+async def _read(
+    machine: AnyMachine,
+    archive: SnapshotArchive,
+    snapshot: SnapshotRef,
+    consume: Callable[[Iterable[bytes]], None],
+) -> Restored:
     def machine_error(what: str) -> ApplyError:
         return ApplyError(
             f"{type(machine).__name__}.restore() raised {what}, for the snapshot {snapshot.name}. "
@@ -220,7 +235,7 @@ async def restore(machine: AnyMachine, archive: SnapshotArchive, snapshot: Snaps
             message = f"snapshot {snapshot.name} cannot be restored: {error}"
             raise InvalidSnapshot(message, url=archive.store.url) from error
         with _translate(machine_error):
-            machine.restore(feed)
+            consume(feed)
         return sessions
 
     async with aclosing(archive.read(snapshot)) as source:

@@ -73,7 +73,7 @@ class SnapshotHost(Protocol):
         """Stop applying and querying, because the machine is about to be restored."""
         ...
 
-    def on_restored(self, snapshot: SnapshotRef) -> None:
+    def on_restored(self, index: int) -> None:
         """Resume applying and querying after the snapshot's last entry."""
         ...
 
@@ -179,6 +179,11 @@ class SnapshotManager:
         self._cancel_job()
         self._last_index = self._last_size = self._prune_target = 0
         self._last_bytes = self._applier.applied_bytes
+
+    def on_machine_resumed(self, recorded: SnapshotRef | None) -> None:
+        """Count from the recorded snapshot, although the machine was not restored from it."""
+        if recorded is not None:
+            self._last_index, self._last_size = index_of(recorded), recorded.size
 
     # -- operations ---------------------------------------------------------------------------------
 
@@ -534,14 +539,14 @@ class SnapshotManager:
         except (InvalidSnapshot, SnapshotUnavailable) as error:
             self.report_invalid(snapshot, error)
             return error
-        self._applier.resume(snapshot, restored.sessions)
+        self._applier.resume(snapshot.last_included, snapshot.metadata, restored.sessions)
         self._last_index, self._last_bytes = index_of(snapshot), self._applier.applied_bytes
         self._last_size = restored.size
         message = "%s: restored the snapshot at index %d (%d bytes) in %.2f s"
         seconds = self._loop.time() - started_at
         log.info(message, self._name, index_of(snapshot), snapshot.size, seconds)
         self.is_restoring = False
-        self._host.on_restored(snapshot)
+        self._host.on_restored(index_of(snapshot))
         return None
 
     async def _fetch(self, recorded: SnapshotRef | None) -> bool:

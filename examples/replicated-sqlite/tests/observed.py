@@ -1,0 +1,38 @@
+"""The database, with additions that let the tests observe it."""
+
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+from replicated_sqlite import Database, Result, Sql
+
+from mosaik.machines import ApplyContext
+
+
+class Observed(Database):
+    """A database that lists its calls in a file, and whose contents mosaik's checks can compare."""
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {"dump": list(self.db.iterdump())}
+
+    def note(self, call: str) -> None:
+        with self.path.with_suffix(".calls").open("a") as file:
+            file.write(f"{call}\n")
+
+    def apply(self, command: Sql, context: ApplyContext) -> Result:
+        self.note(f"apply {context.cursor.index}")
+        return super().apply(command, context)
+
+    def reset(self) -> None:
+        self.note("reset")
+        super().reset()
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        self.note("restore")
+        super().restore(chunks)
+
+
+def for_node() -> Observed:
+    """Open NODE.db beside the configuration file NODE.toml of a node of a `Cluster`."""
+    return Observed(Path(sys.argv[sys.argv.index("--config") + 1]).with_suffix(".db"))

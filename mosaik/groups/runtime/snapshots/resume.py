@@ -1,0 +1,196 @@
+"""Resuming a state machine that keeps its own durable state, without replaying the log.
+
+Theory of operation
+-------------------
+At the start of a group, `StateMachine.last_applied` names the last command in the machine's state.
+The chained checksum in that `LogId` covers all earlier entries, so it tells this log from that of
+another cluster, which reuses the terms and indices. Only committed entries are applied, so a match
+also proves that the log is committed up to there.
+
+The session table and the snapshot metadata are not in the machine. They are rebuilt from the recorded
+snapshot and the entries after it, without calling the machine. That yields everything except the
+results of session commands. Results that were acknowledged since are not needed. If the table would
+still hold another one, only a replay can compute it.
+
+There are three outcomes:
+
+* The machine is *resumed* after its last command.
+* It is *rebuilt* like any other machine, from a snapshot or from the start of the log.
+* It is *refused* and left untouched, because it holds commands that the log does not have. It may be
+  their only copy.
+
+All this happens before the core is attached, so the log and the snapshots do not change meanwhile.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import msgspec
+
+from mosaik.consensus import advance_metadata
+from mosaik.errors import ApplyError, InvalidSnapshot, SnapshotUnavailable, StorageMismatch
+from mosaik.groups.runtime.apply import READ_BYTES, apply_session_entry, is_session_entry
+from mosaik.groups.runtime.log.open import OpenedLog
+from mosaik.groups.runtime.session_table import SessionState, SessionTable
+from mosaik.groups.runtime.snapshots import contents
+from mosaik.groups.runtime.snapshots.inventory import index_of
+from mosaik.machines.machine import StateMachine
+from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.hard_state import LogId, SnapshotMetadata
+from mosaik.storage import GroupLog
+from mosaik.storage.snapshots import SnapshotArchive
+
+__all__ = ["ResumePoint", "find_resume_point", "may_be_durable", "read_last_applied"]
+
+log = logging.getLogger("mosaik.groups")
+
+AnyMachine = StateMachine[Any, Any, Any]
+
+
+class ResumePoint(NamedTuple):
+    """What the applier would know if it had applied the log up to the machine's last command.
+
+    Attributes:
+        last: That command's entry.
+        metadata: The snapshot metadata up to it.
+        sessions: The session table after it.
+        size: The bytes of the entries between the recorded snapshot and it.
+    """
+
+    last: LogId
+    metadata: SnapshotMetadata
+    sessions: list[SessionState]
+    size: int
+
+
+def may_be_durable(machine: AnyMachine) -> bool:
+    """Return True if the machine overrides `StateMachine.last_applied`."""
+    return type(machine).last_applied is not AnyMachine.last_applied
+
+
+def read_last_applied(machine: AnyMachine) -> LogId | None:
+    """Return the machine's last command, or None. Raise `ApplyError` if the machine fails."""
+    try:
+        reported = machine.last_applied()
+        last = msgspec.convert(None if reported is None else list(reported), LogId | None)
+    except Exception as error:  # Application code may raise anything.
+        raise ApplyError(
+            f"{type(machine).__name__}.last_applied() failed with {type(error).__name__}: {error}. "
+            "It must return the `context.log_id` of the last applied command, or None",
+            index=0,
+        ) from error
+    return last if last is not None and last.index else None
+
+
+async def find_resume_point(
+    name: str,
+    machine: AnyMachine,
+    last: LogId,
+    opened: OpenedLog,
+    archive: SnapshotArchive | None,
+    is_stopping: Callable[[], bool],
+) -> ResumePoint | None:
+    """Return the point at which a machine resumes, or None if it must be rebuilt or the group stops.
+
+    Args:
+        name: The group's name, for log messages.
+        machine: The state machine. Only its types are used.
+        last: The last command in the machine's state.
+        opened: The log, on which no core runs yet.
+        archive: The log's snapshots, or None if there is no snapshot store.
+        is_stopping: Returns True if the group was closed meanwhile.
+
+    Raises:
+        StorageMismatch: The machine's last command is not in the log.
+        StorageError: The log cannot be read.
+    """
+    found = await _find(machine, last, opened, archive, is_stopping)
+    if isinstance(found, ResumePoint):
+        log.info("%s: the state machine resumes after index %d", name, last.index)
+        return found
+    if not is_stopping():
+        message = "%s: rebuilding the state machine, which has applied index %d, because %s"
+        log.warning(message, name, last.index, found)
+    return None
+
+
+async def _find(
+    machine: AnyMachine,
+    last: LogId,
+    opened: OpenedLog,
+    archive: SnapshotArchive | None,
+    is_stopping: Callable[[], bool],
+) -> ResumePoint | str:
+    """Return the point at which the machine resumes, or the reason why it cannot."""
+    recovered, snapshot = opened.recovered, opened.recovered.snapshot
+    if recovered.last_id.index < last.index <= recovered.suspect:
+        return "that entry of the log is corrupt"
+    if last.index >= recovered.last_pruned.index:
+        await _require_in_log(machine, last, opened)
+    if last.index < index_of(snapshot):
+        return f"the snapshot at index {index_of(snapshot)} is newer"
+    scan = _Scan(index_of(snapshot), snapshot.metadata if snapshot else SnapshotMetadata())
+    if snapshot is not None:
+        if archive is None:
+            return "the node has no snapshot store"
+        try:
+            await archive.verify(snapshot)
+            scan.sessions.load(await contents.read_sessions(machine, archive, snapshot))
+        except (InvalidSnapshot, SnapshotUnavailable) as error:
+            return f"the sessions cannot be read from the snapshot: {error}"
+    while scan.index < last.index:
+        if is_stopping():
+            return "the group is stopping"
+        await opened.call(lambda: scan.advance(opened.storage, last.index))
+    sessions = scan.sessions.export()
+    cached = (result for session in sessions for result in session.results.values())
+    if any(result.applied_at > index_of(snapshot) for result in cached):
+        return "a session may still ask for a result that only a replay can compute"
+    return ResumePoint(last, scan.metadata, sessions, scan.size)
+
+
+async def _require_in_log(machine: AnyMachine, last: LogId, opened: OpenedLog) -> None:
+    end = opened.recovered.last_id.index
+    if last.index > end:
+        problem = f"the log ends at index {end}"
+    elif await opened.call(lambda: _log_id_at(opened.storage, last.index)) != last:
+        problem = "the log has a different entry there"
+    else:
+        return
+    raise StorageMismatch(
+        f"{type(machine).__name__} has applied index {last.index} of term {last.term}, but "
+        f"{problem}: the log is not durable, was reset or restored from a backup, or belongs to "
+        "another cluster. The machine's data was not changed. Start with the log that belongs to it, "
+        "or move that data away to have it rebuilt from the group"
+    )
+
+
+def _log_id_at(group_log: GroupLog[Any], index: int) -> LogId | None:
+    if index == group_log.last_pruned.index:
+        return group_log.last_pruned
+    entry = group_log.get(index)
+    return LogId(entry.term, entry.index, entry.checksum) if entry is not None else None
+
+
+class _Scan:
+    """The session table and the metadata up to ``index``. The results that it caches are all None."""
+
+    def __init__(self, index: int, metadata: SnapshotMetadata) -> None:
+        self.index = index
+        self.metadata = metadata
+        self.sessions = SessionTable()
+        self.size = 0
+
+    def advance(self, group_log: GroupLog[Any], last: int) -> None:
+        """Read some more entries, up to ``last``. Call it on the store's thread."""
+        entries = group_log.get_range(self.index + 1, last, limit=READ_BYTES)
+        for entry in entries:
+            self.size += len(entry.sealed)
+            self.metadata = advance_metadata(self.metadata, entry)
+            if entry.kind is EntryKind.COMMAND and is_session_entry(entry):
+                apply_session_entry(self.sessions, entry, lambda _entry, _payload: None)
+        self.index = entries[-1].index
+        self.metadata = msgspec.structs.replace(self.metadata, time_ms=entries[-1].time_ms)

@@ -1,0 +1,155 @@
+"""No queue grows without limit when callers outrun the group, and pruning frees memory."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from mosaik import Group, SnapshotPolicy
+from mosaik.errors import Offline, QueryOffline
+from mosaik.groups.results import Pending
+from mosaik.groups.runtime import driver, proposals, reads
+from mosaik.machines import Counter
+from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.engine import Change
+from tests.groups.fakes import KEY, FakeStore, World, fast
+from tests.groups.runtime.pipeline_harness import PipelineHarness
+from tests.waiting import until
+
+ONE, VALUE = Counter.Increment(1), Counter.Value()
+AnyGroup = Group[Any, Any, Any]
+Start = Callable[..., Awaitable[list[AnyGroup]]]
+
+
+@pytest_asyncio.fixture
+async def start(world: World) -> AsyncIterator[Start]:
+    """A function that starts one member per store. The members are closed afterwards."""
+    groups: list[AnyGroup] = []
+
+    async def start(*stores: Any, **policy: Any) -> list[AnyGroup]:
+        config = fast(bootstrap_expect=len(stores), forward_timeout=20, query_timeout=20)
+        for store in stores:
+            node = await world.node(durable=store != "memory")
+            builder = node.groups.with_key(KEY).with_snapshots(SnapshotPolicy(**policy))
+            machine = builder.with_state_machine(Counter())
+            groups.append(machine.with_log_storage(store).with_consensus_config(config).join())
+        await asyncio.gather(*(group.when().online() for group in groups))
+        return groups
+
+    yield start
+    await asyncio.gather(*(group.close() for group in groups))
+
+
+@pytest.mark.parametrize("limit", ["MAX_QUEUED_COMMANDS", "MAX_QUEUED_BYTES"])
+async def test_command_beyond_the_limit_raises_at_the_call_and_is_not_applied(
+    start: Start, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    (group,) = await start("memory")
+    size = len(group._encode([ONE])[0]) if limit == "MAX_QUEUED_BYTES" else 1
+    monkeypatch.setattr(proposals, limit, 3 * size)
+    for before in (0, 3):
+        calls = [group.execute(ONE) for _ in range(3)]
+        with pytest.raises(Offline, match="Await earlier calls") as raised:
+            group.feed(Counter.Increment(100))
+        assert list(raised.value.commands) == [Counter.Increment(100)]
+        assert [(await call).result - before for call in calls] == [1, 2, 3]
+    assert await group.query(VALUE) == 6
+
+
+async def test_returned_commands_count_against_the_limit_until_they_fail(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(proposals, "MAX_QUEUED_BYTES", 4)
+    harness = PipelineHarness()
+    held = harness.submit("four")
+    harness.refused(harness.send(), "try again", retry=True)
+    with pytest.raises(Offline):
+        harness.submit("more")
+    harness.pipeline.reject_all("over")
+    assert isinstance(held.exception(), Offline)
+    assert not harness.submit("more").done()
+
+
+async def test_session_retries_commands_beyond_the_limit(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (group,) = await start("memory")
+    monkeypatch.setattr(proposals, "MAX_QUEUED_COMMANDS", 2)
+    async with await group.session() as session:
+        await asyncio.gather(*(session.execute(ONE) for _ in range(5)))
+    assert await group.query(VALUE) == 5
+
+
+@pytest.mark.parametrize("time_slice", [0.0, 60.0], ids=["one per turn", "all at once"])
+async def test_query_beyond_the_limit_raises_at_the_call(
+    start: Start, monkeypatch: pytest.MonkeyPatch, time_slice: float
+) -> None:
+    (group,) = await start("memory")
+    monkeypatch.setattr(reads, "MAX_WAITING", 3)
+    monkeypatch.setattr(reads, "SLICE", time_slice)
+    for _ in range(2):
+        calls = [group.query(VALUE) for _ in range(3)]
+        with pytest.raises(QueryOffline, match="Await earlier calls"):
+            group.query(VALUE)
+        assert await asyncio.gather(*calls) == [0, 0, 0]
+
+
+async def test_weak_queries_during_a_restore_count_until_they_expire(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(reads, "MAX_WAITING", 1)
+    queue = reads.ReadQueue(lambda query: query, 1.0, asyncio.get_running_loop().call_soon)
+    queue.is_suspended = True
+    for now in (0.0, 1.0):
+        waiting: Pending[Any] = Pending()
+        queue.submit_weak("first", waiting, now)
+        with pytest.raises(QueryOffline):
+            queue.submit_weak("second", Pending(), now)
+        queue.expire(now + 1.0)
+        assert isinstance(waiting.exception(), QueryOffline)
+
+
+async def test_leader_with_a_slow_disk_lets_forwarded_commands_wait(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(driver, "MAX_UNSTABLE_BYTES", 1)
+    stores = [FakeStore() for _ in range(3)]
+    groups = await start(*stores)
+    at = next(at for at, group in enumerate(groups) if group.is_leader)
+    leader, follower = groups[at], groups[at - 1]
+    await leader.execute(ONE)
+    stores[at].gate.clear()
+    try:
+        index = await follower.execute(ONE)  # The followers commit it without the leader's disk.
+        later = follower.execute(ONE)
+        await until(lambda: leader._driver._forwarded.has_queued or later.done())
+        assert await follower.query(VALUE) == 2
+        assert leader.log_position.index == index
+    finally:
+        stores[at].gate.set()
+    assert (await later).result == 3
+
+
+async def test_in_memory_node_frees_pruned_entries_and_old_snapshots(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engines: set[MemoryEngine] = set()
+    commit = MemoryEngine.commit
+
+    def record(engine: MemoryEngine, changes: list[Change]) -> None:
+        engines.add(engine)
+        commit(engine, changes)
+
+    monkeypatch.setattr(MemoryEngine, "commit", record)
+    (group,) = await start("memory", keep=1)
+    for _ in range(5):
+        await group.execute_many([ONE] * 2000)
+        await group.snapshot()
+    (engine,) = engines
+    stored = sum(len(blob) for log in engine._logs.values() for blob in log.blobs.values())
+    assert stored < 2000 * 40
+    assert len(await group._driver.snapshots.require_inventory().archive.list()) == 1
