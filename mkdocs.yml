@@ -65,6 +65,7 @@ nav:
       - Operate:
           - how-to/deploy.md
           - how-to/operate-a-node.md
+          - how-to/manage-snapshots.md
           - how-to/back-up-and-move.md
           - how-to/repair-a-store.md
           - how-to/recover-from-quorum-loss.md
@@ -95,6 +96,7 @@ nav:
       - explanation/consensus.md
       - explanation/membership.md
       - explanation/storage.md
+      - explanation/snapshots.md
       - explanation/storage-faults.md
       - explanation/network.md
       - explanation/testing.md
