@@ -121,6 +121,7 @@ def _kill(backend: str) -> Callable[[int], Mapping[str, int]]:
             backend,
             "--seed",
             str(number),
+            *(["--snapshots"] if number % 2 else []),
         ]
         done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
         return {name: int(count) for name, count in json.loads(done.stdout).items()}

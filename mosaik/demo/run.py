@@ -37,6 +37,8 @@ MIN_IN_FLIGHT: Final = 16
 WINDOW: Final = 64
 #: Maximum random delay before a kill, in seconds. It spans several round trips of a command.
 MAX_KILL_DELAY: Final = 0.02
+#: Entries between two snapshots. It is far below the default, so that kills interrupt snapshots too.
+SNAPSHOT_INTERVAL: Final = 1000
 #: Acknowledgements between two progress updates.
 PROGRESS_INTERVAL: Final = 50
 #: Seconds to wait for any one step. While waiting for many commands, the timeout restarts at each
@@ -102,6 +104,7 @@ async def run_demo(options: DemoOptions, directory: Path, progress: DemoProgress
         nodes=options.nodes,
         storage=storage,
         network="mosaik-demo",
+        snapshots={"entries": SNAPSHOT_INTERVAL},
     )
     progress.stage(f"starting {options.nodes} nodes on {report.backend} in {directory}")
     async with cluster:

@@ -30,6 +30,12 @@ async def test_kills_lose_nothing_and_history_is_linearizable(backend: str, tmp_
 
 
 @pytest.mark.slow
+async def test_kills_with_frequent_snapshots_keep_history_linearizable(tmp_path: Path) -> None:
+    result = await kills.run("lmdb", 5, seed=1, directory=tmp_path, snapshots=True)
+    assert result["pruned"] > 0
+
+
+@pytest.mark.slow
 async def test_planted_weak_reads_fail_linearizability_check(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

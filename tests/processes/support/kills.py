@@ -41,6 +41,7 @@ FAST: Final[Mapping[str, Any]] = {
     "forward_timeout": 1.0,
     "query_timeout": 1.0,
 }
+FREQUENT_SNAPSHOTS: Final[Mapping[str, Any]] = {"entries": 20}
 CLIENTS: Final = 6
 #: Keys in use at a time. Half of them are replaced after each kill, so that each key spans one
 #: kill. Longer use would slow the checker: an operation with an unknown outcome stays open on its
@@ -158,11 +159,15 @@ async def _kill(node: ClusterNode) -> None:
     assert status == -signal.SIGKILL, f"{node.name} exited on its own, with status {status}"
 
 
-async def run(storage: str, kills: int, seed: int, directory: Path) -> dict[str, int]:
+async def run(
+    storage: str, kills: int, seed: int, directory: Path, *, snapshots: bool = False
+) -> dict[str, int]:
     """Run one round of kills under load, then restart all nodes and check the results.
 
     Args:
         storage: The nodes' storage URL, as for `Cluster`.
+        snapshots: Take snapshots so often that a restarted node usually has to download one.
+            Without them, every acknowledged command is also looked up in every log.
 
     Returns:
         The counters of the round.
@@ -171,7 +176,8 @@ async def run(storage: str, kills: int, seed: int, directory: Path) -> dict[str,
         AssertionError: An acknowledged command was lost, or the history is not linearizable or is
             vacuous.
     """
-    async with Cluster(directory, storage=storage, consensus=FAST) as cluster:
+    policy = FREQUENT_SNAPSHOTS if snapshots else {"enabled": False}
+    async with Cluster(directory, storage=storage, consensus=FAST, snapshots=policy) as cluster:
         await cluster.wait_online()
         kill_run = KillRun(cluster, seed)
         await kill_run.run(kills)
@@ -185,13 +191,15 @@ async def run(storage: str, kills: int, seed: int, directory: Path) -> dict[str,
         for node in cluster.nodes:
             await node.wait_applied(last)
         await _read_all_keys(recorder, cluster.nodes)
-    assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(MACHINE.command_type))
+    logs = await cluster.read_logs(MACHINE.command_type)
+    assert_nothing_lost(recorder.acknowledged, logs)
     operations = recorder.history.operations()
     assert_linearizable_and_stale_read_caught(operations)
     return {
         "kills": kill_run.kills,
         "leaders killed": len(kill_run.changes),
         "acknowledged": len(recorder.acknowledged),
+        "pruned": min(log.last_pruned.index for log in logs.values()),
         "operations": len(operations),
         "unknown": sum(each.ended is None for each in operations),
     }
@@ -222,11 +230,14 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("backend")
     parser.add_argument("--kills", type=int, default=25)
     parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument("--snapshots", action="store_true")
     options = parser.parse_args(arguments)
     directory = Path(tempfile.mkdtemp(prefix="mosaik-kills-"))
     try:
         with storage_of(options.backend) as storage:
-            result = asyncio.run(run(storage, options.kills, options.seed, directory))
+            result = asyncio.run(
+                run(storage, options.kills, options.seed, directory, snapshots=options.snapshots)
+            )
     except BaseException:  # including Ctrl-C: keep the files for inspection
         print(f"the nodes' stores and logs are in {directory}", file=sys.stderr)
         raise
