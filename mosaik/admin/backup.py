@@ -10,12 +10,13 @@ corruption along unnoticed. Instead, a backup is a stream of *frames* that no no
     then repeatedly: length (4) ‖ CRC-32 of kind and body (4) ‖ kind (1) ‖ body
 
       H  the `BackupHeader`, as MessagePack
-      L  a `LogHeader`, as MessagePack; the log's entries follow
+      L  a `LogHeader`, as MessagePack; the log's snapshot and then its entries follow
+      S  a piece of the snapshot file that the log header names, exactly as it is stored
       E  a run of sealed entries, exactly as they are stored
       Z  the `BackupTrailer`: the number of entries, and BLAKE3 of everything before this frame
 
 Every entry is verified when it is read from the store, and again when it is read from the backup. A
-truncated backup has no trailer and is refused.
+truncated backup has no trailer and is refused. The same holds for snapshots. Format 1 has no S frames.
 
 A backup of a running node holds each log up to its commit index. Committed entries never change, so
 reading them in slices between the node's own writes gives a consistent result without blocking the
@@ -26,10 +27,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import functools
 import os
 import struct
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, aclosing
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple, Protocol, TypeVar, cast
@@ -39,28 +42,35 @@ import msgspec
 from blake3 import blake3
 
 from mosaik._util.fs import sync_directory
+from mosaik._util.threads import run_in_thread
 from mosaik._version import __version__
+from mosaik.admin.backup_url import parse_location, upload_backup
 from mosaik.admin.copy import LogHeader, intact_header, read_header, require_finished, verify_run
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, log_warning, no_progress
+from mosaik.admin.snapshots import SnapshotFiles, no_snapshot_error, run_blocking
 from mosaik.errors import (
     CodecError,
     ConfigError,
     CorruptEntry,
+    InvalidSnapshot,
     StorageFormatTooNew,
     StorageFull,
     StorageUnavailable,
 )
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Corruption, Entry, join_sealed, split_sealed
-from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.ids import short
-from mosaik.storage.contract import GroupLog
+from mosaik.storage.contract import GroupLog, LogIdentity
 from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.snapshots import SnapshotArchive
+from mosaik.storage.snapshots.format import Decoder
 from mosaik.storage.store.maintenance import (
     inspect_log,
     scan_inspected_log,
     survey_logs,
 )
+from mosaik.storage.store.state import starts_from
 from mosaik.storage.store.store import EngineStore
 
 __all__ = [
@@ -76,6 +86,10 @@ __all__ = [
     "is_backup",
     "read_backup",
     "read_runs",
+    "read_snapshot",
+    "read_snapshot_chunks",
+    "save_backup",
+    "start_at_snapshot",
     "stream_backup",
     "truncate_header",
     "write_backup",
@@ -84,11 +98,11 @@ __all__ = [
 
 T = TypeVar("T")
 
-BACKUP_FORMAT: Final = 1
+BACKUP_FORMAT: Final = 2
 _MAGIC: Final = b"MSKB"
 _PREAMBLE: Final = struct.Struct(">4sH")
 _FRAME_HEADER: Final = struct.Struct(">IIB")
-_HEADER, _LOG, _ENTRIES, _TRAILER = b"HLEZ"
+_HEADER, _LOG, _SNAPSHOT, _ENTRIES, _TRAILER = b"HLSEZ"
 #: Bytes of entries that are read from a store at a time. Verifying them takes about two
 #: milliseconds.
 _SLICE: Final = 128 * 1024
@@ -167,17 +181,42 @@ def truncate_header(header: LogHeader, last_id: LogId) -> LogHeader:
     )
 
 
+def start_at_snapshot(header: LogHeader, snapshot: SnapshotRef) -> LogHeader:
+    """Return the header that the log would have if it were pruned up to ``snapshot``.
+
+    If the log ends before the snapshot, the result ends with the snapshot.
+    """
+    base, metadata, old = snapshot.last_included, snapshot.metadata, header.hard_state
+    configs = [at for at, _ in metadata.configs] + [at for at in old.configs if at > base.index]
+    hard_state = msgspec.structs.replace(
+        old,
+        configs=tuple(configs[-2:]),
+        bootstrapped=metadata.bootstrapped or old.bootstrapped,
+        first_command=metadata.first_command or old.first_command,
+        abandon=metadata.abandon or old.abandon,
+    )
+    if header.last_id.index <= base.index:
+        return LogHeader(header.identity, hard_state, base, base, (), snapshot)
+    starts = starts_from(header.term_starts, base.index + 1)
+    return LogHeader(header.identity, hard_state, base, header.last_id, starts, snapshot)
+
+
 async def stream_backup(
-    header: BackupHeader, logs: Sequence[tuple[LogHeader, GroupLog[Any]]], call: BlockingRunner
-) -> AsyncIterator[bytes]:
+    header: BackupHeader,
+    logs: Sequence[tuple[LogHeader, GroupLog[Any]]],
+    call: BlockingRunner,
+    open_archive: Callable[[LogIdentity], AbstractAsyncContextManager[SnapshotArchive]],
+) -> AsyncGenerator[bytes, None]:
     """Yield the content of a backup, one frame at a time.
 
     Args:
         header: The backup's header.
         logs: Each log to include, with a header that says which range of it to read.
         call: Runs the blocking reads.
+        open_archive: Opens the archive of a log whose header names a snapshot.
 
     Raises:
+        SnapshotUnavailable, InvalidSnapshot: A log's snapshot is missing or corrupt.
         CorruptEntry: An entry is corrupt, or was removed after the log's header was read.
     """
     digest = blake3()
@@ -190,7 +229,17 @@ async def stream_backup(
     yield hashed(_PREAMBLE.pack(_MAGIC, BACKUP_FORMAT))
     yield hashed(_frame(_HEADER, _header_codec.encode(header)))
     for log_header, log in logs:
+        _require_snapshot(log_header)
         yield hashed(_frame(_LOG, _log_codec.encode(log_header)))
+        if (ref := log_header.snapshot) is not None:
+            identity = log_header.identity
+            async with open_archive(identity) as archive, aclosing(archive.read_raw(ref)) as blocks:
+                decoder = _decoder(identity, ref, archive.store.url)
+                async for block in blocks:
+                    await run_in_thread(functools.partial(_decode_block, decoder, block))
+                    for start in range(0, len(block), _SLICE):
+                        yield hashed(_frame(_SNAPSHOT, block[start : start + _SLICE]))
+                decoder.finish()
         previous = log_header.last_pruned
         while previous.index < log_header.last_id.index:
             run = await call(_slice_reader(log, previous.index + 1, log_header.last_id.index))
@@ -200,6 +249,23 @@ async def stream_backup(
         if previous != log_header.last_id:
             raise CorruptEntry(previous.index, "it is not the log's expected last entry")
     yield _frame(_TRAILER, _trailer_codec.encode(BackupTrailer(count, digest.digest())))
+
+
+def _require_snapshot(header: LogHeader) -> None:
+    """Refuse a pruned log whose snapshot does not cover the pruned entries."""
+    covered = header.snapshot.last_included.index if header.snapshot is not None else 0
+    if covered < header.last_pruned.index:
+        raise no_snapshot_error(header.identity, header.last_pruned.index)
+
+
+def _decoder(identity: LogIdentity, ref: SnapshotRef, url: str = "") -> Decoder:
+    return Decoder(ref.name, url=url, group=bytes(identity.group), expected=ref)
+
+
+def _decode_block(decoder: Decoder, block: bytes) -> None:
+    decoder.feed(block)
+    while decoder.has_record():
+        decoder.record()
 
 
 def _slice_reader(log: GroupLog[Any], first: int, last: int) -> Callable[[], list[Entry[Any]]]:
@@ -224,10 +290,30 @@ def backup_path(target: Path, peer: bytes, now: datetime | None = None) -> Path:
         raise ConfigError(
             "a backup cannot be written to standard output; name a file or a directory"
         )
-    if not target.is_dir():
-        return target
+    return target / _default_name(peer, now) if target.is_dir() else target
+
+
+def _default_name(peer: bytes, now: datetime | None = None) -> str:
     timestamp = (now or datetime.now(UTC)).strftime("%Y%m%dT%H%M%SZ")
-    return target / f"mosaik-{short(peer)}-{timestamp}.backup"
+    return f"mosaik-{short(peer)}-{timestamp}.backup"
+
+
+async def save_backup(
+    target: str | Path,
+    peer: bytes,
+    pieces: AsyncIterator[bytes],
+    report: ProgressCallback | None = None,
+) -> tuple[Path | str, int]:
+    """Write a backup to a file, a directory or a URL; see `write_backup` and `upload_backup`.
+
+    Returns:
+        The backup's path or URL, and its size in bytes.
+    """
+    location = parse_location(target)
+    if not isinstance(location, Path):
+        return await upload_backup(location, _default_name(peer), pieces, report)
+    path = await asyncio.to_thread(backup_path, location.absolute(), peer)
+    return path, await write_backup(path, pieces, report)
 
 
 async def write_backup(
@@ -313,7 +399,8 @@ def _publish(descriptor: int, partial: Path, path: Path) -> None:
 
 # -- decoding --------------------------------------------------------------------------------------
 
-Piece = BackupHeader | LogHeader | list[Entry[Any]] | BackupTrailer
+#: A decoded frame. `bytes` are a piece of a snapshot.
+Piece = BackupHeader | LogHeader | bytes | list[Entry[Any]] | BackupTrailer
 
 
 class BackupContents(NamedTuple):
@@ -350,6 +437,7 @@ def check_backup(path: Path, report: ProgressCallback | None = None) -> BackupCo
         CorruptEntry: The backup is corrupt or truncated.
         StorageFormatTooNew: A newer version of mosaik wrote it.
         StorageUnavailable: The file cannot be read or is not a backup.
+        SnapshotUnavailable: It holds a pruned log without its snapshot.
     """
     headers: list[BackupHeader] = []
     logs: list[LogHeader] = []
@@ -365,11 +453,31 @@ def check_backup(path: Path, report: ProgressCallback | None = None) -> BackupCo
 
 def read_runs(path: Path, header: LogHeader) -> Iterator[list[Entry[Any]]]:
     """Yield the entries of one log of a backup, in runs. Raises the same errors as `check_backup`."""
+    return (piece for piece in _read_log(path, header) if isinstance(piece, list))
+
+
+def read_snapshot(path: Path, header: LogHeader) -> Iterator[bytes]:
+    """Yield the stored bytes of one log's snapshot. Raises the same errors as `check_backup`."""
+    return (piece for piece in _read_log(path, header) if isinstance(piece, bytes))
+
+
+def read_snapshot_chunks(path: Path, header: LogHeader) -> Iterator[bytes]:
+    """Yield the chunks of one log's snapshot. Raises the same errors as `check_backup`."""
+    if header.snapshot is not None:
+        decoder = _decoder(header.identity, header.snapshot)
+        for block in read_snapshot(path, header):
+            decoder.feed(block)
+            while decoder.has_record():
+                yield from decoder.record()
+        decoder.finish()
+
+
+def _read_log(path: Path, header: LogHeader) -> Iterator[Piece]:
     selected = False
     for piece in read_backup(path):
         if isinstance(piece, LogHeader):
             selected = piece.identity.group == header.identity.group
-        elif isinstance(piece, list) and selected:
+        elif selected:
             yield piece
 
 
@@ -382,6 +490,8 @@ def read_backup(path: Path) -> Iterator[Piece]:
     try:
         with path.open("rb") as file:
             yield from _Reader(file, str(path)).pieces()
+    except InvalidSnapshot as error:
+        raise CorruptEntry(0, f"the backup {path} is corrupt: {error}") from error
     except OSError as error:
         raise StorageUnavailable(f"the backup {path} cannot be read: {error.strerror}") from error
 
@@ -396,6 +506,8 @@ class _Reader:
         self._log: LogHeader | None = None
         self._last_id = LogId()
         self._count = 0
+        self._format = 0
+        self._snapshot: Decoder | None = None
 
     def pieces(self) -> Iterator[Piece]:
         self._read_preamble()
@@ -407,9 +519,12 @@ class _Reader:
             kind, body = self._frame()
             if kind == _LOG:
                 self._finish_log()
-                self._log = header = self._decode(_log_codec, body)
-                self._last_id = header.last_pruned
-                yield header
+                yield self._begin_log(self._decode(_log_codec, body))
+            elif kind == _SNAPSHOT:
+                if self._snapshot is None:
+                    raise self._corrupt("it has a snapshot that no log header names")
+                _decode_block(self._snapshot, body)
+                yield body
             elif kind == _ENTRIES:
                 yield self._run(body)
             elif kind == _TRAILER:
@@ -423,7 +538,7 @@ class _Reader:
         header = self._file.read(_PREAMBLE.size)
         if len(header) < _PREAMBLE.size or not header.startswith(_MAGIC):
             raise StorageUnavailable(f"{self._name} is not a backup made by mosaik")
-        version = _PREAMBLE.unpack(header)[1]
+        self._format = version = _PREAMBLE.unpack(header)[1]
         if version > BACKUP_FORMAT:
             raise StorageFormatTooNew(
                 f"the backup {self._name} has format {version}, but this version of "
@@ -468,7 +583,20 @@ class _Reader:
         self._count += len(run)
         return run
 
+    def _begin_log(self, header: LogHeader) -> LogHeader:
+        if self._format < 2:  # It names a snapshot, but does not hold it.
+            header = msgspec.structs.replace(header, snapshot=None)
+        _require_snapshot(header)
+        ref = header.snapshot
+        if ref is not None and ref.last_included.index > header.last_id.index:
+            raise self._corrupt("a log ends before its snapshot")
+        self._log, self._last_id = header, header.last_pruned
+        self._snapshot = _decoder(header.identity, ref) if ref is not None else None
+        return header
+
     def _finish_log(self) -> None:
+        if self._snapshot is not None:
+            self._snapshot.finish()
         if self._log is not None and self._last_id != self._log.last_id:
             group = short(self._log.identity.group)
             raise self._corrupt(
@@ -491,28 +619,31 @@ class _Reader:
 
 
 class BackupResult(NamedTuple):
-    """A backup's path, its size in bytes, and the logs in it."""
+    """A backup's path or URL, its size in bytes, and the logs in it."""
 
-    path: Path
+    path: Path | str
     size: int
     logs: list[LogHeader]
 
 
 def back_up_store(
     url: str,
-    target: Path,
+    target: str | Path,
     *,
     data_dir: Path | None = None,
+    snapshots: str | None = None,
     salvage: bool = False,
     progress: ProgressTracker = no_progress,
     warn: Callable[[str], None] = log_warning,
 ) -> BackupResult:
-    """Write all logs of a stopped node to a backup file. Blocks, and runs its own event loop.
+    """Write all logs of a stopped node, with their snapshots, to a backup. Blocks.
 
     Args:
         url: A storage URL, or a bare backend name together with ``data_dir``.
-        target: A file that does not exist yet, or a directory in which to create one.
+        target: A file that does not exist yet, a directory in which to create one, or the URL of either
+            in a snapshot store.
         data_dir: The node's data directory.
+        snapshots: The URL of the node's snapshot store, if it is not the default.
         salvage: Back up a corrupt log up to its first corrupt entry, instead of failing. Later entries
             are omitted even if they were acknowledged.
         progress: Receives the phase "backing up".
@@ -522,20 +653,26 @@ def back_up_store(
         ConfigError: The store has no logs.
         CorruptEntry: A log is corrupt and cannot be salvaged, or is an incomplete copy.
         StorageUnavailable: The store cannot be opened, or the file exists or cannot be written.
+        SnapshotUnavailable, InvalidSnapshot: A log is pruned, and has no usable snapshot.
     """
+    files = SnapshotFiles(url, data_dir, snapshots)
     with open_offline(url, data_dir=data_dir) as store:
         redacted = store.describe().url
         if salvage:
             engine = as_engine_store(store)
-            logs = [_salvage(engine, group, warn) for group, _ in survey_logs(engine)]
+            logs = [_salvage(engine, group, files, warn) for group, _ in survey_logs(engine)]
         else:
             logs = [(read_header(each, log := store.log(each)), log) for each in store.logs()]
+            require_finished([header for header, _ in logs], redacted)
+            logs = [
+                (msgspec.structs.replace(header, snapshot=files.find_usable(log, warn)), log)
+                for header, log in logs
+            ]
         headers = [header for header, _ in logs]
         if not headers:
             raise ConfigError(f"{redacted} holds no logs")
         require_finished(headers, redacted)
         peer = headers[0].identity.peer
-        path = backup_path(target.absolute(), peer)
         backup_header = BackupHeader(
             made_ms=time.time_ns() // 1_000_000,
             version=__version__,
@@ -544,8 +681,8 @@ def back_up_store(
             hot=False,
         )
         with progress("backing up", sum(header.count for header in headers)) as advance:
-            chunks = stream_backup(backup_header, logs, _inline_runner(advance))
-            size = asyncio.run(write_backup(path, chunks))
+            chunks = stream_backup(backup_header, logs, _inline_runner(advance), files.open)
+            path, size = run_blocking(lambda: save_backup(target, peer, chunks))
     return BackupResult(path, size, headers)
 
 
@@ -563,9 +700,11 @@ def _inline_runner(advance: Callable[[int], None]) -> BlockingRunner:
 
 
 def _salvage(
-    store: EngineStore, group: bytes, warn: Callable[[str], None]
+    store: EngineStore, group: bytes, files: SnapshotFiles, warn: Callable[[str], None]
 ) -> tuple[LogHeader, GroupLog[Any]]:
     """Return a log, with a header that ends before its first corrupt entry.
+
+    Corrupt entries that the snapshot covers are skipped instead.
 
     Raises:
         CorruptEntry: The log lost more than entries, or its first entry is corrupt.
@@ -580,19 +719,28 @@ def _salvage(
         raise CorruptEntry(
             0, f"cannot tell which entries of this log are valid: {reasons}", url=url
         )
-    first_corrupt = next((finding.first for finding in findings if finding.first), 0)
+    snapshot = files.find_usable(log, warn)
+    covered = snapshot.last_included.index if snapshot is not None else 0
+    corrupt = [finding for finding in findings if finding.first]
+    first_corrupt = next(
+        (max(each.first, covered + 1) for each in corrupt if each.last > covered), 0
+    )
     end = header.last_id
-    if 0 < first_corrupt <= end.index:
+    if snapshot is not None and first_corrupt == covered + 1:
+        end = snapshot.last_included
+    elif 0 < first_corrupt <= end.index:
         last = log.get(first_corrupt - 1)
         end = (
             LogId(last.term, last.index, last.checksum) if last is not None else header.last_pruned
         )
     # Truncate in any case: the hard state may refer to entries beyond the intact end.
-    header = truncate_header(header, end)
+    header = msgspec.structs.replace(truncate_header(header, end), snapshot=snapshot)
+    if snapshot is not None and (corrupt or end.index < covered):
+        header = start_at_snapshot(header, snapshot)
     for finding in findings:
         warn(f"group {short(group)}: {finding}")
-    if first_corrupt:
-        if not header.count:
+    if first_corrupt or header.last_id.index < inspected.repair_end:
+        if not header.last_id.index:
             raise CorruptEntry(first_corrupt, "no intact entry precedes the corruption", url=url)
         warn(f"group {short(group)}: the backup ends at entry {header.last_id.index}")
     return header, log

@@ -10,6 +10,9 @@ interrupted copy therefore leaves a harmless store, which must be removed before
 A copy keeps the log's store id, so it is the *same replica* in a new location. The source and the
 copy must never both be used: each would lack the votes and acknowledgements that the other has
 given.
+
+The copy refers to the same snapshot as the source. If it gets a snapshot store of its own, the file
+is copied before any log is written.
 """
 
 from __future__ import annotations
@@ -23,7 +26,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, log_warning, no_progress
-from mosaik.errors import ConfigError, CorruptEntry, StorageError, StorageMismatch
+from mosaik.admin.snapshots import SnapshotFiles
+from mosaik.errors import ConfigError, CorruptEntry, StorageError, StorageFull, StorageMismatch
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
@@ -112,7 +116,7 @@ def require_finished(headers: Sequence[LogHeader], url: str) -> None:
     ]
     # A transfer begins all logs first and activates them together at the end.
     all_quarantined = len(headers) > 1 and all(header.hard_state.quarantine for header in headers)
-    unfinished = [header for header in begun if header.count or all_quarantined]
+    unfinished = [header for header in begun if header.last_id.index or all_quarantined]
     if unfinished:
         raise CorruptEntry(
             unfinished[0].last_id.index + 1,
@@ -317,11 +321,15 @@ def _difference(identity: LogIdentity, detail: str, store: Store) -> StorageErro
 
 
 class CopyResult(NamedTuple):
-    """The URLs of a copy's source and target, without passwords, and the logs that were copied."""
+    """The URLs of a copy's source and target, without passwords, and the logs that were copied.
+
+    ``snapshots`` is the URL of the snapshot store that the copy needs, or "" if it needs none.
+    """
 
     source: str
     target: str
     logs: list[LogHeader]
+    snapshots: str = ""
 
 
 def copy_store(
@@ -329,6 +337,8 @@ def copy_store(
     target: str,
     *,
     data_dir: Path | None = None,
+    snapshots: str | None = None,
+    target_snapshots: str | None = None,
     progress: ProgressTracker = no_progress,
     warn: Callable[[str], None] = log_warning,
 ) -> CopyResult:
@@ -340,6 +350,9 @@ def copy_store(
         source: The storage URL or backend name of the store to copy.
         target: The storage URL or backend name of the new store. The backends may differ.
         data_dir: The node's data directory. Required if the source is on a database server.
+        snapshots: The URL of the node's snapshot store, if it is not the default.
+        target_snapshots: The URL of a snapshot store to copy the snapshots to. Defaults to the source's,
+            or to that of the target's own data directory if it has one.
         progress: Receives the phases "copying" and "comparing".
         warn: Called with a message if a failure leaves an incomplete store behind.
 
@@ -347,6 +360,7 @@ def copy_store(
         ConfigError: The source has no logs, or the target is the source or is not durable.
         StorageMismatch: The target already holds logs, or belongs to another node.
         CorruptEntry: The source is corrupt.
+        SnapshotUnavailable, InvalidSnapshot: A log is pruned, and has no usable snapshot.
         StorageError: The target cannot be written, or differs from the source afterwards.
     """
     with open_offline(source, data_dir=data_dir) as old:
@@ -362,6 +376,14 @@ def copy_store(
             raise ConfigError(f"{source_url} holds no logs, so there is nothing to copy")
         require_finished(headers, source_url)
         total, peer = sum(header.count for header in headers), headers[0].identity.peer
+        files = SnapshotFiles(source, data_dir, snapshots)
+        new_files = SnapshotFiles(target, data_dir, target_snapshots or snapshots)
+        if not new_files.is_located and target_snapshots is None:
+            new_files = files
+        usable = [(each, files.find_usable(old.log(each), warn)) for each in old.logs()]
+        refs = [(identity, ref) for identity, ref in usable if ref is not None]
+        for identity, _ in refs:
+            new_files.require_writable(identity)
 
         require_file_owner(target, data_dir=data_dir)
         with closing(open_storage(target, peer=peer, data_dir=data_dir)) as new:
@@ -370,6 +392,8 @@ def copy_store(
                 raise ConfigError(f"{target_url} is the source itself; choose another target")
             require_durable(new)
             require_empty(new)
+            for identity, ref in refs:
+                _copy_snapshot(files, new_files, identity, ref, warn)
             with warn_if_incomplete(target_url, warn), progress("copying", total) as advance:
                 # Quarantine all logs first: a node that finds no log for a group creates an empty one.
                 for header in headers:
@@ -386,7 +410,28 @@ def copy_store(
             for header in headers:
                 require_equal(old, new, header.identity, advance)
             activate_logs(new, headers)
-    return CopyResult(source_url, target_url, headers)
+    return CopyResult(source_url, target_url, headers, new_files.url if refs else "")
+
+
+def _copy_snapshot(
+    source: SnapshotFiles,
+    target: SnapshotFiles,
+    identity: LogIdentity,
+    ref: SnapshotRef,
+    warn: Callable[[str], None],
+) -> None:
+    # Different URLs can name the same place, so look for the file instead of comparing them.
+    if not target.contains(identity, ref.name):
+        target.fetch(identity, source, identity, ref)
+        return
+    target.verify(identity, ref)
+    try:
+        target.mark_shared(identity)
+    except StorageFull:  # A copy is the way off a full disk.
+        warn(
+            f"both stores use the snapshots in {target.url}, and `mosaik log reset` on either may "
+            "delete them; remove the store that you do not keep by hand"
+        )
 
 
 def require_durable(store: Store) -> None:

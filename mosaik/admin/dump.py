@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 from mosaik.primitives.entry import Entry
 from mosaik.storage.contract import Store
@@ -14,7 +14,19 @@ from mosaik.storage.store.maintenance import (
 )
 from mosaik.storage.store.verify import Finding, read_past_corruption
 
-__all__ = ["dump_log", "list_groups"]
+__all__ = ["PrunedRange", "dump_log", "list_groups"]
+
+
+class PrunedRange(NamedTuple):
+    """The first and last index of pruned entries, and the name of the log's snapshot, if it has one."""
+
+    first: int
+    last: int
+    snapshot: str | None
+
+    def __str__(self) -> str:
+        replacement = f"snapshot {self.snapshot} replaces them" if self.snapshot else "no snapshot"
+        return f"entries {self.first} to {self.last} are pruned; {replacement}"
 
 
 def list_groups(store: Store) -> list[bytes]:
@@ -24,8 +36,10 @@ def list_groups(store: Store) -> list[bytes]:
 
 def dump_log(
     store: Store, group: bytes, first: int | None = None, last: int | None = None
-) -> Iterator[Entry[Any] | Finding]:
+) -> Iterator[Entry[Any] | Finding | PrunedRange]:
     """Yield a log's entries in order, with a `Finding` in place of those that are corrupt or missing.
+
+    If the range begins with pruned entries, a `PrunedRange` comes first.
 
     Args:
         store: A store that was opened with `mosaik.storage.offline.open_offline`.
@@ -37,6 +51,9 @@ def dump_log(
     log, watermark = inspected.log, inspected.mark.index
     start = max(first or 1, log.last_pruned.index + 1)
     end = log.last_id.index if last is None else min(last, log.last_id.index)
+    pruned = log.last_pruned.index if last is None else min(last, log.last_pruned.index)
+    if (first or 1) <= pruned:
+        yield PrunedRange(first or 1, pruned, log.snapshot.name if log.snapshot else None)
     for item in read_past_corruption(log, start, end):
         if isinstance(item, Finding):
             yield item

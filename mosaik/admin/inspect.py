@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from mosaik.errors import CorruptEntry
-from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.registry import storage_size
@@ -20,7 +20,7 @@ from mosaik.storage.store.maintenance import (
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
-__all__ = ["LogIdReport", "StoreReport", "StoredLogReport", "inspect_store"]
+__all__ = ["LogIdReport", "StoreReport", "StoredLogReport", "StoredSnapshotReport", "inspect_store"]
 
 
 class LogIdReport(msgspec.Struct, frozen=True):
@@ -34,6 +34,22 @@ class LogIdReport(msgspec.Struct, frozen=True):
         if not self.index:
             return "none"
         return f"{self.index} (term {self.term}, checksum {self.checksum})"
+
+
+class StoredSnapshotReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The snapshot that a log records. Its file was not read.
+
+    Attributes:
+        name: Its name in the snapshot store.
+        last_included: The last entry that it includes.
+        bytes: Its stored size.
+        digest: The BLAKE3 hash of the file, in hex.
+    """
+
+    name: str
+    last_included: LogIdReport
+    bytes: int
+    digest: str
 
 
 class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,6 +68,7 @@ class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
         term: The replica's current term.
         voted_for: Its vote in that term, as ``peer/store.incarnation``.
         last_pruned: The last entry that was pruned from the front.
+        snapshot: The newest snapshot.
         last: The last intact entry.
         watermark: The last entry that is known to have been acknowledged.
         entries: The number of entries after ``last_pruned``, up to ``last``.
@@ -71,6 +88,7 @@ class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
     term: int = 0
     voted_for: str | None = None
     last_pruned: LogIdReport | None = None
+    snapshot: StoredSnapshotReport | None = None
     last: LogIdReport | None = None
     watermark: LogIdReport | None = None
     entries: int = 0
@@ -174,6 +192,7 @@ def _log_report(
         term=hard_state.term,
         voted_for=str(hard_state.voted_for) if hard_state.voted_for is not None else None,
         last_pruned=_log_id_report(log.last_pruned),
+        snapshot=_snapshot_report(log.snapshot) if log.snapshot is not None else None,
         last=_log_id_report(log.last_id),
         watermark=_log_id_report(inspected.mark),
         entries=log.last_id.index - log.last_pruned.index,
@@ -185,6 +204,15 @@ def _log_report(
 
 def _log_id_report(log_id: LogId) -> LogIdReport:
     return LogIdReport(log_id.term, log_id.index, f"{log_id.checksum:08x}")
+
+
+def _snapshot_report(ref: SnapshotRef) -> StoredSnapshotReport:
+    return StoredSnapshotReport(
+        name=ref.name,
+        last_included=_log_id_report(ref.last_included),
+        bytes=ref.size,
+        digest=ref.digest.hex(),
+    )
 
 
 def _visible_corruption(inspected: InspectedLog) -> str:

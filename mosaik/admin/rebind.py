@@ -4,24 +4,32 @@ A group's id is derived from its key and its parameters. With other parameters i
 group, which would start with an empty log. `rebind` carries the existing log over instead. It must
 be run for every node, while that node is stopped. A node that was not rebound cannot connect to the
 others.
+
+A snapshot is rewritten for the new group id with the same chunks. A new state machine must be able
+to restore them.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from mosaik.admin.progress import log_warning
+from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import short
 from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.storage.contract import LogIdentity, Store
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.maintenance import inspect_log
 from mosaik.storage.url import StorageURL
 
 __all__ = ["RebindResult", "rebind", "rebind_store"]
@@ -32,7 +40,7 @@ _CHECKED_ENTRIES: Final = 1000
 _SERVER_SCHEMES: Final = ("postgresql", "mariadb")
 
 
-def rebind(store: Store, identity: LogIdentity) -> LogIdentity:
+def rebind(store: Store, identity: LogIdentity, snapshot: SnapshotRef | None = None) -> LogIdentity:
     """Move the log that has the same group key as ``identity`` to that identity.
 
     After a crash at any point, the log is complete under either the old or the new identity.
@@ -40,6 +48,7 @@ def rebind(store: Store, identity: LogIdentity) -> LogIdentity:
     Args:
         store: The store, in which the log must not be open.
         identity: The log's new identity.
+        snapshot: The log's snapshot, already stored for the new identity. A pruned log needs one.
 
     Returns:
         The log's previous identity. It equals ``identity`` if there was nothing to do.
@@ -52,7 +61,7 @@ def rebind(store: Store, identity: LogIdentity) -> LogIdentity:
     for current in engine_store.logs():
         if current.key == identity.key:
             if current.group != identity.group:
-                engine_store.move_log(current.group, identity)
+                engine_store.move_log(current.group, identity, snapshot)
             return current
     raise ConfigError(
         f"the store {engine_store.url} holds no log under this group key (its logs: "
@@ -78,7 +87,13 @@ class RebindResult(NamedTuple):
 
 
 def rebind_store(
-    url: str, data_dir: Path, identity: LogIdentity, machine: StateMachine[Any, Any, Any]
+    url: str,
+    data_dir: Path,
+    identity: LogIdentity,
+    machine: StateMachine[Any, Any, Any],
+    *,
+    snapshots: str | None = None,
+    warn: Callable[[str], None] = log_warning,
 ) -> RebindResult:
     """Move a stopped node's log to a new identity, and update the node's manifest.
 
@@ -87,19 +102,50 @@ def rebind_store(
         data_dir: The node's data directory. The caller should hold its lock.
         identity: The new identity. Its key selects the log.
         machine: The state machine that will apply the log.
+        snapshots: The URL of the node's snapshot store, if it is not the default.
+        warn: Called with a message if a snapshot is unusable or left behind.
 
     Raises:
-        ConfigError: No log has this key, or the machine cannot decode the log's recent commands.
+        ConfigError: No log has this key, the machine cannot decode the log's recent commands, or the log
+            is pruned and the machine does not support snapshots.
+        SnapshotUnavailable, InvalidSnapshot: The log is pruned, and has no usable snapshot.
         StorageMismatch: The store belongs to another node.
     """
     location = _node_store_url(url, identity.peer)
+    files = SnapshotFiles(url, data_dir, snapshots)
     # Open the store twice, because a log that was opened for reading cannot be moved.
     with open_offline(location, data_dir=data_dir) as store:
+        old, ref = _find_snapshot(store, identity, machine, files, warn)
         _require_decodable(store, identity, machine)
+    moved = files.rewrite(old, ref, identity, ref.metadata) if ref is not None else None
     with open_offline(location, data_dir=data_dir) as store:
-        result = RebindResult(store.describe().url, rebind(store, identity), identity)
+        result = RebindResult(store.describe().url, rebind(store, identity, moved), identity)
     Manifest(data_dir).rebind(result.old, identity)
+    if ref is not None:
+        files.discard(old, warn)
     return result
+
+
+def _find_snapshot(
+    store: Store,
+    identity: LogIdentity,
+    machine: StateMachine[Any, Any, Any],
+    files: SnapshotFiles,
+    warn: Callable[[str], None],
+) -> tuple[LogIdentity, SnapshotRef | None]:
+    """Return the log's current identity, and the snapshot that must move with it."""
+    old = next((each for each in store.logs() if each.key == identity.key), identity)
+    if old.group == identity.group:
+        return old, None
+    log = inspect_log(as_engine_store(store), old.group).log
+    if machine.supports_snapshots:
+        return old, files.find_usable(log, warn)
+    if log.last_pruned.index:
+        raise ConfigError(
+            f"cannot rebind the log: it is pruned, and {type(machine).__name__} cannot restore its "
+            "snapshot; implement `snapshot` and `restore`, or use a new group key"
+        )
+    return old, None
 
 
 def _node_store_url(url: str, peer: bytes) -> StorageURL:

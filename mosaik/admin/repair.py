@@ -7,22 +7,31 @@ goes unnoticed. This module reads every entry.
 A replacement is accepted only if it has the expected checksum, which the next entry or the
 watermark records (see `mosaik.storage.store.repair`). So a repair never puts an entry into a log
 that was not there before.
+
+The other stores may have pruned an entry. A snapshot that covers it serves instead: the log takes the
+snapshot and is pruned up to it. A missing or corrupt snapshot is replaced likewise. In both cases the
+log must hold the snapshot's last entry, whose checksum proves that they share all earlier entries.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from mosaik.admin.progress import ProgressCallback, index_reporter
+from mosaik.admin.snapshots import has_entry, search_snapshots
+from mosaik.admin.verify import check_snapshot
 from mosaik.errors import CorruptEntry
+from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.store.maintenance import (
     clear_faulty,
     inspect_log,
+    record_snapshot,
     scan_inspected_log,
     survey_logs,
 )
@@ -44,20 +53,25 @@ class RepairResult(NamedTuple):
         group: The group id.
         repaired: The number of corrupt entries that were replaced.
         remaining: The corruption that could not be repaired.
+        snapshot: The last index of a snapshot that the log took as a repair, or 0.
     """
 
     url: str
     group: bytes
     repaired: int
     remaining: Sequence[Finding]
+    snapshot: int = 0
 
 
-def repair_stores(urls: Iterable[str], report: ProgressCallback) -> list[RepairResult]:
+def repair_stores(
+    urls: Iterable[str], report: ProgressCallback, snapshots: Sequence[str] = ()
+) -> list[RepairResult]:
     """Replace each corrupt entry in these stores with an intact copy from another of them.
 
     Args:
         urls: The stores. Their nodes must be stopped.
         report: Called with the number of entries read since the last call.
+        snapshots: The URLs of snapshot stores to search besides the stores' data directories.
 
     Returns:
         One result for each log in each store.
@@ -82,29 +96,41 @@ def repair_stores(urls: Iterable[str], report: ProgressCallback) -> list[RepairR
                         RepairResult(display_url, group, 0, [Finding(0, 0, identity.reason)])
                     )
                 else:
-                    logs.append(_LogRepair(display_url, engine, identity, report))
+                    logs.append(_LogRepair(url, engine, identity, report, snapshots))
         # Repeat, because entries that were just repaired in one log may help another.
         while sum(log.repair_from(logs) for log in logs):
             pass
         for log in logs:
             log.clear_faulty_mark()
+            log.repair_with_snapshot(logs)
         return [*unreadable, *(log.result for log in logs)]
 
 
 class _LogRepair:
     def __init__(
-        self, url: str, engine: EngineStore, identity: LogIdentity, report: ProgressCallback
+        self,
+        url: str,
+        engine: EngineStore,
+        identity: LogIdentity,
+        report: ProgressCallback,
+        snapshots: Sequence[str],
     ) -> None:
-        self._url, self._engine, self._report = url, engine, report
+        self._url, self._engine, self._report = StorageURL.parse(url).text(), engine, report
         self._identity, self._group = identity, bytes(identity.group)
         self._remaining = self._scan()
         self._corrupt_before = _count(self._remaining)
+        log = inspect_log(engine, self._group).log
+        self._files = search_snapshots(url, snapshots, log)
+        self._snapshot_problem = check_snapshot(log, self._files)
+        self._taken = 0
 
     @property
     def result(self) -> RepairResult:
-        return RepairResult(
-            self._url, self._group, self._corrupt_before - _count(self._remaining), self._remaining
-        )
+        remaining = [*self._remaining]
+        if self._snapshot_problem:
+            remaining.append(Finding(0, 0, self._snapshot_problem))
+        repaired = self._corrupt_before - _count(remaining)
+        return RepairResult(self._url, self._group, repaired, remaining, self._taken)
 
     def repair_from(self, logs: Iterable[_LogRepair]) -> bool:
         """Repair what the group's other logs can supply, and return whether less is corrupt now."""
@@ -123,6 +149,39 @@ class _LogRepair:
         """Clear the log's faulty mark, if its node set one and the entries are intact again."""
         if clear_faulty(self._engine, self._group):
             self._remaining = self._scan()
+
+    def repair_with_snapshot(self, logs: Iterable[_LogRepair]) -> None:
+        """Take the newest snapshot that fits, if it covers corrupt entries or the log's own is unusable."""
+        if not self._files.is_located or not (self._snapshot_problem or _count(self._remaining)):
+            return
+        inspected = inspect_log(self._engine, self._group)
+        log = inspected.log
+        if inspected.error or inspected.loss or log.last_id.index < inspected.mark.index:
+            return  # The log cannot be written to.
+        offers = [
+            (ref, other)
+            for other in logs
+            if other._group == self._group
+            for ref in other._snapshots
+            if ref.metadata.cluster_id == log.hard_state.cluster_id
+            and has_entry(log, ref.last_included)
+        ]
+        if not offers:
+            return
+        ref, owner = max(offers, key=lambda each: (each[0].last_included.index, each[1] is self))
+        index = ref.last_included.index
+        covers = any(0 < finding.first <= index for finding in self._remaining)
+        is_older = log.snapshot is not None and index < log.snapshot.last_included.index
+        if not (self._snapshot_problem or (covers and not is_older)):
+            return
+        if owner is not self:
+            ref = self._files.fetch(self._identity, owner._files, owner._identity, ref)
+        record_snapshot(self._engine, self._group, ref, index if covers else 0)
+        self._snapshot_problem, self._taken, self._remaining = "", index, self._scan()
+
+    @cached_property
+    def _snapshots(self) -> list[SnapshotRef]:
+        return self._files.list_valid(self._identity)
 
     def _scan(self) -> list[Finding]:
         inspected = inspect_log(self._engine, self._group)

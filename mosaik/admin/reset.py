@@ -3,18 +3,23 @@
 A reset empties logs in the store, and marks their entries in the data directory's manifest so that the
 node accepts the empty logs. It has two steps, `plan_reset` and `apply_reset`, so that the caller can ask
 for confirmation in between.
+
+A log's snapshots are deleted after the log, unless another store of the node may need them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 from mosaik.admin.inspect import StoredLogReport, StoreReport, inspect_store
+from mosaik.admin.progress import log_warning
 from mosaik.admin.selection import select_groups
+from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.ids import DIGEST_SIZE
+from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.registry import load_plugin, probe_storage
@@ -36,6 +41,7 @@ class ResetPlan(NamedTuple):
         logs: The logs to empty.
         manifest: The node's manifest, if its data directory is known.
         entries: The manifest entries to mark as reset.
+        files: The node's snapshot store, or None if the store is gone.
     """
 
     url: str | None
@@ -44,6 +50,7 @@ class ResetPlan(NamedTuple):
     logs: list[StoredLogReport]
     manifest: Manifest | None
     entries: list[ManifestEntry]
+    files: SnapshotFiles | None = None
 
     @property
     def missing(self) -> list[ManifestEntry]:
@@ -53,7 +60,11 @@ class ResetPlan(NamedTuple):
 
 
 def plan_reset(
-    url: str | None, *, data_dir: Path | None = None, group: str | None = None
+    url: str | None,
+    *,
+    data_dir: Path | None = None,
+    group: str | None = None,
+    snapshots: str | None = None,
 ) -> ResetPlan:
     """Determine what a reset would discard, without changing any log.
 
@@ -62,6 +73,7 @@ def plan_reset(
             manifest.
         data_dir: The node's data directory.
         group: A prefix of the hex id of the only group to reset. Defaults to all groups.
+        snapshots: The URL of the node's snapshot store, if it is not the default.
 
     Raises:
         ConfigError: The arguments identify no store or no group.
@@ -72,17 +84,24 @@ def plan_reset(
         raise ConfigError("pass the store's URL or, if the store is gone, only --data-dir")
     manifest = Manifest(data_dir.absolute()) if data_dir is not None else None
     entries = manifest.entries() if manifest is not None else []
+    files = SnapshotFiles(url, data_dir, snapshots) if url is not None else None
     report = StoreReport(url=StorageURL.redact(url) if url else "", bytes=0)
     if url is not None and not (manifest and entries and _is_missing(url, manifest.data_dir)):
         report, data_dir = _inspect(url, data_dir)
     logs, entries = _select(report, entries, group)
     if url is None and not entries:
         raise ConfigError(f"{data_dir} records no log; check the path, or pass a store's URL")
-    return ResetPlan(url, report.url, data_dir, logs, manifest, entries)
+    return ResetPlan(url, report.url, data_dir, logs, manifest, entries, files)
 
 
-def apply_reset(plan: ResetPlan) -> Iterator[tuple[str, str | None]]:
+def apply_reset(
+    plan: ResetPlan, warn: Callable[[str], None] = log_warning
+) -> Iterator[tuple[str, str | None]]:
     """Carry out a reset as the result is iterated. Exhaust the iterator to complete it.
+
+    Args:
+        plan: The result of `plan_reset`.
+        warn: Called with a message if snapshots are left behind.
 
     Yields:
         Each group's id once its log is discarded, with the new store id, both in hex. The store id is
@@ -95,12 +114,25 @@ def apply_reset(plan: ResetPlan) -> Iterator[tuple[str, str | None]]:
         with open_offline(plan.url, data_dir=plan.data_dir) as store:
             for log in plan.logs:
                 hard_state = reset_log(as_engine_store(store), bytes.fromhex(log.group))
+                if log.snapshot is not None:
+                    _discard_snapshots(plan, log, warn)
                 yield log.group, hard_state.store.hex() if hard_state is not None else None
     if plan.manifest is not None:
         for entry in plan.entries:
             plan.manifest.mark_reset(entry)
     emptied = {log.group for log in plan.logs}
     yield from ((entry.group, None) for entry in plan.missing if entry.group not in emptied)
+
+
+def _discard_snapshots(plan: ResetPlan, log: StoredLogReport, warn: Callable[[str], None]) -> None:
+    if (files := plan.files) is None:
+        return
+    for entry in Manifest(files.data_dir).entries() if files.data_dir is not None else ():
+        if entry.group == log.group and not same_location(entry.url, plan.redacted_url):
+            warn(f"the snapshots of group {log.group[:10]} were kept for the log in {entry.url}")
+            return
+    group, peer, key = map(bytes.fromhex, (log.group, log.peer, log.key))
+    files.discard(LogIdentity(group=group, peer=peer, key=key, components=log.components), warn)
 
 
 def _is_missing(url: str, data_dir: Path) -> bool:

@@ -20,6 +20,10 @@ After a permanent quorum loss no learner can be added. Only then is `force_new_c
 it starts a *new cluster* from the log, with the restored replica as the only voter. The new cluster
 id keeps the messages of old and new replicas apart. An old replica that returns reports that the
 clusters have diverged.
+
+A snapshot is stored under the restored node's name before the log refers to it. For a new cluster it
+also gets the new cluster id, because a member installs only snapshots of its own cluster. Its
+configurations stay: like the entries that it replaces, they precede the new configuration.
 """
 
 from __future__ import annotations
@@ -28,11 +32,11 @@ import os
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
-from mosaik.admin.backup import BackupContents, read_runs
+from mosaik.admin.backup import BackupContents, read_runs, read_snapshot, read_snapshot_chunks
 from mosaik.admin.copy import (
     LogHeader,
     activate_logs,
@@ -51,9 +55,10 @@ from mosaik.admin.progress import (
     no_progress,
 )
 from mosaik.admin.selection import select_groups
+from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, UnexpectedStore
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import HardState, LogId
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.ids import Digest, short
 from mosaik.primitives.membership import (
     Configuration,
@@ -63,7 +68,7 @@ from mosaik.primitives.membership import (
     configuration_codec,
     next_store_id,
 )
-from mosaik.storage.contract import LogIdentity, Store
+from mosaik.storage.contract import GroupLog, LogIdentity, Store
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.store_check import StoreCheck
 from mosaik.storage.offline import require_file_owner
@@ -76,6 +81,7 @@ __all__ = [
     "as_new_replica",
     "force_new_cluster",
     "is_bootstrapped",
+    "last_time_ms",
     "restore_log",
     "restore_store",
     "select_new_clusters",
@@ -173,11 +179,19 @@ def force_new_cluster(header: LogHeader, time_ms: int) -> tuple[LogHeader, Entry
     return msgspec.structs.replace(header, hard_state=hard_state, last_id=last_id), entry
 
 
+def last_time_ms(log: GroupLog[Any], snapshot: SnapshotRef | None) -> int:
+    """Return the log time of the last entry, which may be pruned."""
+    if (last := log.get(log.last_id.index)) is not None:
+        return last.time_ms
+    return snapshot.metadata.time_ms if snapshot is not None else 0
+
+
 def restore_log(
     store: Store,
     backup: Path,
     header: LogHeader,
     peer: bytes,
+    files: SnapshotFiles,
     *,
     new_cluster: bool = False,
     replaces: bytes = b"",
@@ -190,6 +204,7 @@ def restore_log(
         backup: The backup file, already verified by `check_backup`.
         header: The header of the log in the backup.
         peer: The peer id of the destination's node.
+        files: That node's snapshot store.
         new_cluster: Whether to start a new cluster with this replica as its only voter.
         replaces: See `as_new_replica`.
         report: Called with the number of entries written since the last call.
@@ -208,19 +223,31 @@ def restore_log(
     if restored.count:
         fill_log(log, read_runs(backup, header), report)
     if new_cluster:
-        last = log.get(restored.last_id.index)
-        restored, entry = force_new_cluster(restored, last.time_ms if last else 0)
+        restored, entry = force_new_cluster(restored, last_time_ms(log, restored.snapshot))
         log.append([entry])
+    if (ref := restored.snapshot) is not None:
+        if new_cluster:
+            cluster_id = restored.hard_state.cluster_id
+            metadata = msgspec.structs.replace(ref.metadata, cluster_id=cluster_id)
+            chunks = read_snapshot_chunks(backup, header)
+            ref = files.write(restored.identity, ref.last_included, metadata, chunks)
+        else:
+            ref = files.write_raw(restored.identity, ref, read_snapshot(backup, header))
+        restored = msgspec.structs.replace(restored, snapshot=ref)
     complete_log(log, restored)
     return restored
 
 
 class RestoreResult(NamedTuple):
-    """A restored store's URL without a password, the peer id of its node, and its logs."""
+    """A restored store's URL without a password, the peer id of its node, and its logs.
+
+    ``snapshots`` is the URL of the snapshot store that was written to, or "".
+    """
 
     url: str
     peer: bytes
     logs: list[LogHeader]
+    snapshots: str = ""
 
 
 def select_new_clusters(contents: BackupContents, prefixes: Sequence[str]) -> list[bytes]:
@@ -254,6 +281,7 @@ def restore_store(
     url: str,
     *,
     data_dir: Path | None = None,
+    snapshots: str | None = None,
     new_clusters: Collection[bytes] = (),
     allow_group_access: bool = False,
     progress: ProgressTracker = no_progress,
@@ -267,6 +295,7 @@ def restore_store(
         url: The storage URL or backend name of the new store.
         data_dir: The data directory of the node that will own the store. A node key is created there if
             there is none. Without a directory, the store belongs to the node that was backed up.
+        snapshots: The URL of that node's snapshot store, if it is not the default.
         new_clusters: Groups that start a new cluster with this node as the only voter.
         allow_group_access: Accept a node key that its Unix group can access.
         progress: Receives the phases "restoring" and "verifying".
@@ -276,13 +305,22 @@ def restore_store(
         ConfigError: The store is not durable, or a log cannot start a new cluster.
         StorageMismatch: The store already holds logs, or belongs to another node.
         StorageError: The store cannot be written, or fails verification.
+        SnapshotUnavailable: The backup has a snapshot, and the snapshot store is unknown or unreachable.
     """
     require_file_owner(url, data_dir=data_dir)
+    files = SnapshotFiles(url, data_dir, snapshots)
+    with_snapshot = [header for header in contents.logs if header.snapshot is not None]
+    for header in with_snapshot:
+        files.require_writable(header.identity)
     peer = contents.header.peer if data_dir is None else _load_peer_id(data_dir, allow_group_access)
     with closing(open_storage(url, peer=peer, data_dir=data_dir)) as store:
         redacted = store.describe().url
         require_durable(store)
         require_empty(store)
+        for header in with_snapshot:
+            # The node's previous store may still exist. Resetting it must not delete the new snapshot.
+            if files.list_valid(identity := as_new_replica(header, peer).identity):
+                files.mark_shared(identity)
         total = sum(header.count for header in contents.logs)
         with warn_if_incomplete(redacted, warn), progress("restoring", total) as advance:
             # Quarantine all logs first: a node that finds no log for a group creates an empty one.
@@ -294,6 +332,7 @@ def restore_store(
                     backup,
                     header,
                     peer,
+                    files,
                     new_cluster=header.identity.group in new_clusters,
                     replaces=_expected_store_id(data_dir, header),
                     report=advance,
@@ -315,7 +354,7 @@ def restore_store(
             for header in logs:
                 check = StoreCheck(data_dir.absolute(), header.identity)
                 check.adopt(url, store.log(header.identity))
-    return RestoreResult(redacted, peer, logs)
+    return RestoreResult(redacted, peer, logs, files.url if with_snapshot else "")
 
 
 def _load_peer_id(data_dir: Path, allow_group_access: bool) -> bytes:

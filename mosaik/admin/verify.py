@@ -1,15 +1,17 @@
-"""Reads and checks every entry in a stopped node's store."""
+"""Reads and checks every entry and snapshot in a stopped node's store."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from mosaik.admin.progress import ProgressTracker, index_reporter, no_progress
+from mosaik.admin.snapshots import SNAPSHOT_ERRORS, SnapshotFiles, no_snapshot_error
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.ids import short
+from mosaik.storage.contract import GroupLog
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.store.maintenance import (
     inspect_log,
@@ -20,7 +22,7 @@ from mosaik.storage.store.store import EngineStore
 from mosaik.storage.store.verify import Finding
 from mosaik.storage.url import StorageURL
 
-__all__ = ["LogFindings", "StoreFindings", "verify_store"]
+__all__ = ["LogFindings", "StoreFindings", "check_snapshot", "verify_store"]
 
 _QUARANTINED: Final = (
     "the log is quarantined: `mosaik log copy` or `restore` did not finish, or the disk was rolled back. "
@@ -35,11 +37,13 @@ class LogFindings(msgspec.Struct, frozen=True):
         group: The group id, in hex.
         entries: The number of entries that were checked.
         findings: The problems; empty if the log is intact.
+        snapshot: The index of the last entry in the snapshot that was checked, or 0.
     """
 
     group: str
     entries: int
     findings: tuple[Finding, ...]
+    snapshot: int = 0
 
 
 class StoreFindings(msgspec.Struct, frozen=True):
@@ -59,13 +63,18 @@ class StoreFindings(msgspec.Struct, frozen=True):
 
 
 def verify_store(
-    url: str, *, data_dir: Path | None = None, progress: ProgressTracker = no_progress
+    url: str,
+    *,
+    data_dir: Path | None = None,
+    snapshots: str | None = None,
+    progress: ProgressTracker = no_progress,
 ) -> StoreFindings:
-    """Check every entry of every log in a stopped node's store. Corruption is reported, not raised.
+    """Check every entry and the snapshot of each of a stopped node's logs. Corruption is reported, not raised.
 
     Args:
         url: A storage URL, or a bare backend name together with ``data_dir``.
         data_dir: The node's data directory.
+        snapshots: The URL of the node's snapshot store, if it is not the default.
         progress: Receives one phase per log.
 
     Raises:
@@ -75,13 +84,14 @@ def verify_store(
         ConfigError: The URL is invalid.
     """
     redacted = str(StorageURL.parse(url))
+    files = SnapshotFiles(url, data_dir, snapshots)
     try:
         with open_offline(url, data_dir=data_dir) as opened:
             store = as_engine_store(opened)
             logs = [
                 LogFindings(group.hex(), 0, (Finding(0, 0, identity.reason),))
                 if isinstance(identity, CorruptEntry)
-                else _verify_log(store, group, progress)
+                else _verify_log(store, group, files, progress)
                 for group, identity in survey_logs(store)
             ]
     except CorruptEntry as error:
@@ -89,7 +99,9 @@ def verify_store(
     return StoreFindings(redacted, not any(log.findings for log in logs), tuple(logs))
 
 
-def _verify_log(store: EngineStore, group: bytes, progress: ProgressTracker) -> LogFindings:
+def _verify_log(
+    store: EngineStore, group: bytes, files: SnapshotFiles, progress: ProgressTracker
+) -> LogFindings:
     inspected = inspect_log(store, group)
     start = inspected.log.last_pruned.index
     total = max(inspected.log.last_id.index, inspected.mark.index) - start
@@ -97,4 +109,21 @@ def _verify_log(store: EngineStore, group: bytes, progress: ProgressTracker) -> 
         findings = tuple(scan_inspected_log(inspected, index_reporter(start, advance)))
     if inspected.log.hard_state.quarantine:
         findings = (Finding(0, 0, _QUARANTINED), *findings)
-    return LogFindings(group.hex(), total, findings)
+    if problem := check_snapshot(inspected.log, files):
+        findings = (*findings, Finding(0, 0, problem))
+    ref = inspected.log.snapshot
+    return LogFindings(group.hex(), total, findings, ref.last_included.index if ref else 0)
+
+
+def check_snapshot(log: GroupLog[Any], files: SnapshotFiles) -> str:
+    """Read the snapshot that a log records, and describe what is wrong with it, or return ""."""
+    ref, pruned = log.snapshot, log.last_pruned.index
+    if ref is None or ref.last_included.index < pruned:
+        return str(no_snapshot_error(log.identity, pruned)) if pruned else ""
+    if ref.metadata.cluster_id != log.hard_state.cluster_id:
+        return f"the snapshot {ref.name} belongs to another cluster than the log"
+    try:
+        files.verify(log.identity, ref)
+    except SNAPSHOT_ERRORS as error:
+        return f"the snapshot up to entry {ref.last_included.index} is unusable: {error}"
+    return ""

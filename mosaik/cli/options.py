@@ -16,6 +16,8 @@ __all__ = [
     "group_access_option",
     "group_option",
     "json_option",
+    "snapshot_search_option",
+    "snapshots_option",
     "yes_option",
 ]
 
@@ -24,6 +26,19 @@ GROUP_ACCESS_HELP: Final = "Accept key files that their Unix group can access."
 
 def _flag_or_configured(_context: click.Context, _option: click.Parameter, flag: bool) -> bool:
     return flag or load_config(None, {}).network.allow_group_access
+
+
+def _url_or_configured(
+    _context: click.Context, _option: click.Parameter, url: str | None
+) -> str | None:
+    return url or None
+
+
+def _urls_or_configured(
+    context: click.Context, option: click.Parameter, urls: tuple[str, ...]
+) -> tuple[str, ...]:
+    configured = None if urls else _url_or_configured(context, option, None)
+    return (configured,) if configured else urls
 
 
 config_option: Final = click.option(
@@ -45,4 +60,19 @@ group_option: Final = click.option(
     "--group", metavar="ID", help="Select one group by its hex id, or a prefix of it."
 )
 json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+#: Without the option, the environment or the configuration file decides.
+snapshots_option: Final = click.option(
+    "--snapshots",
+    metavar="URL",
+    callback=_url_or_configured,
+    help="The node's snapshot store.  [default: as configured, or in the data directory]",
+)
+#: For commands that work on the stores of several nodes.
+snapshot_search_option: Final = click.option(
+    "--snapshots",
+    metavar="URL",
+    multiple=True,
+    callback=_urls_or_configured,
+    help="A snapshot store to search besides the stores' data directories; repeatable.",
+)
 yes_option: Final = click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")

@@ -15,8 +15,21 @@ from mosaik.admin.force_new.apply import apply_plan, identify_store
 from mosaik.admin.force_new.plan import RecoveryPlan, make_plan, plan_from_bytes, plan_to_bytes
 from mosaik.admin.repair import RepairResult, repair_stores
 from mosaik.admin.selection import select_groups
-from mosaik.cli.options import group_option, json_option, yes_option
-from mosaik.cli.output import confirm, format_table, print_json, print_lines, progress_bar
+from mosaik.cli.options import (
+    group_option,
+    json_option,
+    snapshot_search_option,
+    snapshots_option,
+    yes_option,
+)
+from mosaik.cli.output import (
+    confirm,
+    format_table,
+    print_json,
+    print_lines,
+    print_warning,
+    progress_bar,
+)
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import short
 from mosaik.storage.url import StorageURL
@@ -61,9 +74,15 @@ def recover() -> None:
     is_flag=True,
     help="The database server was restored to an earlier state, so the nodes refuse their stores.",
 )
+@snapshot_search_option
 @json_option
 def plan(
-    urls: tuple[str, ...], group: str | None, output: Path, rolled_back: bool, as_json: bool
+    urls: tuple[str, ...],
+    group: str | None,
+    output: Path,
+    rolled_back: bool,
+    snapshots: tuple[str, ...],
+    as_json: bool,
 ) -> None:
     """Plan a new cluster from the surviving stores.
 
@@ -76,7 +95,11 @@ def plan(
     with _reserve_file(output):
         with progress_bar("reading the stores", None) as advance:
             result = make_plan(
-                urls, partial(select_groups, prefix=group), advance, rolled_back=rolled_back
+                urls,
+                partial(select_groups, prefix=group),
+                advance,
+                rolled_back=rolled_back,
+                snapshots=snapshots,
             )
         try:
             output.write_bytes(plan_to_bytes(result))
@@ -93,9 +116,10 @@ def plan(
 @recover.command()
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.argument("url")
+@snapshots_option
 @yes_option
 @json_option
-def apply(file: Path, url: str, yes: bool, as_json: bool) -> None:
+def apply(file: Path, url: str, snapshots: str | None, yes: bool, as_json: bool) -> None:
     """Apply the plan in FILE to the store at URL.
 
     The chosen store starts a new cluster with its node as the only voter. Every other store is reset, and
@@ -107,7 +131,7 @@ def apply(file: Path, url: str, yes: bool, as_json: bool) -> None:
     if not yes:
         confirm(_consequences(recovery, is_chosen), "recover")
     with progress_bar("reading the log", None) as advance:
-        changed = apply_plan(recovery, url, advance)
+        changed = apply_plan(recovery, url, advance, snapshots=snapshots, warn=print_warning)
     if as_json:
         print_json({"url": redacted, "chosen": is_chosen, "already_applied": not changed})
     elif not changed:
@@ -122,18 +146,20 @@ def apply(file: Path, url: str, yes: bool, as_json: bool) -> None:
 
 @recover.command()
 @click.argument("urls", nargs=-1, required=True)
+@snapshot_search_option
 @json_option
-def repair(urls: tuple[str, ...], as_json: bool) -> None:
+def repair(urls: tuple[str, ...], snapshots: tuple[str, ...], as_json: bool) -> None:
     """Repair corrupt entries from the other stores.
 
     Each corrupt entry in one of the stores at URLS is replaced by an intact copy from another. Checksums
-    ensure that the copy is the very same entry.
+    ensure that the copy is the very same entry. A snapshot replaces entries that the others have
+    pruned, and a missing or corrupt snapshot.
 
     Exits with status 1 if any corruption remains.
     """
     _require_distinct_urls(urls)
     with progress_bar("reading the stores", None) as advance:
-        results = repair_stores(urls, advance)
+        results = repair_stores(urls, advance, snapshots)
     if not results:
         raise ConfigError("none of these stores holds a log")
     if as_json:
@@ -233,7 +259,9 @@ def _consequences(recovery: RecoveryPlan, is_chosen: bool) -> Iterator[str]:
 
 def _repair_lines(result: RepairResult) -> Iterator[str]:
     name = f"{result.url}: group {short(result.group)}"
-    if result.repaired or result.remaining:
+    if result.snapshot:
+        yield f"{name}: now uses an intact snapshot up to entry {result.snapshot}"
+    if result.repaired or result.remaining or result.snapshot:
         yield f"{name}: entries repaired: {result.repaired:,}"
     else:
         yield f"{name}: no corruption"

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from mosaik.admin.backup import backup_path, write_backup
+from mosaik.admin.backup import save_backup
 from mosaik.errors import DialError, StorageUnavailable
 from mosaik.operator.protocol import (
     FRAME_HEADER,
@@ -44,17 +44,18 @@ async def inspect_node(data_dir: Path) -> NodeReport:
 
 
 async def back_up_node(
-    data_dir: Path, target: Path, on_progress: Callable[[int], None] | None = None
-) -> tuple[Path, int]:
+    data_dir: Path, target: str | Path, on_progress: Callable[[int], None] | None = None
+) -> tuple[Path | str, int]:
     """Write a backup of a running node's committed entries.
 
     Args:
         data_dir: The node's data directory.
-        target: A file that does not exist yet, or a directory in which to create one.
+        target: A file that does not exist yet, a directory in which to create one, or the URL of either
+            in a snapshot store.
         on_progress: Called with the number of bytes written since the previous call.
 
     Returns:
-        The path of the backup, and its size in bytes.
+        The path or URL of the backup, and its size in bytes.
 
     Raises:
         DialError: No node runs there, or its response is incomplete or invalid.
@@ -63,8 +64,7 @@ async def back_up_node(
     async with _request(data_dir, ControlRequest("backup")) as frames:
         _, body = await anext(frames, (ControlFrame.END, b""))
         peer = bytes.fromhex(_decode(body, str, data_dir))
-        path = backup_path(target, peer)
-        return path, await write_backup(path, _bodies(frames), on_progress)
+        return await save_backup(target, peer, _bodies(frames), on_progress)
 
 
 @asynccontextmanager

@@ -7,7 +7,10 @@ after an interruption the store is either unchanged or done, and the plan can be
 replica gets the new store id that the plan names, which shows that the plan was applied. The new
 cluster id keeps old messages out: an old voter that returns after all is refused.
 
-The plan's other stores are emptied, and their nodes join as new replicas.
+A snapshot is rewritten with the new cluster id before that transaction, so that new members can
+install it.
+
+The plan's other stores are emptied, their snapshots are deleted, and their nodes join as new replicas.
 
 A store is identified by its replica id and not by its URL, because the plan may have been made from
 copies. A store that has changed since the plan was made is left untouched.
@@ -15,7 +18,8 @@ copies. A store that has changed since the plan was made is left untouched.
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable
+from contextlib import suppress
 
 import msgspec
 
@@ -26,9 +30,11 @@ from mosaik.admin.force_new.survey import (
     SurvivingStore,
     find_corruption,
     find_problem,
+    find_snapshot,
 )
-from mosaik.admin.progress import ProgressCallback, ignore_progress
-from mosaik.admin.restore import force_new_cluster
+from mosaik.admin.progress import ProgressCallback, ignore_progress, log_warning
+from mosaik.admin.restore import force_new_cluster, last_time_ms
+from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.offline import as_engine_store, open_offline
@@ -49,7 +55,14 @@ def identify_store(plan: RecoveryPlan, url: str) -> SurvivingStore:
         return _identify(plan, as_engine_store(store))[0]
 
 
-def apply_plan(plan: RecoveryPlan, url: str, report: ProgressCallback = ignore_progress) -> bool:
+def apply_plan(
+    plan: RecoveryPlan,
+    url: str,
+    report: ProgressCallback = ignore_progress,
+    *,
+    snapshots: str | None = None,
+    warn: Callable[[str], None] = log_warning,
+) -> bool:
     """Apply the plan to one store: start the new cluster if it is the chosen one, and empty it
     otherwise.
 
@@ -57,6 +70,8 @@ def apply_plan(plan: RecoveryPlan, url: str, report: ProgressCallback = ignore_p
         plan: The plan from `make_plan`.
         url: The store. Its node must be stopped.
         report: Called with the number of entries read since the last call.
+        snapshots: The URL of the node's snapshot store, if it is not in the store's data directory.
+        warn: Called with a message if a snapshot is unusable or left behind.
 
     Returns:
         False if the plan had already been applied to this store.
@@ -65,8 +80,9 @@ def apply_plan(plan: RecoveryPlan, url: str, report: ProgressCallback = ignore_p
         ConfigError: The plan does not include this store.
         StorageMismatch: The store has changed since the plan was made.
         CorruptEntry: The chosen store is now corrupt. Nothing was changed.
+        SnapshotUnavailable, InvalidSnapshot: The chosen log has no usable snapshot. Nothing was changed.
     """
-    group = bytes.fromhex(plan.group)
+    group, files = bytes.fromhex(plan.group), SnapshotFiles(url, url=snapshots)
     with open_offline(url) as store:
         engine = as_engine_store(store)
         recorded, done = _identify(plan, engine)
@@ -78,14 +94,14 @@ def apply_plan(plan: RecoveryPlan, url: str, report: ProgressCallback = ignore_p
         if recorded.store:
             _require_unchanged(engine, group, recorded)
         if not plan.is_chosen(recorded):
-            _ = reset_log(engine, group)
+            _empty_log(engine, group, files, warn)
             return True
         # Verify again: the plan may have read a copy, and all other logs are discarded for this
         # one.
         inspected = inspect_log(engine, group)
         if problem := find_problem(inspected) or find_corruption(inspected, report):
             raise CorruptEntry(0, f"{problem}; make a new plan", url=engine.url)
-        _start_new_cluster(engine, group, bytes.fromhex(plan.new_store))
+        _start_new_cluster(engine, group, bytes.fromhex(plan.new_store), files, warn)
     return True
 
 
@@ -169,12 +185,29 @@ def _require_unchanged(engine: EngineStore, group: bytes, recorded: SurvivingSto
         )
 
 
-def _start_new_cluster(engine: EngineStore, group: bytes, store: bytes) -> None:
+def _empty_log(
+    engine: EngineStore, group: bytes, files: SnapshotFiles, warn: Callable[[str], None]
+) -> None:
+    log = None
+    with suppress(CorruptEntry):
+        log = inspect_log(engine, group).log
+    _ = reset_log(engine, group)
+    if log is not None and log.snapshot is not None:
+        files.discard(log.identity, warn)
+
+
+def _start_new_cluster(
+    engine: EngineStore,
+    group: bytes,
+    store: bytes,
+    files: SnapshotFiles,
+    warn: Callable[[str], None],
+) -> None:
     inspected = inspect_log(engine, group)
     log = inspected.log
     # Drop the hard state's references to entries in a suspect tail.
     header = truncate_header(intact_header(log.identity, log), log.last_id)
-    last: Any = log.get(header.last_id.index)
+    ref = find_snapshot(log, files, warn)
     new_state = msgspec.structs.replace(
         header.hard_state,
         store=store,
@@ -183,6 +216,12 @@ def _start_new_cluster(engine: EngineStore, group: bytes, store: bytes) -> None:
         bootstrap_proposal=None,
     )
     replica_header = msgspec.structs.replace(header, hard_state=new_state)
-    new_header, entry = force_new_cluster(replica_header, last.time_ms if last is not None else 0)
+    new_header, entry = force_new_cluster(replica_header, last_time_ms(log, ref))
     assert new_header.last_id == LogId(entry.term, entry.index, entry.checksum)
-    start_new_cluster(engine, group, new_header.hard_state, entry)
+    if ref is not None:
+        cluster_id = new_header.hard_state.cluster_id
+        metadata = msgspec.structs.replace(ref.metadata, cluster_id=cluster_id)
+        ref = files.rewrite(log.identity, ref, log.identity, metadata)
+    start_new_cluster(engine, group, new_header.hard_state, entry, ref)
+    if ref is not None:
+        files.discard(log.identity, warn, keep=ref)

@@ -18,6 +18,9 @@ surviving node has heard of.
 A log with a suspect tail (corrupt only after the last entry known to be acknowledged) can be
 chosen, and continues up to the corruption. But it does not count as a surviving voter in the
 argument above.
+
+Only the chosen log needs its snapshot. If that is missing, there is no plan: choosing a shorter log
+instead would discard commands, perhaps only because the operator did not name the snapshot store.
 """
 
 from __future__ import annotations
@@ -39,7 +42,7 @@ from mosaik.admin.force_new.survey import (
     survey_store,
 )
 from mosaik.admin.progress import ProgressCallback, ignore_progress
-from mosaik.errors import ConfigError
+from mosaik.errors import ConfigError, SnapshotUnavailable
 from mosaik.primitives.membership import Role, next_store_id
 from mosaik.primitives.position import Cursor
 from mosaik.storage.store.batch import STORE_ID_SIZE
@@ -126,6 +129,7 @@ def make_plan(
     report: ProgressCallback = ignore_progress,
     *,
     rolled_back: bool = False,
+    snapshots: Sequence[str] = (),
 ) -> RecoveryPlan:
     """Read all surviving stores and choose the log that continues. No log is changed.
 
@@ -135,13 +139,15 @@ def make_plan(
         report: Called with the number of entries read since the last call.
         rolled_back: Whether the stores on a database server were rolled back, so that their nodes
             refuse to start on them.
+        snapshots: The URLs of snapshot stores to search besides the stores' data directories.
 
     Raises:
         ConfigError: Recovery is unnecessary or impossible, or the stores are not of one cluster.
         StorageLocked: A node is running on one of the stores.
         StorageUnavailable: A store does not exist or cannot be read.
+        SnapshotUnavailable: The most up-to-date log has no usable snapshot.
     """
-    logs = mark_stale([survey_store(url, choose, report) for url in urls])
+    logs = mark_stale([survey_store(url, choose, report, snapshots) for url in urls])
     _require_one_cluster(logs)
     _require_quorum_lost(logs, rolled_back=rolled_back)
     eligible = [each for each in logs if not each.record.problem]
@@ -156,7 +162,7 @@ def make_plan(
                 "the entries before the corruption"
             )
         )
-    best = max(eligible, key=lambda each: (each.record.last_term, each.record.last_index))
+    best = _choose(eligible)
     present = {each.record.id: each for each in eligible}
     reliable = {
         id_ for id_, each in present.items() if not (each.record.suspect or each.record.stale)
@@ -195,6 +201,21 @@ def make_plan(
         possibly_promoted_learners=_abbreviate(learners),
         complete=complete and not learners,
     )
+
+
+def _choose(eligible: Sequence[SurveyedLog]) -> SurveyedLog:
+    """Return the most up-to-date log. Among equal ones, prefer one with a usable snapshot."""
+    best = max(
+        eligible,
+        key=lambda each: (each.record.last_term, each.record.last_index, not each.snapshot_problem),
+    )
+    if best.snapshot_problem:
+        raise SnapshotUnavailable(
+            f"{best.record.url} has the most up-to-date log, but {best.snapshot_problem}. If the "
+            "snapshot is lost, `mosaik recover repair` can take one from another store; if that "
+            "fails too, make the plan without this store"
+        )
+    return best
 
 
 def _require_quorum_lost(logs: Sequence[SurveyedLog], *, rolled_back: bool) -> None:

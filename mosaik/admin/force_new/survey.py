@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
 from mosaik.admin.copy import intact_header
 from mosaik.admin.progress import ProgressCallback, index_reporter
 from mosaik.admin.restore import is_bootstrapped
+from mosaik.admin.snapshots import SNAPSHOT_ERRORS, SnapshotFiles, search_snapshots
 from mosaik.errors import ConfigError, CorruptEntry
+from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.membership import Configuration, Replica, configuration_codec
 from mosaik.primitives.position import Cursor
+from mosaik.storage.contract import GroupLog
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.store.maintenance import (
     InspectedLog,
@@ -32,6 +35,7 @@ __all__ = [
     "Text",
     "find_corruption",
     "find_problem",
+    "find_snapshot",
     "mark_stale",
     "replica_ids",
     "survey_store",
@@ -100,6 +104,7 @@ class SurveyedLog(NamedTuple):
         repairable: Whether the only problem is corrupt entries, which other replicas may have.
         held_until: The last position that the log is known to have held, readable or not.
         acked_positions: The highest position that this replica saw each other replica acknowledge.
+        snapshot_problem: Why the log lacks the snapshot that it needs to be chosen, or "".
     """
 
     record: SurvivingStore
@@ -110,10 +115,14 @@ class SurveyedLog(NamedTuple):
     repairable: bool = False
     held_until: Cursor = Cursor()
     acked_positions: Sequence[tuple[Replica, Cursor]] = ()
+    snapshot_problem: str = ""
 
 
 def survey_store(
-    url: str, choose: Callable[[list[bytes]], list[bytes]], report: ProgressCallback
+    url: str,
+    choose: Callable[[list[bytes]], list[bytes]],
+    report: ProgressCallback,
+    snapshots: Sequence[str] = (),
 ) -> SurveyedLog:
     """Read and verify the group's log in one store. See `make_plan` for the arguments."""
     display_url = StorageURL.parse(url).text()
@@ -125,7 +134,15 @@ def survey_store(
                 raise ConfigError(
                     f"{display_url} holds {len(groups)} logs; select one with --group"
                 )
-            return _read(display_url, engine, groups[0], report)
+            surveyed = _read(display_url, engine, groups[0], report)
+            if surveyed.record.problem:
+                return surveyed
+            log = inspect_log(engine, groups[0]).log
+            try:
+                find_snapshot(log, search_snapshots(url, snapshots, log), lambda _: None)
+            except (*SNAPSHOT_ERRORS, CorruptEntry) as error:
+                return surveyed._replace(snapshot_problem=str(error))
+            return surveyed
     except CorruptEntry as error:
         return SurveyedLog(
             SurvivingStore(url=display_url, problem=f"it cannot be opened: {error.reason}")
@@ -149,9 +166,9 @@ def _read(
     if not problem:
         problem = corruption
         with suppress(CorruptEntry):  # `corruption` already reports this
-            entries = [inspected.log.get(index) for index in _intact_configs(inspected)]
-            configurations = [configuration_codec.decode(each.payload) for each in entries if each]
-            if len(configurations) < len(entries):
+            read = [_read_config(inspected.log, index) for index in _intact_configs(inspected)]
+            configurations = [each for each in read if each is not None]
+            if len(configurations) < len(read):
                 problem = "a configuration entry that its hard state refers to is missing"
     record = SurvivingStore(
         url=display_url,
@@ -180,6 +197,31 @@ def _read(
         held_until,
         hard_state.acked_positions,
     )
+
+
+def _read_config(log: GroupLog[Any], index: int) -> Configuration | None:
+    if index <= log.last_pruned.index:
+        return dict(log.snapshot.metadata.configs).get(index) if log.snapshot else None
+    entry = log.get(index)
+    return configuration_codec.decode(entry.payload) if entry is not None else None
+
+
+def find_snapshot(
+    log: GroupLog[Any], files: SnapshotFiles, warn: Callable[[str], None]
+) -> SnapshotRef | None:
+    """Return the snapshot with which a log can start a new cluster; see `SnapshotFiles.find_usable`.
+
+    Raises:
+        CorruptEntry: The log's intact entries end before its snapshot.
+    """
+    ref = files.find_usable(log, warn)
+    if ref is not None and ref.last_included.index > log.last_id.index:
+        raise CorruptEntry(
+            log.last_id.index + 1,
+            "the snapshot holds more than the intact entries; keep it with `mosaik log backup "
+            "--salvage` and `mosaik log restore --new-cluster`",
+        )
+    return ref
 
 
 def _intact_configs(inspected: InspectedLog) -> tuple[int, ...]:

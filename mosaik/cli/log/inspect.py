@@ -71,6 +71,7 @@ def _log_fields(log: StoredLogReport) -> _Fields:
     fields: _Fields = [
         ("entries", _entry_range(log)),
         ("last pruned", log.last_pruned),
+        ("snapshot", _snapshot(log)),
         ("last entry", log.last),
         ("watermark", log.watermark),
         ("term", log.term),
@@ -86,6 +87,12 @@ def _log_fields(log: StoredLogReport) -> _Fields:
     if log.corruption:
         fields.append(("corruption", log.corruption))
     return fields
+
+
+def _snapshot(log: StoredLogReport) -> str:
+    if (snapshot := log.snapshot) is None:
+        return "none"
+    return f"{snapshot.last_included}, {format_size(snapshot.bytes)}, {snapshot.name}"
 
 
 def _entry_range(log: StoredLogReport) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from mosaik.admin.dump import PrunedRange
 from mosaik.cli.output import printable
 from mosaik.errors import CodecError
 from mosaik.primitives.entry import Entry, EntryKind
@@ -19,8 +20,10 @@ from mosaik.storage.store.verify import Finding
 __all__ = ["decode_payload", "entry_fields", "format_entry", "format_payload"]
 
 
-def entry_fields(item: Entry[Any] | Finding) -> dict[str, Any]:
-    """Return the JSON fields of an entry, or of a range of corrupt entries."""
+def entry_fields(item: Entry[Any] | Finding | PrunedRange) -> dict[str, Any]:
+    """Return the JSON fields of an entry, or of a range of corrupt or pruned entries."""
+    if isinstance(item, PrunedRange):
+        return {"index": item.first, "last": item.last, "pruned": True, "snapshot": item.snapshot}
     if isinstance(item, Finding):
         return {"index": item.first, "last": item.last, "corruption": item.reason}
     fields: dict[str, Any] = {
@@ -39,8 +42,10 @@ def entry_fields(item: Entry[Any] | Finding) -> dict[str, Any]:
         return {**fields, "hex": item.payload.hex()}
 
 
-def format_entry(item: Entry[Any] | Finding, limit: int) -> str:
-    """Format an entry, or a range of corrupt entries, on one line. See `format_payload` for ``limit``."""
+def format_entry(item: Entry[Any] | Finding | PrunedRange, limit: int) -> str:
+    """Format an entry, or a range of unreadable ones, on one line. See `format_payload` for ``limit``."""
+    if isinstance(item, PrunedRange):
+        return printable(str(item))
     if isinstance(item, Finding):
         return str(item)
     try:

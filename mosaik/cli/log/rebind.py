@@ -10,7 +10,7 @@ import click
 from mosaik.admin.rebind import RebindResult, rebind_store
 from mosaik.cli.config import load_config, load_key_and_machine
 from mosaik.cli.options import GROUP_ACCESS_HELP, config_option, json_option
-from mosaik.cli.output import print_json
+from mosaik.cli.output import print_json, print_warning
 from mosaik.discovery.node_tickets import build_validator
 from mosaik.errors import ConfigError
 from mosaik.groups import ConsensusConfig
@@ -26,12 +26,14 @@ __all__ = ["rebind"]
 @click.argument("url", required=False)
 @config_option
 @click.option("--data-dir", metavar="DIR", help="Override the configured data directory.")
+@click.option("--snapshots", metavar="URL", help="Override the configured snapshot store.")
 @click.option("--allow-group-access", is_flag=True, help=GROUP_ACCESS_HELP)
 @json_option
 def rebind(
     url: str | None,
     config_file: str | None,
     data_dir: str | None,
+    snapshots: str | None,
     allow_group_access: bool,
     as_json: bool,
 ) -> None:
@@ -43,6 +45,8 @@ def rebind(
 
     Stop every node, change its configuration, and run this command on it. Only then restart the nodes.
     Nodes with different group ids do not find each other.
+
+    A snapshot keeps its contents, so a new state machine must be able to restore the old one's snapshots.
     """
     arguments = {
         "network.data_dir": data_dir,
@@ -72,7 +76,9 @@ def rebind(
         identity = LogIdentity(
             group=group.group_id, peer=node.peer, key=key.fingerprint, components=group.components
         )
-        result = rebind_store(url, directory, identity, machine)
+        result = rebind_store(
+            url, directory, identity, machine, snapshots=snapshots, warn=print_warning
+        )
     _print_result(result, as_json)
 
 

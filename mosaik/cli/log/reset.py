@@ -9,8 +9,14 @@ import click
 
 from mosaik.admin.inspect import StoredLogReport
 from mosaik.admin.reset import ResetPlan, apply_reset, plan_reset
-from mosaik.cli.options import data_dir_option, group_option, json_option, yes_option
-from mosaik.cli.output import confirm, print_json
+from mosaik.cli.options import (
+    data_dir_option,
+    group_option,
+    json_option,
+    snapshots_option,
+    yes_option,
+)
+from mosaik.cli.output import confirm, print_json, print_warning
 
 __all__ = ["reset"]
 
@@ -18,13 +24,19 @@ __all__ = ["reset"]
 @click.command()
 @click.argument("url", required=False)
 @data_dir_option
+@snapshots_option
 @group_option
 @yes_option
 @json_option
 def reset(
-    url: str | None, data_dir: Path | None, group: str | None, yes: bool, as_json: bool
+    url: str | None,
+    data_dir: Path | None,
+    snapshots: str | None,
+    group: str | None,
+    yes: bool,
+    as_json: bool,
 ) -> None:
-    """Discard the logs in the store at URL, even corrupt ones.
+    """Discard the logs in the store at URL, even corrupt ones, and their snapshots.
 
     The node rejoins each group as a new replica and catches up from the leader. Entries that only this
     store holds are lost permanently, so consider `mosaik log backup` first.
@@ -32,12 +44,12 @@ def reset(
     If the store is gone, pass --data-dir without URL. That changes no store: the node stops expecting the
     store recorded in its data directory, and starts with the configured one.
     """
-    plan = plan_reset(url, data_dir=data_dir, group=group)
+    plan = plan_reset(url, data_dir=data_dir, group=group, snapshots=snapshots)
     if (plan.logs or plan.missing) and not yes:
         confirm(_consequences(plan), "reset")
     store_ids: dict[str, str | None] = {}
     try:
-        store_ids.update(apply_reset(plan))
+        store_ids.update(apply_reset(plan, print_warning))
     finally:
         # Report the logs that were discarded even if a later one fails.
         _print_result(plan.redacted_url, store_ids, as_json)
@@ -60,6 +72,8 @@ def _describe(log: StoredLogReport) -> str:
     pruned = log.last_pruned.index if log.last_pruned else 0
     last = log.last.index if log.last else 0
     entries = f"{log.entries:,} entries ({pruned + 1} to {last})" if log.entries else "no entries"
+    if log.snapshot is not None:
+        entries += f", its snapshot up to entry {log.snapshot.last_included.index}"
     return f"{entries}, and its vote in term {log.term}"
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from mosaik.admin.verify import StoreFindings, verify_store
-from mosaik.cli.options import data_dir_option, json_option
+from mosaik.cli.options import data_dir_option, json_option, snapshots_option
 from mosaik.cli.output import print_json, print_lines, progress_bar
 
 __all__ = ["verify"]
@@ -16,15 +16,16 @@ __all__ = ["verify"]
 @click.command()
 @click.argument("url")
 @data_dir_option
+@snapshots_option
 @json_option
-def verify(url: str, data_dir: Path | None, as_json: bool) -> None:
-    """Check every entry of every log in the store at URL.
+def verify(url: str, data_dir: Path | None, snapshots: str | None, as_json: bool) -> None:
+    """Check every entry and the snapshot of every log in the store at URL.
 
     Changes no entry, term or vote, but the storage engine may run its crash recovery.
 
     Lists every corrupt entry, and exits with status 1 if there is any problem.
     """
-    result = verify_store(url, data_dir=data_dir, progress=progress_bar)
+    result = verify_store(url, data_dir=data_dir, snapshots=snapshots, progress=progress_bar)
     if as_json:
         print_json(result)
     else:
@@ -41,5 +42,6 @@ def _lines(result: StoreFindings) -> list[str]:
         name = f"group {log.group[:10]}"
         lines += [f"{name}: {finding}" for finding in log.findings]
         if not log.findings:
-            lines.append(f"{name}: {log.entries:,} entries, all intact")
+            snapshot = f" and the snapshot up to entry {log.snapshot}" if log.snapshot else ""
+            lines.append(f"{name}: {log.entries:,} entries{snapshot}, all intact")
     return lines or [f"{result.url}: the store holds no logs"]

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from mosaik.errors import CorruptEntry, StorageMismatch, StorageUnavailable
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.storage.contract import GroupLog, LogIdentity
 from mosaik.storage.engine import Change, Engine, Fenced
 from mosaik.storage.store.batch import plan_batch
@@ -42,6 +42,7 @@ __all__ = [
     "InspectedLog",
     "clear_faulty",
     "inspect_log",
+    "record_snapshot",
     "reset_log",
     "scan_inspected_log",
     "start_new_cluster",
@@ -185,6 +186,28 @@ def _cleared_record(store: EngineStore, engine: Engine, group: bytes) -> LogReco
     return state.record(record.store, record.identity)
 
 
+def record_snapshot(store: EngineStore, group: bytes, snapshot: SnapshotRef, prune_to: int) -> None:
+    """Replace a closed log's snapshot with one that is already stored, and prune up to ``prune_to``.
+
+    Raises:
+        StorageLocked: The log is open.
+        CorruptEntry: The end of the log, or the entry at ``prune_to``, is corrupt.
+    """
+    with store.exclusive(group) as engine:
+        record = store.catalog.get(group)
+        plan = plan_batch(
+            WriteBatch[Any](snapshot=snapshot, prune_to=prune_to),
+            store.catalog.state(record),
+            store.catalog.segments(group),
+            store=record.store,
+            identity=record.identity,
+            url=store.url,
+        )
+        store.transact(engine, [plan.change])
+        store.acknowledge(group, plan.new_state.mark)
+        store.flush_watermark()
+
+
 def reset_log(store: EngineStore, group: bytes) -> HardState | None:
     """Replace a log, corrupt or not, with an empty log that has a new store id.
 
@@ -209,7 +232,11 @@ def reset_log(store: EngineStore, group: bytes) -> HardState | None:
 
 
 def start_new_cluster(
-    store: EngineStore, group: bytes, hard_state: HardState, entry: Entry[Any]
+    store: EngineStore,
+    group: bytes,
+    hard_state: HardState,
+    entry: Entry[Any],
+    snapshot: SnapshotRef | None,
 ) -> None:
     """Make the valid part of a log the beginning of a new cluster; see `mosaik.admin.force_new`.
 
@@ -218,6 +245,7 @@ def start_new_cluster(
         group: The log's group id.
         hard_state: The replica's hard state in the new cluster.
         entry: The entry to append after the last valid one.
+        snapshot: The log's snapshot, already stored with the new cluster id.
 
     Raises:
         StorageLocked: The log is open.
@@ -230,7 +258,7 @@ def start_new_cluster(
         if state.last_id != LogId(entry.term, entry.index - 1, entry.previous):
             raise StorageMismatch("the log has changed since the plan was made", url=store.url)
         batch: WriteBatch[Any] = WriteBatch(truncate_from=entry.index, entries=[entry])
-        state, identity = replace(state, hard_state=hard_state), record.identity
+        state, identity = replace(state, hard_state=hard_state, snapshot=snapshot), record.identity
         store_id, next_store_record = _successor(store, engine, group)
         plan = plan_batch(batch, state, segments, store=store_id, identity=identity, url=store.url)
         state = replace(plan.new_state, revision=record.revision + 1)

@@ -36,6 +36,7 @@ from mosaik.errors import (
     CorruptEntry,
     InvalidBatch,
     MosaikError,
+    SnapshotUnavailable,
     StorageClosed,
     StorageFull,
     StorageLocked,
@@ -44,7 +45,7 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import WriteBatch
+from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import Description, GroupLog, LogIdentity, SyncMode
 from mosaik.storage.engine import Change, Engine, Fenced
@@ -321,10 +322,15 @@ class EngineStore:
 
     # -- Changing a log's identity -----------------------------------------------------------------
 
-    def move_log(self, old: bytes, identity: LogIdentity) -> None:
+    def move_log(
+        self, old: bytes, identity: LogIdentity, snapshot: SnapshotRef | None = None
+    ) -> None:
         """Move the closed log of the group ``old`` to a new identity; see `mosaik.admin.rebind`.
 
+        A snapshot file names its group, so ``snapshot`` replaces the log's in the same transaction.
+
         Raises:
+            SnapshotUnavailable: The log is pruned and has a snapshot, but no replacement was passed.
             StorageLocked: The log is open.
             StorageMismatch: The store belongs to another node.
             CorruptEntry: The log lacks acknowledged data. Nothing was changed.
@@ -336,7 +342,14 @@ class EngineStore:
             record = self.catalog.get(old)
             # Refuse a corrupt log: an interrupted move would lose the mark that reveals the corruption.
             _ = self.catalog.state(record)
-            meta = log_record.encode(replace(record, identity=plain_identity(identity)))
+            if snapshot is None and record.snapshot is not None and record.last_pruned.index:
+                raise SnapshotUnavailable(
+                    f"the log of group {short(old)} is pruned, so its snapshot must move to the new "
+                    "group id with it; stop the node and run `mosaik log rebind`",
+                    url=self.url,
+                )
+            moved = replace(record, identity=plain_identity(identity), snapshot=snapshot)
+            meta = log_record.encode(moved)
             # Segments without a record are not a log yet. An interrupted move may have left some.
             self.transact(engine, [Change(log=new, drop=True)])
             for segments in all_segments(self.catalog.segments(old)):

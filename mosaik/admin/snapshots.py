@@ -1,0 +1,328 @@
+"""The snapshot files of a stopped node, for the offline tools.
+
+A pruned log is worthless without a snapshot that covers the pruned entries. A tool that needs the
+state therefore calls `SnapshotFiles.find_usable` before it changes anything.
+
+A snapshot's header names its group and its cluster. A tool that changes either writes a new file
+first, then refers to it in the same transaction that changes the log, and deletes the old file last.
+After a crash, the log refers to a file that exists and agrees with it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing, asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from mosaik.errors import (
+    ConfigError,
+    CorruptEntry,
+    InvalidSnapshot,
+    SnapshotUnavailable,
+    StorageError,
+)
+from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
+from mosaik.primitives.ids import short
+from mosaik.storage.contract import GroupLog, LogIdentity
+from mosaik.storage.offline import require_file_owner
+from mosaik.storage.snapshots import FileSnapshotStore, SnapshotArchive, open_snapshot_store
+from mosaik.storage.url import StorageURL
+from mosaik.transport.identity import KEY_NAME
+
+__all__ = [
+    "SNAPSHOT_ERRORS",
+    "SnapshotFiles",
+    "find_data_dir",
+    "has_entry",
+    "no_snapshot_error",
+    "run_blocking",
+    "search_snapshots",
+]
+
+T = TypeVar("T")
+
+#: The errors for a snapshot that is missing, unreachable or corrupt.
+SNAPSHOT_ERRORS: Final = (SnapshotUnavailable, InvalidSnapshot)
+_LOCATE: Final = "pass the node's --data-dir, or its snapshot store with --snapshots URL"
+
+
+class SnapshotFiles:
+    """Blocking access to a stopped node's snapshot store. Only the methods access it.
+
+    Args:
+        store_url: The URL or backend name of the node's log store.
+        data_dir: The node's data directory. Defaults to the one that contains the log store.
+        url: The URL of the snapshot store. Defaults to ``snapshots`` in the data directory.
+    """
+
+    def __init__(
+        self, store_url: str, data_dir: Path | None = None, url: str | None = None
+    ) -> None:
+        self.data_dir: Final = data_dir.absolute() if data_dir else find_data_dir(store_url)
+        self._url = url or "file"
+
+    @property
+    def is_located(self) -> bool:
+        """True if it is known where the snapshots are."""
+        return self.data_dir is not None or self._url != "file"
+
+    @property
+    def url(self) -> str:
+        """The URL of the snapshot store without secrets, or "" if it is unknown."""
+        return open_snapshot_store(self._url, data_dir=self.data_dir).url if self.is_located else ""
+
+    @asynccontextmanager
+    async def open(self, identity: LogIdentity) -> AsyncGenerator[SnapshotArchive, None]:
+        """Open the archive of one log.
+
+        Raises:
+            SnapshotUnavailable: It is not known where the snapshots are.
+            ConfigError: The URL is invalid, or names a store that is not durable.
+        """
+        if not self.is_located:
+            raise SnapshotUnavailable(f"the location of the snapshots is unknown; {_LOCATE}")
+        store = open_snapshot_store(self._url, data_dir=self.data_dir)
+        try:
+            if not store.durable:
+                raise ConfigError(
+                    f"the snapshot store {store.url} does not outlive a process; name a durable one"
+                )
+            yield SnapshotArchive(store, group=identity.group, peer=identity.peer)
+        finally:
+            await store.close()
+
+    def verify(self, identity: LogIdentity, ref: SnapshotRef) -> None:
+        """Read and check a snapshot. Raises one of `SNAPSHOT_ERRORS`."""
+        self._run(identity, lambda archive: archive.verify(ref))
+
+    def contains(self, identity: LogIdentity, name: str) -> bool:
+        """Return True if the store has an object of this name."""
+        return name in self._run(identity, lambda archive: archive.store.names(name))
+
+    def list_valid(self, identity: LogIdentity) -> list[SnapshotRef]:
+        """Return a log's valid snapshots, oldest first, or none if the store cannot be read."""
+        try:
+            return self._run(identity, lambda archive: archive.list())
+        except SnapshotUnavailable:
+            return []
+
+    def find_usable(self, log: GroupLog[Any], warn: Callable[[str], None]) -> SnapshotRef | None:
+        """Return a verified snapshot from which the log continues, as a starting node would.
+
+        This is the recorded snapshot if it is valid, and otherwise another one whose later entries the
+        log still has. The result is None if there is none and the log is not pruned.
+
+        Raises:
+            SnapshotUnavailable, InvalidSnapshot: The log is pruned, and no snapshot is usable.
+        """
+        identity, recorded, pruned = log.identity, log.snapshot, log.last_pruned.index
+        if recorded is None or recorded.last_included.index < pruned:
+            if pruned:
+                raise no_snapshot_error(identity, pruned)
+            return None
+        try:
+            self.verify(identity, recorded)
+        except SNAPSHOT_ERRORS as error:
+            name = f"group {short(identity.group)}"
+            for ref in reversed(self.list_valid(identity)):
+                is_ours = ref.metadata.cluster_id == log.hard_state.cluster_id
+                if is_ours and has_entry(log, ref.last_included):
+                    warn(f"{name}: {error}. Using the snapshot {ref.name} instead")
+                    return ref
+            if not pruned:
+                warn(f"{name}: {error}. The log still has all entries, so it needs no snapshot")
+                return None
+            is_missing = isinstance(error, SnapshotUnavailable) and self.is_located
+            remedy = f". If the snapshots are elsewhere, {_LOCATE}" if is_missing else ""
+            raise type(error)(
+                f"the entries of {name} up to {pruned} exist only in its snapshot: {error}{remedy}"
+            ) from error
+        return recorded
+
+    def require_writable(self, identity: LogIdentity) -> None:
+        """Fail early if the store is unknown or unreachable, or its node could not read new files."""
+
+        async def check(archive: SnapshotArchive) -> None:
+            _require_owner(archive)
+            await archive.store.names(_marker(identity))
+
+        self._run(identity, check)
+
+    def write(
+        self,
+        identity: LogIdentity,
+        last_included: LogId,
+        metadata: SnapshotMetadata,
+        chunks: Iterable[bytes],
+    ) -> SnapshotRef:
+        """Store a new snapshot; see `SnapshotArchive.write`."""
+        return self._store(
+            identity, lambda archive: archive.write(last_included, metadata, _stream(chunks))
+        )
+
+    def write_raw(
+        self, identity: LogIdentity, ref: SnapshotRef, blocks: Iterable[bytes]
+    ) -> SnapshotRef:
+        """Store the bytes of any node's snapshot; see `SnapshotArchive.write_raw`."""
+        return self._store(identity, lambda archive: archive.write_raw(ref, _stream(blocks)))
+
+    def rewrite(
+        self, old: LogIdentity, ref: SnapshotRef, new: LogIdentity, metadata: SnapshotMetadata
+    ) -> SnapshotRef:
+        """Store a snapshot's chunks again, with another group or metadata. The old file stays."""
+
+        async def write(archive: SnapshotArchive) -> SnapshotRef:
+            async with self.open(old) as source, aclosing(source.read(ref)) as chunks:
+                return await archive.write(ref.last_included, metadata, chunks)
+
+        return self._store(new, write)
+
+    def fetch(
+        self, identity: LogIdentity, source: SnapshotFiles, owner: LogIdentity, ref: SnapshotRef
+    ) -> SnapshotRef:
+        """Copy the snapshot ``ref`` of the log ``owner`` from ``source``. Within a log, its name stays."""
+
+        async def write(archive: SnapshotArchive) -> SnapshotRef:
+            async with source.open(owner) as other, aclosing(other.read_raw(ref)) as blocks:
+                if owner.peer != identity.peer:
+                    return await archive.write_raw(ref, blocks)
+                await archive.store.put(ref.name, blocks)
+                return ref
+
+        return self._store(identity, write)
+
+    def mark_shared(self, identity: LogIdentity) -> None:
+        """Record that two stores refer to this log's snapshots, so that `discard` keeps them."""
+        note = b"Several stores refer to these snapshots, so offline tools do not delete them.\n"
+
+        async def put(archive: SnapshotArchive) -> None:
+            _require_owner(archive)
+            await archive.store.put(_marker(identity), _stream([note]))
+
+        self._run(identity, put)
+
+    def discard(
+        self, identity: LogIdentity, warn: Callable[[str], None], keep: SnapshotRef | None = None
+    ) -> None:
+        """Delete a log's snapshots except ``keep``, after the log has stopped referring to them.
+
+        A failure only causes a warning, because the files do no harm.
+        """
+        name = f"the old snapshots of group {short(identity.group)}"
+        try:
+            if self.contains(identity, _marker(identity)):
+                warn(f"{name} were kept in {self.url}, because a copy of the log may need them")
+            else:
+                self._run(identity, lambda archive: archive.retain([keep] if keep else []))
+        except (StorageError, ConfigError) as error:
+            warn(f"{name} were not deleted: {error}")
+
+    def _store(
+        self, identity: LogIdentity, write: Callable[[SnapshotArchive], Awaitable[SnapshotRef]]
+    ) -> SnapshotRef:
+        async def write_and_verify(archive: SnapshotArchive) -> SnapshotRef:
+            _require_owner(archive)
+            ref = await write(archive)
+            await archive.verify(ref)  # The file may be about to become the only copy.
+            return ref
+
+        return self._run(identity, write_and_verify)
+
+    def _run(self, identity: LogIdentity, work: Callable[[SnapshotArchive], Awaitable[T]]) -> T:
+        async def run() -> T:
+            async with self.open(identity) as archive:
+                return await work(archive)
+
+        return run_blocking(run)
+
+
+def search_snapshots(store_url: str, urls: Sequence[str], log: GroupLog[Any]) -> SnapshotFiles:
+    """Return the place of a log's snapshots, for a tool that works on the stores of several nodes.
+
+    Args:
+        store_url: The URL of the log's store.
+        urls: Snapshot stores to search besides the data directory.
+        log: The log.
+    """
+    default = SnapshotFiles(store_url)
+    places = [SnapshotFiles(store_url, url=url) for url in urls]
+    if not places or (default.data_dir is not None and (default.data_dir / "snapshots").is_dir()):
+        places.insert(0, default)
+    if len(places) > 1 and log.snapshot is not None:
+        for place in places:
+            with suppress(SnapshotUnavailable):
+                if place.contains(log.identity, log.snapshot.name):
+                    return place
+        return next((place for place in places if place.list_valid(log.identity)), places[0])
+    return places[0]
+
+
+def find_data_dir(store_url: str) -> Path | None:
+    """Return the data directory that contains a local store, or None.
+
+    That is the store's own directory if it has snapshots, or else the nearest one with a node key.
+    """
+    url = StorageURL.parse(store_url)
+    if url.host or not url.path:
+        return None
+    path = Path(url.path)
+    with suppress(OSError):
+        if (path.parent / "snapshots").is_dir():
+            return path.parent
+        return next((each for each in path.parents if (each / KEY_NAME).exists()), None)
+    return None
+
+
+def has_entry(log: GroupLog[Any], log_id: LogId) -> bool:
+    """Return True if the log holds this entry intact, or begins directly after it."""
+    if log_id == log.last_pruned:
+        return True
+    try:
+        entry = log.get(log_id.index)
+    except CorruptEntry:
+        return False
+    return entry is not None and LogId(entry.term, entry.index, entry.checksum) == log_id
+
+
+def no_snapshot_error(identity: LogIdentity, pruned: int) -> SnapshotUnavailable:
+    """Return the error for a pruned log that has no snapshot at all."""
+    return SnapshotUnavailable(
+        f"the log of group {short(identity.group)} is pruned up to entry {pruned}, but has no snapshot "
+        "of those entries; use another member's store, or another backup"
+    )
+
+
+def run_blocking(function: Callable[[], Awaitable[T]]) -> T:
+    """Run an async function on an event loop of its own, even if this thread is running one."""
+
+    async def main() -> T:
+        return await function()
+
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        pass
+    else:
+        with ThreadPoolExecutor(1) as executor:
+            return executor.submit(asyncio.run, main()).result()
+    return asyncio.run(main())
+
+
+async def _stream(pieces: Iterable[bytes]) -> AsyncGenerator[bytes, None]:
+    for piece in pieces:
+        yield piece
+
+
+def _marker(identity: LogIdentity) -> str:
+    return f"shared-{identity.group[:8].hex()}-{identity.peer[:8].hex()}"
+
+
+def _require_owner(archive: SnapshotArchive) -> None:
+    """Refuse to write as root into another user's directory. Only its owner can read a snapshot."""
+    if isinstance(archive.store, FileSnapshotStore):
+        directory = archive.store.directory
+        existing = next(each for each in (directory, *directory.parents) if each.exists())
+        require_file_owner(StorageURL.from_path("file", existing))
