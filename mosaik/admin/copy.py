@@ -380,7 +380,8 @@ def copy_store(
         new_files = SnapshotFiles(target, data_dir, target_snapshots or snapshots)
         if not new_files.is_located and target_snapshots is None:
             new_files = files
-        usable = [(each, files.find_usable(old.log(each), warn)) for each in old.logs()]
+        recorded = [header.identity for header in headers if header.snapshot is not None]
+        usable = [(each, files.find_usable(old.log(each), warn)) for each in recorded]
         refs = [(identity, ref) for identity, ref in usable if ref is not None]
         for identity, _ in refs:
             new_files.require_writable(identity)

@@ -69,7 +69,7 @@ def verify_store(
     snapshots: str | None = None,
     progress: ProgressTracker = no_progress,
 ) -> StoreFindings:
-    """Check every entry and the snapshot of each of a stopped node's logs. Corruption is reported, not raised.
+    """Check all entries and snapshots of a stopped node's logs. Corruption is reported, not raised.
 
     Args:
         url: A storage URL, or a bare backend name together with ``data_dir``.

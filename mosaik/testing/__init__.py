@@ -16,7 +16,7 @@ from __future__ import annotations
 from mosaik.testing.checks.agreement import ReplicasDiffer, assert_replicas_agree
 from mosaik.testing.checks.durability import AcknowledgedCommandLost, assert_nothing_lost
 from mosaik.testing.checks.snapshots import SnapshotDiffers, assert_snapshot_equivalent
-from mosaik.testing.offline import read_log
+from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.container import Container, containers
 from mosaik.testing.processes.fault_injection import NodeDisk
@@ -49,6 +49,7 @@ __all__ = [
     "ReplicasDiffer",
     "RequestFailed",
     "SnapshotDiffers",
+    "StoredLog",
     "assert_nothing_lost",
     "assert_replicas_agree",
     "assert_snapshot_equivalent",

@@ -3,32 +3,60 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from mosaik.errors import ConfigError
+from mosaik.admin.snapshots import SnapshotFiles
+from mosaik.admin.verify import check_snapshot
+from mosaik.errors import ConfigError, InvalidSnapshot
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.storage import open_storage
 from mosaik.transport.identity import Identity
 
-__all__ = ["read_log"]
+__all__ = ["StoredLog", "read_log"]
 
 #: The number of entries read per call.
 _PAGE_SIZE: Final = 4096
 
 
+class StoredLog(list[Entry[Any]]):
+    """The entries of a log that have not been pruned, in index order.
+
+    Attributes:
+        last_pruned: The entry before the first one. Its index is 0 if nothing is pruned.
+        snapshot: The log's snapshot, whose file was verified, or None.
+    """
+
+    def __init__(
+        self,
+        entries: Iterable[Entry[Any]] = (),
+        last_pruned: LogId | None = None,
+        snapshot: SnapshotRef | None = None,
+    ) -> None:
+        super().__init__(entries)
+        self.last_pruned = last_pruned or LogId()
+        self.snapshot = snapshot
+
+
 def read_log(
-    storage: str, *, data_dir: str | os.PathLike[str], command_type: Any = None
-) -> list[Entry[Any]]:
+    storage: str,
+    *,
+    data_dir: str | os.PathLike[str],
+    command_type: Any = None,
+    snapshots: str | None = None,
+) -> StoredLog:
     """Return all entries in the store of a stopped node, with their checksums verified.
 
-    The call blocks. It does not modify any entry.
+    The call blocks. It does not modify any entry. If the log has a snapshot, that is verified too.
 
     Args:
         storage: The backend name or URL that the node was configured with.
         data_dir: The node's data directory.
         command_type: The state machine's command type. Without it, `Entry.command` is unavailable.
+        snapshots: The URL of the node's snapshot store, if it is not the default.
 
     Returns:
         The entries that have not been pruned, in index order.
@@ -37,6 +65,7 @@ def read_log(
         IdentityError: The node is still running.
         ConfigError: The store does not hold exactly one log.
         CorruptEntry: An entry is corrupt or missing.
+        InvalidSnapshot: The snapshot is corrupt or missing, or does not cover the pruned entries.
     """
     identity = Identity.in_directory(Path(data_dir))
     try:
@@ -50,7 +79,9 @@ def read_log(
             decode = Codec[Any](command_type).decode if command_type is not None else None
             log = store.log(logs[0], decode)
             start, end = log.available()
-            entries: list[Entry[Any]] = []
+            if problem := check_snapshot(log, SnapshotFiles(storage, Path(data_dir), snapshots)):
+                raise InvalidSnapshot(problem, url=store.describe().url)
+            entries = StoredLog((), log.last_pruned, log.snapshot)
             for first in range(start + 1, end + 1, _PAGE_SIZE):
                 entries += log.get_range(first, min(end, first + _PAGE_SIZE - 1))
             return entries

@@ -33,6 +33,7 @@ from mosaik.admin.copy import (
     require_equal,
 )
 from mosaik.admin.restore import restore_log
+from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -54,11 +55,12 @@ IDENTITY = identity(speed="1")
 CLUSTER_ID = b"h" * 32
 ME = Replica(PEER, b"first store id..", 3)
 OTHERS = (Replica(OTHER, b"other store id..", 0), Replica(b"z" * 32, b"third store id..", 1))
+NO_FILES = SnapshotFiles("memory")
 HEADER = BackupHeader(1_790_000_000_000, "0.1.0", "memory", PEER, hot=False)
 
 
 def bootstrapped(store: Store, count: int = 1000) -> GroupLog[Any]:
-    """Create the log of a bootstrapped cluster, with a snapshot and a fully populated hard state."""
+    """Create the log of a bootstrapped cluster, with a fully populated hard state."""
     log = store.log(IDENTITY)
     members = Configuration(tuple(Member(each, Role.VOTER) for each in sorted((ME, *OTHERS))))
     parts = [(EntryKind.CONFIG, configuration_codec.encode(members)), (EntryKind.BOOTSTRAPPED, b"")]
@@ -81,7 +83,6 @@ def bootstrapped(store: Store, count: int = 1000) -> GroupLog[Any]:
         acked_positions=((ME, Cursor(1, 1)), (OTHERS[0], Cursor(5, 9))),
     )
     log.write(WriteBatch(hard_state=hard_state, reset_to=LogId(), entries=run))
-    log.write(WriteBatch(snapshot=SnapshotRef(end, "snapshot", 4, b"d" * 32)))
     return log
 
 
@@ -93,7 +94,7 @@ def stream(
     *logs: tuple[LogHeader, GroupLog[Any]],
     call: Callable[[Callable[[], Any]], Awaitable[Any]] = run_inline,
 ) -> AsyncIterator[bytes]:
-    return stream_backup(HEADER, logs, call)
+    return stream_backup(HEADER, logs, call, NO_FILES.open)
 
 
 @pytest.fixture
@@ -116,6 +117,7 @@ def test_copy_keeps_replica_id_and_is_quarantined_until_activated(
 ) -> None:
     log = bootstrapped(source)
     log.prune_prefix(2)
+    log.write(WriteBatch(snapshot=SnapshotRef(log.last_pruned, "snapshot", 4, b"d" * 32)))
     for attempt in ("there", "reopened"):
         destination = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
         if attempt == "there":
@@ -209,7 +211,7 @@ async def test_backup_holds_and_restores_two_logs(
     await write_backup(path, stream(*headers))
     assert check_backup(path).logs == tuple(header for header, _ in headers)
     for header, _ in headers:
-        restore_log(destination, path, header, PEER)
+        restore_log(destination, path, header, PEER, NO_FILES)
     assert destination.log(IDENTITY).get_range(0, 9999) == first.get_range(0, 9999)
 
 
@@ -256,8 +258,8 @@ async def test_check_backup_refuses_newer_format_and_other_files(
     path = tmp_path / "log.backup"
     await make_backup(source, path)
     good = path.read_bytes()
-    path.write_bytes(good[:4] + b"\0\2" + good[6:])
-    with pytest.raises(StorageFormatTooNew, match="format 2"):
+    path.write_bytes(good[:4] + b"\0\3" + good[6:])
+    with pytest.raises(StorageFormatTooNew, match="format 3"):
         check_backup(path)
     path.write_bytes(b"something else")
     with pytest.raises(StorageUnavailable, match="not a backup"):
@@ -338,7 +340,7 @@ async def test_restored_log_gets_new_store_id_and_no_vote(
     for attempt in ("there", "reopened"):
         store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
         if attempt == "there":
-            activate_logs(store, [restore_log(store, tmp_path / "backup", header, PEER)])
+            activate_logs(store, [restore_log(store, tmp_path / "backup", header, PEER, NO_FILES)])
         restored = store.log(IDENTITY)
         hard_state = restored.hard_state
         assert hard_state.store != ME.store
@@ -354,7 +356,6 @@ async def test_restored_log_gets_new_store_id_and_no_vote(
             acked_positions=((OTHERS[0], Cursor(5, 9)),),
         )
         assert restored.get_range(0, 9999) == log.get_range(0, 9999)
-        assert restored.snapshot == log.snapshot
         store.verify(restored)
         store.close()
 
@@ -363,7 +364,7 @@ async def test_restore_can_assign_the_log_to_another_peer(source: Store, tmp_pat
     bootstrapped(source)
     header = await make_backup(source, tmp_path / "backup")
     with closing(open_storage("memory", peer=OTHER)) as store:
-        made = restore_log(store, tmp_path / "backup", header, OTHER)
+        made = restore_log(store, tmp_path / "backup", header, OTHER, NO_FILES)
         assert store.logs() == [made.identity]
         assert made.identity.peer == OTHER
 
@@ -375,7 +376,9 @@ async def test_log_that_was_never_bootstrapped_is_restored_empty(
     log.write(WriteBatch(reset_to=LogId(), entries=log.get_range(1, 1)))
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, bootstrapped=0)))
     header = await make_backup(source, tmp_path / "backup")
-    activate_logs(destination, [restore_log(destination, tmp_path / "backup", header, PEER)])
+    activate_logs(
+        destination, [restore_log(destination, tmp_path / "backup", header, PEER, NO_FILES)]
+    )
     restored = destination.log(IDENTITY)
     assert restored.last() == (0, 0)
     assert restored.hard_state == HardState(
@@ -383,7 +386,7 @@ async def test_log_that_was_never_bootstrapped_is_restored_empty(
     )
     with closing(open_storage("memory", peer=PEER)) as empty:
         with pytest.raises(ConfigError, match="never bootstrapped"):
-            restore_log(empty, tmp_path / "backup", header, PEER, new_cluster=True)
+            restore_log(empty, tmp_path / "backup", header, PEER, NO_FILES, new_cluster=True)
         assert not empty.logs()
 
 
@@ -392,7 +395,7 @@ async def test_restore_as_new_cluster_makes_the_replica_the_only_voter(
 ) -> None:
     log = bootstrapped(source)
     header = await make_backup(source, tmp_path / "backup")
-    restore_log(destination, tmp_path / "backup", header, PEER, new_cluster=True)
+    restore_log(destination, tmp_path / "backup", header, PEER, NO_FILES, new_cluster=True)
     restored = destination.log(IDENTITY)
     hard_state = restored.hard_state
     assert hard_state.cluster_id not in (b"", CLUSTER_ID)
@@ -413,4 +416,4 @@ async def test_restore_as_new_cluster_refuses_abandoned_cluster(
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, abandon=1000)))
     header = await make_backup(source, tmp_path / "backup")
     with pytest.raises(ConfigError, match="being abandoned"):
-        restore_log(destination, tmp_path / "backup", header, PEER, new_cluster=True)
+        restore_log(destination, tmp_path / "backup", header, PEER, NO_FILES, new_cluster=True)

@@ -59,22 +59,22 @@ def inspect(config_file: str | None, data_dir: Path | None, as_json: bool) -> No
 
 
 @click.command()
-@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("file", type=click.Path())
 @config_option
 @_data_dir_option
 @json_option
-def backup(file: Path, config_file: str | None, data_dir: Path | None, as_json: bool) -> None:
-    """Back up a running node's committed entries to FILE.
+def backup(file: str, config_file: str | None, data_dir: Path | None, as_json: bool) -> None:
+    """Back up a running node's snapshot and committed entries to FILE.
 
     The node keeps serving meanwhile. FILE must not exist. If it is a directory, a file named after
-    the node and the time is created in it.
+    the node and the time is created in it. It can also be a URL, such as s3://bucket/app.backup.
 
     The backup contains every command unencrypted, and only you can read it. Restore it with `mosaik
     log restore`.
     """
     directory = _data_dir(config_file, data_dir)
     with progress_bar("backing up", None, "bytes") as count:
-        target, size = asyncio.run(back_up_node(directory, file.absolute(), count))
+        target, size = asyncio.run(back_up_node(directory, file, count))
     if as_json:
         print_json({"file": str(target), "bytes": size})
     else:

@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator
 from mosaik._version import __version__
 from mosaik.admin.backup import BackupHeader, stream_backup, truncate_header
 from mosaik.admin.copy import LogHeader, read_header
+from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import StorageUnavailable
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.primitives.hard_state import LogId
@@ -74,5 +75,7 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
         hot=True,
     )
     log_head = await opened.call(read)
-    async for piece in stream_backup(head, [(log_head, log)], opened.call):
+    async for piece in stream_backup(
+        head, [(log_head, log)], opened.call, SnapshotFiles("memory").open
+    ):
         yield piece

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import combinations
 from typing import Any, Final
 
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.session_header import SessionOp
+from mosaik.testing.offline import StoredLog
 from mosaik.testing.recorder import AcknowledgedCommand
 
 __all__ = ["AcknowledgedCommandLost", "assert_nothing_lost"]
@@ -25,6 +27,16 @@ def assert_nothing_lost(
     acknowledged: Iterable[AcknowledgedCommand], logs: Mapping[str, Sequence[Entry[Any]]]
 ) -> None:
     """Assert that every log holds each acknowledged command at the index reported to the client.
+
+    A pruned entry cannot be compared with its command, so less is checked for it:
+
+    - The log's snapshot includes that index. `read_log` has verified the snapshot's file.
+    - The snapshot ends with an entry of its log, and every other log that reaches the last pruned entry
+      has the same checksum there. A checksum covers all earlier entries, so a command that one log
+      still holds is confirmed for the logs that have pruned it.
+
+    If every log has pruned a command, nothing here shows that the snapshots contain it. Check the state
+    too, or disable snapshots for the test.
 
     Args:
         acknowledged: The acknowledged commands, usually `Recorder.acknowledged`.
@@ -64,8 +76,11 @@ def _find_missing(
     name: str, commands: Sequence[AcknowledgedCommand], log: Sequence[Entry[Any]]
 ) -> Iterable[str]:
     by_index = {entry.index: entry for entry in log}
+    covered = _last_covered(log)
     missing = [
-        each for each in commands if not _has_command(by_index.get(each.index), each.command)
+        each
+        for each in commands
+        if each.index > covered and not _has_command(by_index.get(each.index), each.command)
     ]
     if missing:
         yield f"{name} lacks {len(missing)} of {len(commands)} acknowledged commands, such as"
@@ -73,6 +88,13 @@ def _find_missing(
         entry = by_index.get(each.index)
         description = "nothing" if entry is None else _describe(entry)
         yield f"  {each.index}: {each.command}; found: {description}"
+
+
+def _last_covered(log: Sequence[Entry[Any]]) -> int:
+    """Return the last index that is both pruned and included in the log's snapshot, or 0."""
+    if not isinstance(log, StoredLog) or log.snapshot is None:
+        return 0
+    return min(log.last_pruned.index, log.snapshot.last_included.index)
 
 
 def _has_command(entry: Entry[Any] | None, command: Any) -> bool:
@@ -87,18 +109,34 @@ def _has_command(entry: Entry[Any] | None, command: Any) -> bool:
 
 
 def _find_divergence(logs: Mapping[str, Sequence[Entry[Any]]], last: int) -> Iterable[str]:
-    """Compare the logs up to index `last`. Later entries may be uncommitted ones of a deposed leader."""
-    (first, one), *others = logs.items()
-    for name, other in others:
-        for left, right in zip(one, other, strict=False):
-            if left.index > last:
-                break
-            if left.sealed != right.sealed:
-                yield (
-                    f"{first} and {name} diverge at entry {left.index}: {_describe(left)} "
-                    f"and {_describe(right)}"
-                )
-                break
+    """Compare the committed part of the logs. Later entries may be those of a deposed leader."""
+    for name, log in logs.items():
+        if isinstance(log, StoredLog) and log.snapshot is not None:
+            _, index, checksum = log.snapshot.last_included
+            if _checksums(log).get(index) != checksum:
+                yield f"the snapshot of {name} does not end with entry {index} of its log"
+    for (first, one), (second, other) in combinations(logs.items(), 2):
+        if difference := _first_difference(one, other, last):
+            yield f"{first} and {second} diverge {difference}"
+
+
+def _first_difference(one: Sequence[Entry[Any]], other: Sequence[Entry[Any]], last: int) -> str:
+    by_index = {entry.index: entry for entry in other}
+    for left in one:
+        right = by_index.get(left.index)
+        if left.index <= last and right is not None and left.sealed != right.sealed:
+            return f"at entry {left.index}: {_describe(left)} and {_describe(right)}"
+    # This is the first index at which both logs know a checksum. It stands for everything before it.
+    pruned = max(_last_covered(one), _last_covered(other))
+    checksums = {_checksums(log).get(pruned) for log in (one, other)} - {None}
+    return f"at or before the pruned entry {pruned}" if len(checksums) > 1 else ""
+
+
+def _checksums(log: Sequence[Entry[Any]]) -> dict[int, int]:
+    checksums = {entry.index: entry.checksum for entry in log}
+    if isinstance(log, StoredLog):
+        checksums[log.last_pruned.index] = log.last_pruned.checksum
+    return checksums
 
 
 def _describe(entry: Entry[Any]) -> str:

@@ -21,11 +21,10 @@ from typing import Any, Final, Self
 from mosaik.errors import ConfigError
 from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.key import GroupKey
-from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import PeerId
 from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference
-from mosaik.testing.offline import read_log
+from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.processes.container import Container
 from mosaik.testing.processes.fault_injection import (
     NodeDisk,
@@ -345,21 +344,22 @@ class Cluster:
         leaders = [node for node in candidates if node.leader_term is not None]
         return max(leaders, key=lambda node: node.leader_term or 0)
 
-    async def read_logs(self, command_type: Any) -> Mapping[str, list[Entry[Any]]]:
+    async def read_logs(self, command_type: Any) -> Mapping[str, StoredLog]:
         """Read the log of every node. All nodes must be stopped.
 
         Args:
             command_type: The state machine's command type, used to decode the commands.
 
         Returns:
-            The entries of each log, by node name.
+            The entries of each log that have not been pruned, by node name.
 
         Raises:
             IdentityError: A node is still running.
             CorruptEntry: An entry is corrupt or missing.
+            InvalidSnapshot: A snapshot is corrupt or missing.
         """
 
-        def read(node: ClusterNode) -> list[Entry[Any]]:
+        def read(node: ClusterNode) -> StoredLog:
             return read_log(node.storage, data_dir=node.data_dir, command_type=command_type)
 
         logs = await asyncio.gather(*(asyncio.to_thread(read, node) for node in self.nodes))

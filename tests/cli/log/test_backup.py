@@ -37,7 +37,12 @@ def make_backup(directory: Path, capsys: Capsys) -> tuple[str, Path]:
     directory.mkdir(exist_ok=True)
     url, file = make_store("sqlite", directory), directory / "the.backup"
     result = run_json(capsys, "log", "backup", url, str(file))
-    assert result == {"file": str(file), "bytes": file.stat().st_size, "entries": 1000}
+    assert result == {
+        "file": str(file),
+        "bytes": file.stat().st_size,
+        "entries": 1000,
+        "snapshots": 0,
+    }
     return url, file
 
 

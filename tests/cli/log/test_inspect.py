@@ -37,6 +37,7 @@ def test_inspect_reports_store_and_log_fields(backend: str, tmp_path: Path, caps
     (shown,) = result["logs"]
     assert shown["last_pruned"]["index"] == 3
     assert shown.pop("last_pruned")
+    assert shown.pop("snapshot") is None
     assert shown == {
         "group": IDENTITY.group.hex(),
         "peer": PEER.hex(),

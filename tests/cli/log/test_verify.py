@@ -34,7 +34,9 @@ def test_verify_accepts_intact_store(backend: str, tmp_path: Path, capsys: Capsy
     url = make_store(backend, tmp_path)
     result = run_json(capsys, "log", "verify", url)
     assert result["ok"] is True
-    assert result["logs"] == [{"group": IDENTITY.group.hex(), "entries": 1000, "findings": []}]
+    assert result["logs"] == [
+        {"group": IDENTITY.group.hex(), "entries": 1000, "findings": [], "snapshot": 0}
+    ]
     assert main(["log", "verify", url]) == 0
     assert "1,000 entries, all intact" in capsys.readouterr().out
 
