@@ -21,7 +21,6 @@ from mosaik.groups import Group
 from mosaik.groups.config import Observer
 from mosaik.machines import Map
 from mosaik.network import Network
-from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.storage.registry import examine_storage
 from mosaik.storage.url import StorageURL, is_memory_url
 from mosaik.testing.processes.cluster import Cluster
@@ -114,12 +113,12 @@ async def run_demo(options: DemoOptions, directory: Path, progress: DemoProgress
         progress.stage("stopping all nodes")
         await cluster.stop()
         progress.stage("restarting all nodes and comparing their data")
-        findings, log = await verify(cluster, load.ledger)
+        findings, last = await verify(cluster, load.ledger)
     ledger = load.ledger
     report.acknowledged, report.unknown = len(ledger.acknowledged), len(ledger.unknown)
-    report.unknown_applied = _count_applied(ledger.unknown, log)
+    report.unknown_applied = len(findings.unknown_applied)
     report.resent, report.lost = ledger.resent, len(findings.lost)
-    report.entries, report.term = len(log), log[-1].term if log else 0
+    report.entries, report.term = last.index, last.term
     report.findings = findings.messages
     report.seconds = time.monotonic() - started
     return report
@@ -264,11 +263,6 @@ class _Killer:
             term=self._group.log_position.term,
             kills=self._report.kills,
         )
-
-
-def _count_applied(unknown: set[str], log: Sequence[Entry[Any]]) -> int:
-    present = {entry.command.key for entry in log if entry.kind is EntryKind.COMMAND}
-    return len(unknown & present)
 
 
 def per_node_url(backend: str) -> str:

@@ -11,7 +11,8 @@ from typing import Any, Final
 from mosaik.demo.load import CommandLedger
 from mosaik.machines import Map
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.testing.offline import read_log
+from mosaik.primitives.position import Cursor
+from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.node import ClusterNode
 
@@ -36,11 +37,13 @@ class DemoFindings:
     Attributes:
         lost: Keys of acknowledged commands that are missing, changed or duplicated on any node.
         messages: A description of each problem.
+        unknown_applied: Keys of commands with an unknown outcome that were applied. They are no problem.
     """
 
     def __init__(self) -> None:
         self.lost: set[str] = set()
         self.messages: list[str] = []
+        self.unknown_applied: set[str] = set()
 
     def add(self, where: str, what: str, keys: Iterable[str], *, lost: bool = False) -> None:
         """Record a problem that affects these keys, unless there are none."""
@@ -53,7 +56,7 @@ class DemoFindings:
         self.messages.append(f"{where}: {len(affected)} {what}: {listed}")
 
 
-async def verify(cluster: Cluster, ledger: CommandLedger) -> tuple[DemoFindings, list[Entry[Any]]]:
+async def verify(cluster: Cluster, ledger: CommandLedger) -> tuple[DemoFindings, Cursor]:
     """Restart every node, check its state with a linearizable read, then check the stored logs.
 
     Args:
@@ -61,7 +64,7 @@ async def verify(cluster: Cluster, ledger: CommandLedger) -> tuple[DemoFindings,
         ledger: The commands that were sent, and their outcomes.
 
     Returns:
-        The problems, and the longest log.
+        The problems, and the position of the last entry in the longest log.
     """
     findings = DemoFindings()
     check_results(findings, ledger)
@@ -79,10 +82,11 @@ async def verify(cluster: Cluster, ledger: CommandLedger) -> tuple[DemoFindings,
     for node, log in zip(cluster.nodes, logs, strict=True):
         check_log(findings, node.name, log, ledger)
     check_logs_equal(findings, [node.name for node in cluster.nodes], logs)
-    return findings, max(logs, key=len)
+    ends = [Cursor(log[-1].term, log[-1].index) if log else log.last_pruned.cursor for log in logs]
+    return findings, max(ends, key=lambda end: end.index)
 
 
-def _read(node: ClusterNode) -> list[Entry[Any]]:
+def _read(node: ClusterNode) -> StoredLog:
     return read_log(node.storage, data_dir=node.data_dir, command_type=Map(str, str).command_type)
 
 
@@ -103,6 +107,7 @@ def check_state(
     findings.add(f"{where}, strong read", "values that were never sent", state.keys() - known)
     changed = {key for key in ledger.unknown & state.keys() if state[key] != ledger.sent[key]}
     findings.add(f"{where}, strong read", "changed values", changed)
+    findings.unknown_applied |= ledger.unknown & state.keys()
 
 
 def check_log(
@@ -111,12 +116,14 @@ def check_log(
     """Check a stored log.
 
     Each acknowledged command must appear exactly once, at the acknowledged index. A command with an
-    unknown outcome may appear at most once.
+    unknown outcome may appear at most once. Pruned commands are left to `check_state` and
+    `check_results`.
     """
     commands = [entry for entry in log if entry.kind is EntryKind.COMMAND]
     counts = Counter(entry.command.key for entry in commands)
     indices = {entry.command.key: entry.index for entry in commands}
-    missing = {key for key in ledger.acknowledged if counts[key] != 1}
+    pruned = _pruned_index(log)
+    missing = {key for key, at in ledger.acknowledged.items() if counts[key] != int(at > pruned)}
     findings.add(
         f"{where}, log", "acknowledged commands not present exactly once", missing, lost=True
     )
@@ -135,11 +142,17 @@ def check_log(
     )
 
 
+def _pruned_index(log: Sequence[Entry[Any]]) -> int:
+    return log.last_pruned.index if isinstance(log, StoredLog) else 0
+
+
 def check_logs_equal(
     findings: DemoFindings, names: Sequence[str], logs: Sequence[Sequence[Entry[Any]]]
 ) -> None:
-    """Check that all logs are equal, entry by entry."""
-    for index, entries in enumerate(zip_longest(*logs), 1):
+    """Check that all logs are equal, entry by entry, from the first entry that none has pruned."""
+    pruned = max(map(_pruned_index, logs))
+    tails = [log[pruned - _pruned_index(log) :] for log in logs]
+    for index, entries in enumerate(zip_longest(*tails), pruned + 1):
         if len({entry.sealed if entry else b"" for entry in entries}) > 1:
             detail = ", ".join(
                 f"{name}: {entry}" for name, entry in zip(names, entries, strict=True)

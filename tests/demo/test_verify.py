@@ -14,6 +14,8 @@ from mosaik.errors import ConfigError
 from mosaik.machines import Map
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal, unseal
+from mosaik.primitives.hard_state import LogId
+from mosaik.testing import StoredLog
 
 Log = list[Entry[Any]]
 codec: Codec[Any] = Codec(Map(str, str).command_type)
@@ -151,3 +153,18 @@ def test_per_node_url_adds_node_placeholder(backend: str, each: str) -> None:
 def test_per_node_url_refuses_volatile_store() -> None:
     with pytest.raises(ConfigError, match="survives"):
         per_node_url("memory://")
+
+
+def test_log_checks_skip_only_pruned_entries(ledger: CommandLedger) -> None:
+    def pruned(*commands: Any) -> StoredLog:
+        first, *rest = make_log(*commands)
+        return StoredLog(rest, LogId(first.term, first.index, first.checksum))
+
+    findings = DemoFindings()
+    check_log(findings, "n", pruned(*GOOD), ledger)
+    check_logs_equal(findings, ["n", "m"], [make_log(*GOOD), pruned(*GOOD)])
+    assert findings.messages == []
+    check_log(findings, "n", pruned(GOOD[0]), ledger)
+    check_logs_equal(findings, ["n", "m"], [make_log(*GOOD), pruned(GOOD[0])])
+    assert findings.lost == {"b"}
+    assert "the logs differ from entry 2" in findings.messages[-1]

@@ -360,7 +360,10 @@ class Cluster:
         """
 
         def read(node: ClusterNode) -> StoredLog:
-            return read_log(node.storage, data_dir=node.data_dir, command_type=command_type)
+            url = node.settings.get("snapshots", {}).get("url")
+            return read_log(
+                node.storage, data_dir=node.data_dir, command_type=command_type, snapshots=url
+            )
 
         logs = await asyncio.gather(*(asyncio.to_thread(read, node) for node in self.nodes))
         return {node.name: log for node, log in zip(self.nodes, logs, strict=True)}

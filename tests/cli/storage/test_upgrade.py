@@ -45,7 +45,10 @@ def test_upgrade_migrates_older_store_once(
     result = run_json(capsys, "storage", "upgrade", url)
     assert result == {"url": url, "from": NEW, "to": NEW, "upgraded": False}
     assert [log["last"] for log in run_json(capsys, "log", "inspect", url)["logs"]] == before
-    assert main(["log", "verify", url]) == 0
+    # The golden store records a made-up snapshot. Everything else is intact.
+    first, second = run_json(capsys, "log", "verify", url, status=1)["logs"]
+    assert ["snapshot-1" in each["reason"] for each in first["findings"]] == [True]
+    assert not second["findings"]
 
 
 def test_upgrade_prints_old_and_new_format(

@@ -10,7 +10,13 @@ import pytest
 from mosaik.machines import Map
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal, unseal
-from mosaik.testing import AcknowledgedCommand, AcknowledgedCommandLost, assert_nothing_lost
+from mosaik.primitives.hard_state import LogId, SnapshotRef
+from mosaik.testing import (
+    AcknowledgedCommand,
+    AcknowledgedCommandLost,
+    StoredLog,
+    assert_nothing_lost,
+)
 
 CODEC = Codec[Any](Map(str, int).command_type)
 COMMANDS = [Map.Insert(f"key-{number}", number) for number in range(1, 6)]
@@ -111,3 +117,44 @@ def test_logs_may_diverge_after_last_acknowledged_entry() -> None:
 def test_check_rejects_empty_input(nothing: tuple[Any, Any]) -> None:
     with pytest.raises(ValueError, match="nothing to check"):
         assert_nothing_lost(*nothing)
+
+
+def pruned(log: list[Entry[Any]], up_to: int, snapshot: int | None) -> StoredLog:
+    ids = [LogId(), *(LogId(each.term, each.index, each.checksum) for each in log)]
+    ref = SnapshotRef(ids[snapshot], "name", 1, b"") if snapshot is not None else None
+    return StoredLog(log[up_to:], ids[up_to], ref)
+
+
+def test_check_passes_when_snapshots_cover_pruned_commands() -> None:
+    log = log_of(*COMMANDS)
+    logs = {"whole": log, "some": pruned(log, 2, 4), "all": pruned(log, 5, 5)}
+    assert_nothing_lost(ACKNOWLEDGED, logs)
+
+
+@pytest.mark.parametrize(("snapshot", "lacking"), [(None, 3), (2, 1)])
+def test_check_fails_when_no_snapshot_covers_pruned_command(
+    snapshot: int | None, lacking: int
+) -> None:
+    with pytest.raises(AcknowledgedCommandLost, match=f"one lacks {lacking} of 5"):
+        assert_nothing_lost(ACKNOWLEDGED, {"one": pruned(log_of(*COMMANDS), 3, snapshot)})
+
+
+def test_check_fails_when_unpruned_command_differs_although_snapshot_covers_it() -> None:
+    log = log_of(*COMMANDS[:4], Map.Insert("x", 1))
+    with pytest.raises(AcknowledgedCommandLost, match="one lacks 1 of 5"):
+        assert_nothing_lost(ACKNOWLEDGED, {"one": pruned(log, 2, 5)})
+
+
+@pytest.mark.parametrize("other_pruned", [0, 5])
+def test_check_fails_when_pruned_prefixes_differ(other_pruned: int) -> None:
+    wrong = pruned(log_of(Map.Insert("x", 1), *COMMANDS[1:]), 5, 5)
+    right = pruned(log_of(*COMMANDS), other_pruned, 5)
+    with pytest.raises(AcknowledgedCommandLost, match="diverge at or before the pruned entry 5"):
+        assert_nothing_lost(ACKNOWLEDGED, {"one": right, "two": wrong})
+
+
+def test_check_fails_when_snapshot_is_of_another_log() -> None:
+    log = pruned(log_of(*COMMANDS), 2, 4)
+    log.snapshot = pruned(log_of(*COMMANDS[::-1]), 2, 4).snapshot
+    with pytest.raises(AcknowledgedCommandLost, match="snapshot of one does not end with entry 4"):
+        assert_nothing_lost(ACKNOWLEDGED, {"one": log})
