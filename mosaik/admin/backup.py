@@ -719,27 +719,26 @@ def _salvage(
         raise CorruptEntry(
             0, f"cannot tell which entries of this log are valid: {reasons}", url=url
         )
+    for finding in findings:
+        warn(f"group {short(group)}: {finding}")
     snapshot = files.find_usable(log, warn)
     covered = snapshot.last_included.index if snapshot is not None else 0
-    corrupt = [finding for finding in findings if finding.first]
-    first_corrupt = next(
-        (max(each.first, covered + 1) for each in corrupt if each.last > covered), 0
-    )
+    if snapshot is not None and any(0 < finding.first <= covered for finding in findings):
+        inspected = inspect_log(store, group, after=snapshot.last_included)
+        log, header = inspected.log, intact_header(log.identity, inspected.log)
+        findings = list(scan_inspected_log(inspected))
+    first_corrupt = next((finding.first for finding in findings if finding.first), 0)
     end = header.last_id
-    if snapshot is not None and first_corrupt == covered + 1:
-        end = snapshot.last_included
-    elif 0 < first_corrupt <= end.index:
+    if 0 < first_corrupt <= end.index:
         last = log.get(first_corrupt - 1)
         end = (
             LogId(last.term, last.index, last.checksum) if last is not None else header.last_pruned
         )
     # Truncate in any case: the hard state may refer to entries beyond the intact end.
     header = msgspec.structs.replace(truncate_header(header, end), snapshot=snapshot)
-    if snapshot is not None and (corrupt or end.index < covered):
+    if snapshot is not None and (first_corrupt or end.index <= covered):
         header = start_at_snapshot(header, snapshot)
-    for finding in findings:
-        warn(f"group {short(group)}: {finding}")
-    if first_corrupt or header.last_id.index < inspected.repair_end:
+    if first_corrupt or header.last_id.index < max(inspected.mark.index, inspected.repair_end):
         if not header.last_id.index:
             raise CorruptEntry(first_corrupt, "no intact entry precedes the corruption", url=url)
         warn(f"group {short(group)}: the backup ends at entry {header.last_id.index}")

@@ -16,13 +16,12 @@ log must hold the snapshot's last entry, whose checksum proves that they share a
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import cached_property
 from typing import Final, NamedTuple
 
 from mosaik.admin.progress import ProgressCallback, index_reporter
 from mosaik.admin.snapshots import has_entry, search_snapshots
-from mosaik.admin.verify import check_snapshot
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.contract import LogIdentity
@@ -121,7 +120,7 @@ class _LogRepair:
         self._corrupt_before = _count(self._remaining)
         log = inspect_log(engine, self._group).log
         self._files = search_snapshots(url, snapshots, log)
-        self._snapshot_problem = check_snapshot(log, self._files)
+        self._snapshot_problem = self._files.check(log)
         self._taken = 0
 
     @property
@@ -156,15 +155,16 @@ class _LogRepair:
             return
         inspected = inspect_log(self._engine, self._group)
         log = inspected.log
-        if inspected.error or inspected.loss or log.last_id.index < inspected.mark.index:
-            return  # The log cannot be written to.
+        if inspected.error or inspected.loss:
+            return  # The log has lost more than a snapshot can replace.
+        _ = [*scan_inspected_log(inspected)]  # This makes the entries after a corrupt one readable.
         offers = [
             (ref, other)
             for other in logs
             if other._group == self._group
             for ref in other._snapshots
             if ref.metadata.cluster_id == log.hard_state.cluster_id
-            and has_entry(log, ref.last_included)
+            and (ref == log.snapshot or has_entry(log, ref.last_included))
         ]
         if not offers:
             return
@@ -176,8 +176,9 @@ class _LogRepair:
             return
         if owner is not self:
             ref = self._files.fetch(self._identity, owner._files, owner._identity, ref)
-        record_snapshot(self._engine, self._group, ref, index if covers else 0)
-        self._snapshot_problem, self._taken, self._remaining = "", index, self._scan()
+        with suppress(CorruptEntry):  # Later entries are corrupt too, and stay in the result.
+            record_snapshot(self._engine, self._group, ref, prune=covers)
+            self._snapshot_problem, self._taken, self._remaining = "", index, self._scan()
 
     @cached_property
     def _snapshots(self) -> list[SnapshotRef]:

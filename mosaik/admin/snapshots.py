@@ -98,6 +98,19 @@ class SnapshotFiles:
         """Read and check a snapshot. Raises one of `SNAPSHOT_ERRORS`."""
         self._run(identity, lambda archive: archive.verify(ref))
 
+    def check(self, log: GroupLog[Any]) -> str:
+        """Read the snapshot that a log records, and describe what is wrong with it, or return ""."""
+        ref, pruned = log.snapshot, log.last_pruned.index
+        if ref is None or ref.last_included.index < pruned:
+            return str(no_snapshot_error(log.identity, pruned)) if pruned else ""
+        if ref.metadata.cluster_id != log.hard_state.cluster_id:
+            return f"the snapshot {ref.name} belongs to another cluster than the log"
+        try:
+            self.verify(log.identity, ref)
+        except SNAPSHOT_ERRORS as error:
+            return f"the snapshot up to entry {ref.last_included.index} is unusable: {error}"
+        return ""
+
     def contains(self, identity: LogIdentity, name: str) -> bool:
         """Return True if the store has an object of this name."""
         return name in self._run(identity, lambda archive: archive.store.names(name))

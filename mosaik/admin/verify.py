@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from mosaik.admin.progress import ProgressTracker, index_reporter, no_progress
-from mosaik.admin.snapshots import SNAPSHOT_ERRORS, SnapshotFiles, no_snapshot_error
+from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.ids import short
-from mosaik.storage.contract import GroupLog
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.store.maintenance import (
     inspect_log,
@@ -22,7 +21,7 @@ from mosaik.storage.store.store import EngineStore
 from mosaik.storage.store.verify import Finding
 from mosaik.storage.url import StorageURL
 
-__all__ = ["LogFindings", "StoreFindings", "check_snapshot", "verify_store"]
+__all__ = ["LogFindings", "StoreFindings", "verify_store"]
 
 _QUARANTINED: Final = (
     "the log is quarantined: `mosaik log copy` or `restore` did not finish, or the disk was rolled back. "
@@ -109,21 +108,7 @@ def _verify_log(
         findings = tuple(scan_inspected_log(inspected, index_reporter(start, advance)))
     if inspected.log.hard_state.quarantine:
         findings = (Finding(0, 0, _QUARANTINED), *findings)
-    if problem := check_snapshot(inspected.log, files):
+    if problem := files.check(inspected.log):
         findings = (*findings, Finding(0, 0, problem))
     ref = inspected.log.snapshot
     return LogFindings(group.hex(), total, findings, ref.last_included.index if ref else 0)
-
-
-def check_snapshot(log: GroupLog[Any], files: SnapshotFiles) -> str:
-    """Read the snapshot that a log records, and describe what is wrong with it, or return ""."""
-    ref, pruned = log.snapshot, log.last_pruned.index
-    if ref is None or ref.last_included.index < pruned:
-        return str(no_snapshot_error(log.identity, pruned)) if pruned else ""
-    if ref.metadata.cluster_id != log.hard_state.cluster_id:
-        return f"the snapshot {ref.name} belongs to another cluster than the log"
-    try:
-        files.verify(log.identity, ref)
-    except SNAPSHOT_ERRORS as error:
-        return f"the snapshot up to entry {ref.last_included.index} is unusable: {error}"
-    return ""

@@ -31,7 +31,7 @@ def _flag_or_configured(_context: click.Context, _option: click.Parameter, flag:
 def _url_or_configured(
     _context: click.Context, _option: click.Parameter, url: str | None
 ) -> str | None:
-    return url or None
+    return url or load_config(None, {}).snapshots.url
 
 
 def _urls_or_configured(

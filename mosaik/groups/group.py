@@ -6,6 +6,7 @@ import asyncio
 import os
 import warnings
 from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
@@ -379,7 +380,7 @@ class Group(Generic[C, Q, R]):
         return stream_group(self._running)
 
     async def backup(self, path: str | os.PathLike[str]) -> int:
-        """Write the committed log to a new file while the group keeps running.
+        """Write the newest snapshot and the committed log to a new file while the group keeps running.
 
         The backup holds every command that was acknowledged before the call. If a majority of a
         volatile group has lost the log, the backup holds this node's whole log instead. Restore it
@@ -396,8 +397,10 @@ class Group(Generic[C, Q, R]):
                 node could not catch up with the leader in time.
             StorageFull: The disk is full.
             CorruptEntry: An entry of the log is corrupt.
+            SnapshotUnavailable, InvalidSnapshot: The node's snapshot is missing or corrupt.
         """
-        return await write_backup(Path(path), self.stream_backup())
+        async with aclosing(self.stream_backup()) as pieces:
+            return await write_backup(Path(path), pieces)
 
     # -- membership ---------------------------------------------------------------------------------
 

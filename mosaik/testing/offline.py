@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from mosaik.admin.snapshots import SnapshotFiles
-from mosaik.admin.verify import check_snapshot
 from mosaik.errors import ConfigError, InvalidSnapshot
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry
@@ -79,7 +78,7 @@ def read_log(
             decode = Codec[Any](command_type).decode if command_type is not None else None
             log = store.log(logs[0], decode)
             start, end = log.available()
-            if problem := check_snapshot(log, SnapshotFiles(storage, Path(data_dir), snapshots)):
+            if problem := SnapshotFiles(storage, Path(data_dir), snapshots).check(log):
                 raise InvalidSnapshot(problem, url=store.describe().url)
             entries = StoredLog((), log.last_pruned, log.snapshot)
             for first in range(start + 1, end + 1, _PAGE_SIZE):

@@ -82,7 +82,8 @@ class Node:
             return [chunk async for chunk in archive.read(ref)]
 
         with self.log(url) as log:
-            assert (ref := log.snapshot) is not None
+            ref = log.snapshot
+            assert ref is not None
             assert asyncio.run(read(self._archive(log), ref)) == CHUNKS
             assert ref.metadata.cluster_id == log.hard_state.cluster_id
             assert ref.metadata.configs == METADATA.configs

@@ -157,8 +157,8 @@ def test_per_node_url_refuses_volatile_store() -> None:
 
 def test_log_checks_skip_only_pruned_entries(ledger: CommandLedger) -> None:
     def pruned(*commands: Any) -> StoredLog:
-        first, *rest = make_log(*commands)
-        return StoredLog(rest, LogId(first.term, first.index, first.checksum))
+        _, last, *rest = make_log(*commands)
+        return StoredLog(rest, LogId(last.term, last.index, last.checksum))
 
     findings = DemoFindings()
     check_log(findings, "n", pruned(*GOOD), ledger)
@@ -167,4 +167,4 @@ def test_log_checks_skip_only_pruned_entries(ledger: CommandLedger) -> None:
     check_log(findings, "n", pruned(GOOD[0]), ledger)
     check_logs_equal(findings, ["n", "m"], [make_log(*GOOD), pruned(GOOD[0])])
     assert findings.lost == {"b"}
-    assert "the logs differ from entry 2" in findings.messages[-1]
+    assert "the logs differ from entry 3" in findings.messages[-1]

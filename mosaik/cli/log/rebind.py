@@ -50,6 +50,7 @@ def rebind(
     """
     arguments = {
         "network.data_dir": data_dir,
+        "snapshots.url": snapshots,
         "network.allow_group_access": allow_group_access or None,
     }
     config = load_config(config_file, arguments)
@@ -77,7 +78,7 @@ def rebind(
             group=group.group_id, peer=node.peer, key=key.fingerprint, components=group.components
         )
         result = rebind_store(
-            url, directory, identity, machine, snapshots=snapshots, warn=print_warning
+            url, directory, identity, machine, snapshots=config.snapshots.url, warn=print_warning
         )
     _print_result(result, as_json)
 

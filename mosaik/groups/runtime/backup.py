@@ -2,6 +2,9 @@
 
 A backup holds the log up to the commit index at its start. That prefix never changes, so it can be
 read in slices on the store's thread, between the node's writes, and still be consistent.
+
+If the node has a snapshot, the backup holds the newest one and the entries after it. Both are pinned
+while they are read. A pin holds back only a bounded amount of log, so a very slow backup fails.
 """
 
 from __future__ import annotations
@@ -9,14 +12,18 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncGenerator
+from contextlib import aclosing, nullcontext
+
+import msgspec
 
 from mosaik._version import __version__
-from mosaik.admin.backup import BackupHeader, stream_backup, truncate_header
+from mosaik.admin.backup import BackupHeader, start_at_snapshot, stream_backup, truncate_header
 from mosaik.admin.copy import LogHeader, read_header
-from mosaik.admin.snapshots import SnapshotFiles
-from mosaik.errors import StorageUnavailable
+from mosaik.admin.snapshots import SNAPSHOT_ERRORS
+from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.primitives.hard_state import LogId
+from mosaik.groups.runtime.log.open import OpenedLog
+from mosaik.primitives.hard_state import LogId, SnapshotRef
 
 __all__ = ["stream_group"]
 
@@ -42,6 +49,7 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
 
     Raises:
         StorageUnavailable: The store is not open or closes meanwhile, or this node cannot catch up.
+        SnapshotUnavailable, InvalidSnapshot: The log's snapshot is missing or corrupt.
         CorruptEntry: An entry is corrupt, or the log has a suspect tail.
     """
     if running.store is None:
@@ -56,17 +64,6 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
     committed = (
         view.last_index if lost else max(view.applicable_index, running.driver.applier.applied)
     )
-    log, identity = opened.storage, opened.identity
-
-    def read() -> LogHeader:
-        header = read_header(identity, log)
-        if committed >= header.last_id.index:
-            return header
-        entry = log.get(committed)
-        if entry is None:
-            return truncate_header(header, header.last_pruned)
-        return truncate_header(header, LogId(entry.term, entry.index, entry.checksum))
-
     head = BackupHeader(
         made_ms=time.time_ns() // 1_000_000,
         version=__version__,
@@ -74,8 +71,52 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
         peer=bytes(running.node.peer),
         hot=True,
     )
-    log_head = await opened.call(read)
-    async for piece in stream_backup(
-        head, [(log_head, log)], opened.call, SnapshotFiles("memory").open
-    ):
-        yield piece
+    manager = running.driver.snapshots
+    inventory = manager.inventory
+    with nullcontext() if inventory is None else inventory.pin_newest(committed) as snapshot:
+        header = await opened.call(lambda: _read_header(opened, committed, snapshot))
+        logs = [(header, opened.storage)]
+        pieces = stream_backup(
+            head, logs, opened.call, lambda _: nullcontext(manager.require_inventory().archive)
+        )
+        try:
+            async with aclosing(pieces):
+                async for piece in pieces:
+                    yield piece
+        except SNAPSHOT_ERRORS as error:
+            if snapshot is not None:
+                manager.report_invalid(
+                    snapshot, error
+                )  # The node takes another for the next attempt.
+            raise
+        except CorruptEntry as error:
+            if error.index and error.index <= await opened.call(
+                lambda: opened.storage.last_pruned.index
+            ):
+                raise _pruned_meanwhile() from error
+            raise
+
+
+def _read_header(opened: OpenedLog, committed: int, snapshot: SnapshotRef | None) -> LogHeader:
+    """Return the header of the log after ``snapshot`` and up to the index ``committed``."""
+    log = opened.storage
+    header = msgspec.structs.replace(read_header(opened.identity, log), snapshot=None)
+    if snapshot is not None and snapshot.last_included.index < header.last_pruned.index:
+        raise _pruned_meanwhile()
+    if committed < header.last_id.index:
+        entry = log.get(committed)
+        end = LogId(entry.term, entry.index, entry.checksum) if entry else header.last_pruned
+        header = truncate_header(header, end)
+    if snapshot is None:
+        return header
+    # A downloaded snapshot is pending until the core has checked that it is of this cluster.
+    if snapshot.metadata.cluster_id != header.hard_state.cluster_id:
+        raise _pruned_meanwhile()
+    return start_at_snapshot(header, snapshot)
+
+
+def _pruned_meanwhile() -> StorageUnavailable:
+    return StorageUnavailable(
+        "cannot back up: the log was pruned before the backup had read it; try again, with a "
+        "faster target or at a time with fewer writes"
+    )

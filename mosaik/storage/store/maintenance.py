@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from mosaik.errors import CorruptEntry, StorageMismatch, StorageUnavailable
-from mosaik.primitives.entry import Entry
+from mosaik.primitives.entry import Corruption, Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.storage.contract import GroupLog, LogIdentity
 from mosaik.storage.engine import Change, Engine, Fenced
@@ -31,10 +31,11 @@ from mosaik.storage.store.format.metadata import (
     log_record,
     store_record,
 )
+from mosaik.storage.store.format.segments import find
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.ownership import reset_log_record
 from mosaik.storage.store.rollback import successor_store
-from mosaik.storage.store.state import LogSlot
+from mosaik.storage.store.state import LogSlot, starts_from
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.store.verify import Finding, scan_entries, suspect_finding
 
@@ -81,8 +82,10 @@ def survey_logs(store: EngineStore) -> list[tuple[bytes, LogIdentity | CorruptEn
     return logs
 
 
-def inspect_log(store: EngineStore, group: bytes) -> InspectedLog:
+def inspect_log(store: EngineStore, group: bytes, after: LogId | None = None) -> InspectedLog:
     """Return a log as it is stored, corrupt or not. Writes nothing.
+
+    With ``after``, the log appears to be pruned up to that entry, which hides any corruption before it.
 
     Raises:
         CorruptEntry: There is no such log, or its record is corrupt.
@@ -92,6 +95,8 @@ def inspect_log(store: EngineStore, group: bytes) -> InspectedLog:
     with store.exclusive(group) as engine, store.translate_errors():
         record, end_error, stored_end = catalog.get(group), None, 0
         try:
+            if after is not None:
+                record = _pruned_record(store, record, after)
             if record.faulty_index:
                 stored_end = last_stored_index(record, engine.last_segment(group))
                 starts = rebuild_term_starts(record, catalog.segments(group), stored_end)
@@ -111,6 +116,15 @@ def inspect_log(store: EngineStore, group: bytes) -> InspectedLog:
         )
     log: EngineLog[Any] = EngineLog(store, LogSlot(record.identity, state, read_only=True), None)
     return InspectedLog(log, mark.last_id, end_error, loss, repair_end)
+
+
+def _pruned_record(store: EngineStore, record: LogRecord, last: LogId) -> LogRecord:
+    """Return a log's record after pruning up to ``last``, without reading the pruned entries."""
+    state = store.catalog.state(record, unchecked=True)
+    end = state.suspect.end if state.suspect is not None else state.last_id.index
+    has_more = last.index < max(end, store.catalog.mark(record.identity.group).last_id.index)
+    starts = starts_from(record.term_starts, last.index + 1) if has_more else ()
+    return replace(record, last_pruned=last, term_starts=starts)
 
 
 def scan_inspected_log(
@@ -186,25 +200,32 @@ def _cleared_record(store: EngineStore, engine: Engine, group: bytes) -> LogReco
     return state.record(record.store, record.identity)
 
 
-def record_snapshot(store: EngineStore, group: bytes, snapshot: SnapshotRef, prune_to: int) -> None:
-    """Replace a closed log's snapshot with one that is already stored, and prune up to ``prune_to``.
+def record_snapshot(
+    store: EngineStore, group: bytes, snapshot: SnapshotRef, *, prune: bool
+) -> None:
+    """Replace a closed log's snapshot with a stored one, and optionally prune up to it.
+
+    The pruned entries may be corrupt. The caller must know that the snapshot belongs to this log.
 
     Raises:
         StorageLocked: The log is open.
-        CorruptEntry: The end of the log, or the entry at ``prune_to``, is corrupt.
+        CorruptEntry: The end of the log would still be corrupt. Nothing was changed.
     """
     with store.exclusive(group) as engine:
-        record = store.catalog.get(group)
-        plan = plan_batch(
-            WriteBatch[Any](snapshot=snapshot, prune_to=prune_to),
-            store.catalog.state(record),
-            store.catalog.segments(group),
-            store=record.store,
-            identity=record.identity,
-            url=store.url,
-        )
-        store.transact(engine, [plan.change])
-        store.acknowledge(group, plan.new_state.mark)
+        with store.translate_errors():
+            record, last = (
+                replace(store.catalog.get(group), snapshot=snapshot),
+                snapshot.last_included,
+            )
+            delete_below = None
+            if prune:
+                record = _pruned_record(store, record, last)
+                with suppress(Corruption):  # The next prune deletes the segments instead.
+                    delete_below = find(store.catalog.segments(group), last.index + 1).first
+            state = replace(store.catalog.state(record), revision=record.revision + 1)
+        meta = log_record.encode(state.record(record.store, record.identity))
+        store.transact(engine, [Change(log=group, delete_below=delete_below, meta=meta)])
+        store.acknowledge(group, state.mark)
         store.flush_watermark()
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
@@ -17,7 +16,7 @@ from mosaik.admin.rebind import rebind, rebind_store
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.cli import main
 from mosaik.errors import ConfigError, CorruptEntry, InvalidSnapshot, SnapshotUnavailable
-from mosaik.machines import Counter, StateMachine
+from mosaik.machines import Counter
 from mosaik.primitives.entry import join_sealed
 from mosaik.storage import LogIdentity
 from mosaik.storage.offline import open_offline
@@ -346,7 +345,8 @@ def test_rebind_moves_snapshot_and_survives_interruption(
 
 def test_rebind_changes_nothing_if_snapshot_cannot_follow(node: Node) -> None:
     class WithoutSnapshots(Counter):
-        snapshot = StateMachine[Any, Any, Any].snapshot
+        def reset(self) -> None:
+            super().reset()
 
     with pytest.raises(ConfigError, match="WithoutSnapshots cannot restore its snapshot"):
         rebind_store("sqlite", node.directory, rebound(node), WithoutSnapshots())

@@ -22,7 +22,7 @@ from typing import Final
 
 from mosaik.errors import CorruptEntry
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.storage.snapshots import SnapshotArchive
 
 __all__ = ["MIN_HELD_BYTES", "Inventory", "index_of"]
@@ -31,6 +31,8 @@ __all__ = ["MIN_HELD_BYTES", "Inventory", "index_of"]
 #: `_HELD_INTERVALS` intervals between snapshots take more.
 MIN_HELD_BYTES: Final = 64 * 1024 * 1024
 _HELD_INTERVALS: Final = 4
+#: The empty state before the first entry. It has no file.
+_START: Final = SnapshotRef(LogId(), "", 0, b"")
 
 
 def index_of(snapshot: SnapshotRef | None) -> int:
@@ -137,6 +139,17 @@ class Inventory:
             self._pinned.remove(snapshot)
             self.has_garbage = self.has_garbage or snapshot != self.recorded
             self._on_changed()
+
+    @contextmanager
+    def pin_newest(self, applied: int) -> Generator[SnapshotRef | None]:
+        """Pin and yield the newest snapshot up to the index ``applied``, or else pin the whole log.
+
+        A pending snapshot counts, because the core may already have been asked to prune up to it.
+        """
+        local = [each for each in (*self._pending, *self.valid) if index_of(each) <= applied]
+        newest = max(local, key=index_of, default=None)
+        with self.pin(newest or _START):
+            yield newest
 
     @asynccontextmanager
     async def writing(self) -> AsyncGenerator[None, None]:
