@@ -111,6 +111,7 @@ async def test_backup_arrives_unchanged(directory: Path, tmp_path: Path) -> None
     done: list[int] = []
     async with served(directory, Group(*chunks)):
         target, size = await back_up_node(directory, tmp_path / "file", done.append)
+    assert isinstance(target, Path)
     assert target.read_bytes() == b"".join(chunks)
     assert size == sum(done) == sum(map(len, chunks))
     assert stat.S_IMODE(target.stat().st_mode) == 0o600

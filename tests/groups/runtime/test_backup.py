@@ -8,13 +8,16 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from mosaik.admin.backup import read_backup
-from mosaik.errors import StorageFull, StoragePoisoned, StorageUnavailable
+from mosaik.admin.backup import check_backup, read_backup
+from mosaik.consensus import Compact
+from mosaik.errors import InvalidSnapshot, StorageFull, StoragePoisoned, StorageUnavailable
 from mosaik.groups.runtime import backup as online_backup
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.snapshots import inventory
 from mosaik.machines import Counter
 from tests.groups.fakes import FakeStore, World
 from tests.groups.runtime.log.test_storage_faults import Fault, formed
+from tests.groups.runtime.snapshots import harness
 from tests.groups.test_group import close_all, join
 from tests.waiting import until
 
@@ -94,3 +97,73 @@ async def test_backup_fails_on_leader_without_commit_in_its_term(
     full.left = 0
     await group.backup(tmp_path / "backup")
     await group.close()
+
+
+async def advance(group: harness.AnyGroup, snapshots: int) -> None:
+    for _ in range(snapshots):
+        await group.execute_many([harness.ONE] * 10)
+        await group.snapshot()
+
+
+@pytest.mark.parametrize("earlier", [0, 1], ids=["no snapshot", "snapshot"])
+async def test_backup_stays_whole_while_group_snapshots(tmp_path: Path, earlier: int) -> None:
+    async with harness.running(tmp_path / "node", keep=1) as group:
+        await advance(group, earlier)
+        last = await group.execute(harness.ONE)
+        stream = group.stream_backup()
+        first = await anext(stream)
+        await advance(group, 3)
+        (tmp_path / "backup").write_bytes(b"".join([first, *[piece async for piece in stream]]))
+        (header,) = check_backup(tmp_path / "backup").logs
+        assert (header.last_id.index, header.snapshot is not None) == (last, bool(earlier))
+        await advance(group, 1)
+        assert await harness.pruned_index(group) > last, "the backup has released the log"
+        assert len(harness.files(tmp_path / "node")) == 1
+
+
+async def test_backup_starts_at_snapshot_that_is_being_recorded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The prune that comes with that snapshot was decided before the backup could hold it back."""
+    async with harness.running(tmp_path / "node", keep=1) as group:
+        await advance(group, 1)
+        last = await group.execute(harness.ONE)
+        held: asyncio.Queue[Compact] = asyncio.Queue()
+        with monkeypatch.context() as patch:
+            patch.setattr(group._driver, "submit", held.put_nowait)
+            taking = asyncio.create_task(group.snapshot())
+            compact = await held.get()
+        stream = group.stream_backup()
+        first = await anext(stream)
+        group._driver.submit(compact)
+        await taking
+        (tmp_path / "backup").write_bytes(b"".join([first, *[piece async for piece in stream]]))
+        assert check_backup(tmp_path / "backup").logs[0].last_id.index == last
+
+
+async def test_backup_fails_when_it_holds_back_too_much_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(inventory, "MIN_HELD_BYTES", 0)
+    monkeypatch.setattr(inventory, "_HELD_INTERVALS", 0)
+    async with harness.running(tmp_path / "node", keep=1) as group:
+        await group.execute(harness.ONE)
+        stream = group.stream_backup()
+        await anext(stream)
+        await advance(group, 3)
+        with pytest.raises(StorageUnavailable, match="pruned before the backup had read it"):
+            _ = [piece async for piece in stream]
+
+
+async def test_backup_fails_on_corrupt_snapshot_and_succeeds_after_replacement(
+    tmp_path: Path,
+) -> None:
+    async with harness.running(tmp_path / "node", keep=1) as group:
+        await advance(group, 1)
+        harness.corrupt(*harness.files(tmp_path / "node"))
+        with pytest.raises(InvalidSnapshot):
+            await group.backup(tmp_path / "backup")
+        assert not [*tmp_path.glob("backup*")]
+        await group.snapshot()
+        await group.backup(tmp_path / "backup")
+        assert check_backup(tmp_path / "backup").logs[0].snapshot is not None

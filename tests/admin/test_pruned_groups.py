@@ -1,0 +1,134 @@
+"""After each offline tool, a pruned node starts, and a new member installs its snapshot."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik import Consistency, Network, SnapshotPolicy
+from mosaik.admin.force_new.apply import apply_plan
+from mosaik.admin.force_new.plan import make_plan
+from mosaik.admin.rebind import rebind_store
+from mosaik.cli import main
+from mosaik.groups.config import GroupConfig
+from mosaik.machines import Counter
+from mosaik.storage import LogIdentity
+from mosaik.testing import read_log
+from mosaik.transport.identity import Identity
+from tests.groups.fakes import KEY, fast
+from tests.groups.runtime.snapshots.harness import ONE, VALUE, AnyGroup
+
+CONFIG = fast(bootstrap_delay=0.01)
+#: With one snapshot and no later entry, the log is empty.
+shapes = pytest.mark.parametrize(
+    ("keep", "tail"), [(1, 0), pytest.param(2, 5, marks=pytest.mark.slow)], ids=["empty", "tail"]
+)
+
+
+def join(network: Network, keep: int = 2, config: Any = CONFIG) -> AnyGroup:
+    builder = network.groups().with_key(KEY).with_consensus_config(config)
+    stage = builder.with_snapshots(SnapshotPolicy(keep=keep)).with_state_machine(Counter())
+    return stage.with_log_storage("sqlite").join()
+
+
+async def fill(group: AnyGroup, tail: int) -> int:
+    """Prune the log, add ``tail`` entries, and return the count."""
+    for _ in range(2):
+        await group.execute_many([ONE] * 10)
+        await group.snapshot()
+    for _ in range(tail):
+        await group.execute(ONE)
+    return 20 + tail
+
+
+async def require_serves(directory: Path, count: int, config: Any = CONFIG) -> None:
+    """Start the node, and have a new member catch up from its snapshot."""
+    joiner = directory.with_name("joiner")
+    async with asyncio.timeout(60):
+        async with Network("test", data_dir=directory) as first, join(first, 2, config) as group:
+            await group.when().online()
+            assert (await group.execute(ONE)).result == count + 1
+            async with (
+                Network("test", data_dir=joiner, bootstrap=first.addresses) as second,
+                join(second, 2, config) as member,
+            ):
+                await member.when().voter()
+                assert await member.query(VALUE, Consistency.STRONG) == count + 1
+    served, installed = (read_log("sqlite", data_dir=each).snapshot for each in (directory, joiner))
+    assert served is not None
+    assert installed is not None
+    assert installed.digest == served.digest
+
+
+@shapes
+@pytest.mark.parametrize("online", [True, False], ids=["online", "offline"])
+async def test_new_cluster_from_backup_serves_snapshot(
+    tmp_path: Path, keep: int, tail: int, online: bool
+) -> None:
+    old, new, file = tmp_path / "old", tmp_path / "new", tmp_path / "app.backup"
+    async with Network("test", data_dir=old) as network, join(network, keep) as group:
+        await group.when().online()
+        count = await fill(group, tail)
+        if online:
+            await group.backup(file)
+    if not online:
+        assert main(["log", "backup", "sqlite", str(file), "--data-dir", str(old)]) == 0
+    shutil.rmtree(old)
+    options = ["--data-dir", str(new), "--new-cluster", "--yes"]
+    assert main(["log", "restore", str(file), "sqlite", *options]) == 0
+    await require_serves(new, count)
+
+
+@pytest.mark.slow
+async def test_restored_replica_catches_up_with_its_group(tmp_path: Path) -> None:
+    new, file = tmp_path / "new", tmp_path / "app.backup"
+    async with Network("test", data_dir=tmp_path / "old") as first, join(first) as group:
+        await group.when().online()
+        count = await fill(group, 5)
+        await group.backup(file)
+        assert main(["log", "restore", str(file), "sqlite", "--data-dir", str(new)]) == 0
+        count += await fill(group, 5)
+        async with (
+            asyncio.timeout(60),
+            Network("test", data_dir=new, bootstrap=first.addresses) as second,
+            join(second) as member,
+        ):
+            await member.when().voter()
+            assert await member.query(VALUE, Consistency.STRONG) == count
+
+
+@shapes
+async def test_recovered_cluster_serves_snapshot(tmp_path: Path, keep: int, tail: int) -> None:
+    survivor = tmp_path / "survivor"
+    async with Network("test", data_dir=tmp_path / "lost") as first, join(first) as leader:
+        await leader.when().online()
+        async with (
+            Network("test", data_dir=survivor, bootstrap=first.addresses) as second,
+            join(second, keep) as group,
+        ):
+            await group.when().voter()
+            count = await fill(group, tail)
+    url = f"sqlite://{survivor}/sqlite.db"
+    assert apply_plan(make_plan([url]), url)
+    await require_serves(survivor, count)
+
+
+@shapes
+async def test_rebound_group_serves_snapshot(tmp_path: Path, keep: int, tail: int) -> None:
+    directory, changed = tmp_path / "node", fast(bootstrap_delay=0.01, heartbeat_interval=0.04)
+    async with Network("test", data_dir=directory) as network, join(network, keep) as group:
+        await group.when().online()
+        count = await fill(group, tail)
+    config = GroupConfig(KEY, changed, Counter().signature())
+    with closing(Identity.in_directory(directory)) as node:
+        identity = LogIdentity(
+            group=config.group_id, peer=node.peer, key=KEY.fingerprint, components=config.components
+        )
+        result = rebind_store("sqlite", directory, identity, Counter())
+    assert result.old.group != result.new.group
+    await require_serves(directory, count, changed)
