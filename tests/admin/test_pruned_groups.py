@@ -25,9 +25,7 @@ from tests.groups.runtime.snapshots.harness import ONE, VALUE, AnyGroup
 
 CONFIG = fast(bootstrap_delay=0.01)
 #: With one snapshot and no later entry, the log is empty.
-shapes = pytest.mark.parametrize(
-    ("keep", "tail"), [(1, 0), pytest.param(2, 5, marks=pytest.mark.slow)], ids=["empty", "tail"]
-)
+shapes = pytest.mark.parametrize(("keep", "tail"), [(1, 0), (2, 5)], ids=["empty", "tail"])
 
 
 def join(network: Network, keep: int = 2, config: Any = CONFIG) -> AnyGroup:
@@ -49,7 +47,7 @@ async def fill(group: AnyGroup, tail: int) -> int:
 async def require_serves(directory: Path, count: int, config: Any = CONFIG) -> None:
     """Start the node, and have a new member catch up from its snapshot."""
     joiner = directory.with_name("joiner")
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(30):
         async with Network("test", data_dir=directory) as first, join(first, 2, config) as group:
             await group.when().online()
             assert (await group.execute(ONE)).result == count + 1
@@ -65,8 +63,15 @@ async def require_serves(directory: Path, count: int, config: Any = CONFIG) -> N
     assert installed.digest == served.digest
 
 
-@shapes
-@pytest.mark.parametrize("online", [True, False], ids=["online", "offline"])
+@pytest.mark.parametrize(
+    ("keep", "tail", "online"),
+    [
+        (2, 5, True),
+        pytest.param(1, 0, True, marks=pytest.mark.slow),
+        pytest.param(2, 5, False, marks=pytest.mark.slow),
+        pytest.param(1, 0, False, marks=pytest.mark.slow),
+    ],
+)
 async def test_new_cluster_from_backup_serves_snapshot(
     tmp_path: Path, keep: int, tail: int, online: bool
 ) -> None:
@@ -94,7 +99,7 @@ async def test_restored_replica_catches_up_with_its_group(tmp_path: Path) -> Non
         assert main(["log", "restore", str(file), "sqlite", "--data-dir", str(new)]) == 0
         count += await fill(group, 5)
         async with (
-            asyncio.timeout(60),
+            asyncio.timeout(30),
             Network("test", data_dir=new, bootstrap=first.addresses) as second,
             join(second) as member,
         ):
@@ -102,6 +107,7 @@ async def test_restored_replica_catches_up_with_its_group(tmp_path: Path) -> Non
             assert await member.query(VALUE, Consistency.STRONG) == count
 
 
+@pytest.mark.slow
 @shapes
 async def test_recovered_cluster_serves_snapshot(tmp_path: Path, keep: int, tail: int) -> None:
     survivor = tmp_path / "survivor"
@@ -118,6 +124,7 @@ async def test_recovered_cluster_serves_snapshot(tmp_path: Path, keep: int, tail
     await require_serves(survivor, count)
 
 
+@pytest.mark.slow
 @shapes
 async def test_rebound_group_serves_snapshot(tmp_path: Path, keep: int, tail: int) -> None:
     directory, changed = tmp_path / "node", fast(bootstrap_delay=0.01, heartbeat_interval=0.04)

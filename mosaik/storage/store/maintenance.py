@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from mosaik.errors import CorruptEntry, StorageMismatch, StorageUnavailable
-from mosaik.primitives.entry import Corruption, Entry
+from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.storage.contract import GroupLog, LogIdentity
 from mosaik.storage.engine import Change, Engine, Fenced
@@ -31,11 +31,11 @@ from mosaik.storage.store.format.metadata import (
     log_record,
     store_record,
 )
-from mosaik.storage.store.format.segments import find
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.ownership import reset_log_record
+from mosaik.storage.store.repair import pruned_record, uncovered_segments
 from mosaik.storage.store.rollback import successor_store
-from mosaik.storage.store.state import LogSlot, starts_from
+from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.store.verify import Finding, scan_entries, suspect_finding
 
@@ -96,7 +96,7 @@ def inspect_log(store: EngineStore, group: bytes, after: LogId | None = None) ->
         record, end_error, stored_end = catalog.get(group), None, 0
         try:
             if after is not None:
-                record = _pruned_record(store, record, after)
+                record = _pruned_record(store, engine, record, after)
             if record.faulty_index:
                 stored_end = last_stored_index(record, engine.last_segment(group))
                 starts = rebuild_term_starts(record, catalog.segments(group), stored_end)
@@ -118,13 +118,12 @@ def inspect_log(store: EngineStore, group: bytes, after: LogId | None = None) ->
     return InspectedLog(log, mark.last_id, end_error, loss, repair_end)
 
 
-def _pruned_record(store: EngineStore, record: LogRecord, last: LogId) -> LogRecord:
+def _pruned_record(store: EngineStore, engine: Engine, record: LogRecord, last: LogId) -> LogRecord:
     """Return a log's record after pruning up to ``last``, without reading the pruned entries."""
-    state = store.catalog.state(record, unchecked=True)
-    end = state.suspect.end if state.suspect is not None else state.last_id.index
-    has_more = last.index < max(end, store.catalog.mark(record.identity.group).last_id.index)
-    starts = starts_from(record.term_starts, last.index + 1) if has_more else ()
-    return replace(record, last_pruned=last, term_starts=starts)
+    group = record.identity.group
+    stored_end = last_stored_index(record, engine.last_segment(group))
+    pruned = pruned_record(record, last, max(stored_end, store.catalog.mark(group).last_id.index))
+    return replace(pruned, revision=record.revision)  # A higher one would hide a stale record.
 
 
 def scan_inspected_log(
@@ -217,14 +216,15 @@ def record_snapshot(
                 replace(store.catalog.get(group), snapshot=snapshot),
                 snapshot.last_included,
             )
-            delete_below = None
+            change = Change(log=group)
             if prune:
-                record = _pruned_record(store, record, last)
-                with suppress(Corruption):  # The next prune deletes the segments instead.
-                    delete_below = find(store.catalog.segments(group), last.index + 1).first
+                record = _pruned_record(store, engine, record, last)
+                rest = uncovered_segments(store.catalog.segments(group), last)
+                kept = [(each.first, each.blob) for each in rest]
+                change = Change(log=group, delete_below=last.index + 1, segments=kept)
             state = replace(store.catalog.state(record), revision=record.revision + 1)
         meta = log_record.encode(state.record(record.store, record.identity))
-        store.transact(engine, [Change(log=group, delete_below=delete_below, meta=meta)])
+        store.transact(engine, [replace(change, meta=meta)])
         store.acknowledge(group, state.mark)
         store.flush_watermark()
 
