@@ -178,5 +178,5 @@ def draw_scenario(rng: random.Random) -> Scenario:
         window=rng.choice((1, 4, 64)),
         max_voters=rng.choice((3, 5, 5)),
         reset_on_state_loss=rng.random() < 0.5,
-        snapshot_every=rng.choice((0, 0, 1, 3, 10, 10, 30, 30)),
+        snapshot_every=rng.choice((0, 0, 0, 1, 5, 30, 60, 100)),
     )
