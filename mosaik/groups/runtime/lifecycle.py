@@ -372,8 +372,8 @@ class RunningGroup:
         await self.driver.snapshots.wait_idle()
         if self._archive is not None:
             try:
-                await self._archive.retain([])
-            except StorageError as error:
+                await self._archive.retain([], self.driver.snapshots.clusters)
+            except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
                 log.warning("%s: the snapshots could not be deleted: %s", self.config, error)
 
     @property
@@ -444,6 +444,8 @@ class RunningGroup:
         if self._announced:
             self.node.remove_group(self.config.group_id)
         await self.mesh.stop("the group was closed", self.terminated)
+        if self.storage.ends_with_group and not self._log_deleted:
+            await self._delete_snapshots()  # The log is gone, and no later run would delete them.
         if self._archive is not None and self.policy.store is None:
             with contextlib.suppress(StorageError):
                 await self._archive.store.close()

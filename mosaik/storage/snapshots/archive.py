@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import builtins
+import logging
 import os
-from collections.abc import AsyncGenerator, AsyncIterable, Iterable
+from collections.abc import AsyncGenerator, AsyncIterable, Container, Iterable
 from contextlib import aclosing, suppress
 
 import msgspec
@@ -16,6 +17,8 @@ from mosaik.storage.snapshots.contract import SnapshotStore
 from mosaik.storage.snapshots.format import Decoder, Encoder, Header
 
 __all__ = ["SnapshotArchive"]
+
+log = logging.getLogger("mosaik.storage")
 
 
 class SnapshotArchive:
@@ -37,6 +40,8 @@ class SnapshotArchive:
         self.store = store
         self._group = bytes(group)
         self._prefix = f"{group[:8].hex()}-{peer[:8].hex()}-"
+        #: The files of other clusters that `retain` has found.
+        self._foreign: set[str] = set()
 
     async def write(
         self, last_included: LogId, metadata: SnapshotMetadata, chunks: AsyncIterable[bytes]
@@ -118,13 +123,48 @@ class SnapshotArchive:
                 refs.append(await self._scan(name, None))
         return sorted(refs, key=lambda ref: ref.last_included.index)
 
-    async def retain(self, refs: Iterable[SnapshotRef]) -> None:
-        """Delete this log's other snapshots and its partial files. Never call it during a write."""
+    async def retain(
+        self, refs: Iterable[SnapshotRef], clusters: Container[bytes] | None = None
+    ) -> None:
+        """Delete this log's other snapshots and its partial files. Never call it during a write.
+
+        Args:
+            refs: The snapshots to keep.
+            clusters: If given, snapshots of any other cluster are kept too, with a warning. Another
+                log of this node may need them.
+        """
         kept = {ref.name for ref in refs}
         await self.store.delete_partial(self._prefix)
         for name in sorted(await self.store.names(self._prefix)):
-            if name not in kept:
+            if name not in kept and (clusters is None or await self._may_delete(name, clusters)):
                 await self.store.delete(name)
+
+    async def _may_delete(self, name: str, clusters: Container[bytes]) -> bool:
+        try:
+            header = await self._read_header(name)
+        except InvalidSnapshot:
+            return True
+        except SnapshotUnavailable as error:
+            log.warning("an unused snapshot was not deleted: %s", error)
+            return False
+        if header is None or header.metadata.cluster_id in clusters:
+            return True
+        if name not in self._foreign:
+            self._foreign.add(name)
+            message = "%s: the snapshot %s belongs to another cluster; delete it if no log needs it"
+            log.warning(message, self.store.url, name)
+        return False
+
+    async def _read_header(self, name: str) -> Header | None:
+        """Return a file's header, or None if the file ends before it."""
+        decoder = self._decoder(name, None)
+        async with aclosing(self.store.get(name)) as blocks:
+            async for block in blocks:
+                decoder.feed(block)
+                if decoder.has_record():
+                    decoder.record()
+                    break
+        return decoder.header
 
     def _name(self, last_included: LogId, unique: bytes) -> str:
         return f"{self._prefix}{last_included.index:020}-{unique[:8].hex()}.snap"

@@ -174,6 +174,11 @@ class Decoder:
         self._header: Header | None = None
         self._has_ended = False
 
+    @property
+    def header(self) -> Header | None:
+        """The file's header, once its record has been decoded."""
+        return self._header
+
     def feed(self, data: bytes) -> None:
         """Queue the next bytes of the file."""
         self._input += data

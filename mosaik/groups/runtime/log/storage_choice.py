@@ -94,6 +94,11 @@ class StorageChoice:
             require_durable_identity(node, instance_url(storage))
         return StorageChoice(storage, allow_volatile=self.allow_volatile)
 
+    @property
+    def ends_with_group(self) -> bool:
+        """True for an unnamed store in memory, which nothing else can open."""
+        return isinstance(self.storage, str) and self.storage in ("memory", MEMORY)
+
     def same_as(self, other: StorageChoice) -> bool:
         """Return True if both choices are the same object or the same text."""
         mine, theirs = self.storage, other.storage

@@ -6,6 +6,8 @@ A snapshot is first durable in the snapshot store, then *pending* while the core
 log, and then *recorded*. Only the log's durable record says which snapshot a restart needs. So a file
 is deleted only when it is neither recorded nor pending, and nothing is deleted while a file is being
 written. After a crash or a failed write, the record is read again and the rest are leftovers.
+A file of a cluster that this log is not known to have belonged to is never deleted. The log may be new
+by mistake, or restored from a backup, while another store still needs that file.
 
 The log is pruned up to the oldest of the newest ``keep`` snapshots. Every kept snapshot can therefore
 be restored and continued from the log. A member that is catching up holds pruning back, so that it
@@ -48,6 +50,7 @@ class Inventory:
         policy: The node's policy.
         checksum_at: Returns the checksum of the log's entry at an index, or 0 if it has none.
         on_changed: Called when more may be pruned or deleted.
+        clusters: The clusters whose files may be deleted. The inventory adds those of this log.
 
     Attributes:
         recorded: The snapshot that the log durably records.
@@ -63,6 +66,7 @@ class Inventory:
         policy: SnapshotPolicy,
         checksum_at: Callable[[int], Awaitable[int]],
         on_changed: Callable[[], None],
+        clusters: set[bytes] | None = None,
     ) -> None:
         self.archive: Final = archive
         self._policy = policy
@@ -74,8 +78,7 @@ class Inventory:
         self.has_garbage = False
         self._pending: list[SnapshotRef] = []
         self._pinned: list[SnapshotRef] = []
-        #: Files of other clusters, which are spared until this log records a snapshot.
-        self._foreign: list[SnapshotRef] = []
+        self._clusters = clusters if clusters is not None else set[bytes]()
         self._writers = 0
         self._deleting = asyncio.Lock()
         #: The index of each snapshot in the unpruned log, and the bytes applied up to it.
@@ -97,6 +100,7 @@ class Inventory:
             self._marks.clear()
         elif recorded != self.recorded:
             self._add_valid(recorded)
+            self._clusters.add(recorded.metadata.cluster_id)
         self.recorded, self.pruned_index = recorded, pruned_index
         self._pending = [each for each in self._pending if self._may_be_recorded(each)]
         self.valid = [each for each in self.valid if index_of(each) >= pruned_index]
@@ -116,6 +120,7 @@ class Inventory:
 
     def add_pending(self, snapshot: SnapshotRef) -> None:
         """Protect a new file until the log has recorded it or a newer one. Call it within `writing`."""
+        self._clusters.add(snapshot.metadata.cluster_id)
         if snapshot == self.recorded:  # The file replaced a corrupt one of the same name.
             self._add_valid(snapshot)
         elif self._may_be_recorded(snapshot):
@@ -165,7 +170,7 @@ class Inventory:
     async def scan(self, cluster_id: bytes) -> None:
         """Read the store, and add the older snapshots from which the log continues to `valid`."""
         found = await self.archive.list()
-        self._foreign = [each for each in found if each.metadata.cluster_id != cluster_id]
+        self._clusters.add(cluster_id)
         for snapshot in found:
             is_continued = await self._is_continued(snapshot)
             if is_continued and index_of(snapshot) not in map(index_of, self.valid):
@@ -222,5 +227,6 @@ class Inventory:
                 for each in self.valid
                 if each in newest or each in self._pinned or index_of(each) + 1 == retain_index
             ]
-            spared = self._foreign if self.recorded is None else [self.recorded]
-            await self.archive.retain([*spared, *self.valid, *self._pending, *self._pinned])
+            recorded = [] if self.recorded is None else [self.recorded]
+            needed = [*recorded, *self.valid, *self._pending, *self._pinned]
+            await self.archive.retain(needed, self._clusters)

@@ -118,6 +118,8 @@ class SnapshotManager:
         self._loop = asyncio.get_running_loop()
         self.inventory: Inventory | None = None
         self.fetch_from_peer: Callable[[SnapshotRef], Awaitable[bool]] | None = None
+        self.clusters: Final[set[bytes]] = set()
+        """The clusters that the log is known to have belonged to. Only their files are deleted."""
         self._job: asyncio.Task[None] | None = None
         self._is_cancelled = False
         self.is_restoring = False
@@ -154,7 +156,9 @@ class SnapshotManager:
             checksum_at: Returns the checksum of the log's entry at an index, or 0.
         """
         if archive is not None:
-            self.inventory = Inventory(archive, self.policy, checksum_at, self._host.wake)
+            self.inventory = Inventory(
+                archive, self.policy, checksum_at, self._host.wake, self.clusters
+            )
         self._needs_scan = True
         self._prune_target = 0
 

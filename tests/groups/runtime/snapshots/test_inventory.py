@@ -18,12 +18,14 @@ def make_inventory() -> Inventory:
     return Inventory(archive, SnapshotPolicy(keep=1), checksum_at, lambda: None)
 
 
-async def write(inventory: Inventory, index: int, checksum: int = 0) -> SnapshotRef:
+async def write(
+    inventory: Inventory, index: int, checksum: int = 0, cluster: bytes = b"cluster"
+) -> SnapshotRef:
     async def chunks() -> AsyncGenerator[bytes, None]:
         yield b"state"
 
     last = LogId(1, index, checksum or index)
-    return await inventory.archive.write(last, SnapshotMetadata(b"cluster"), chunks())
+    return await inventory.archive.write(last, SnapshotMetadata(cluster), chunks())
 
 
 async def after_cleanup(inventory: Inventory, retain_index: int = 0) -> list[int]:
@@ -52,6 +54,15 @@ async def test_files_are_deleted_when_log_is_erased() -> None:
     inventory.update(await write(inventory, 10), 10)
     inventory.update(None, 0)
     assert await after_cleanup(inventory) == []
+
+
+async def test_file_that_another_cluster_writes_after_the_scan_is_kept() -> None:
+    """A backup of this node may have been restored elsewhere, with the same bucket."""
+    inventory = make_inventory()
+    inventory.update(await write(inventory, 10), 10)
+    await inventory.scan(b"cluster")
+    await write(inventory, 20, cluster=b"other")
+    assert await after_cleanup(inventory) == [10, 20]
 
 
 async def test_scan_accepts_only_snapshots_that_log_continues() -> None:

@@ -202,7 +202,10 @@ async def test_leave_deletes_snapshots(tmp_path: Path) -> None:
     assert files(tmp_path) == []
 
 
-async def test_empty_log_spares_snapshots_of_another_until_it_has_its_own(tmp_path: Path) -> None:
+@pytest.mark.parametrize("leaves", [False, True])
+async def test_log_deletes_its_own_snapshots_but_never_those_of_another_cluster(
+    tmp_path: Path, leaves: bool, caplog: pytest.LogCaptureFixture
+) -> None:
     """The empty log may be a mistake in the configuration. The other log still needs its snapshots."""
     others = await fill(tmp_path, 2)
     async with Network("test", data_dir=tmp_path) as network:
@@ -214,7 +217,11 @@ async def test_empty_log_spares_snapshots_of_another_until_it_has_its_own(tmp_pa
             await group._driver.snapshots.wait_idle()
             assert files(tmp_path) == others
             own = await group.snapshot()
-            assert [file.name for file in files(tmp_path)] == [own.name]
+            assert {*files(tmp_path)} == {*others, tmp_path / "snapshots" / own.name}
+            if leaves:
+                await group.leave(end_cluster=True)
+    assert files(tmp_path) == others
+    assert caplog.text.count(f"{others[0].name} belongs to another cluster") == 1
 
 
 async def test_memory_store_of_application_keeps_snapshots_across_joins(world: World) -> None:
