@@ -68,6 +68,7 @@ from mosaik.consensus.raft import (
 )
 from mosaik.consensus.state.core import ANY_STATUS, Core
 from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import Replica
 
 __all__ = ["Consensus"]
@@ -127,6 +128,14 @@ class Consensus:
     def unstable_bytes(self) -> int:
         """The size of the entries that only memory holds, because their write has not completed."""
         return self._core.log.unstable_bytes
+
+    def pending_prune(self) -> WriteBatch[Any] | None:
+        """Return a batch that only prunes, and that may be written before the write in progress.
+
+        That is the way out of a full store. The write in progress must then lose its own ``snapshot``
+        and ``prune_to``, which are not newer. A later write repeats the prune, which changes nothing.
+        """
+        return self._core.log.pending_prune()
 
     def entries(self, first: int, last: int) -> list[Entry[Any]] | None:
         """Return the entries from index ``first`` to ``last``, inclusive.

@@ -311,6 +311,13 @@ class Log:
         self._submitted_snapshot, self._submitted_pruned = self.snapshot, pruned
         return WriteBatch(None, reset_to, truncate_from, entries, prune_to, self.snapshot)
 
+    def pending_prune(self) -> WriteBatch[Any] | None:
+        """Return the prune that is not durable yet, if it needs nothing from the other pending writes."""
+        pruned = self.last_pruned.index
+        if pruned <= self.stable_pruned or self.snapshot_index > self.stable:
+            return None
+        return WriteBatch(prune_to=pruned, snapshot=self.snapshot)
+
     def mark_stable(self) -> None:
         """Record that the write in flight is durable."""
         if self._in_flight_last is not None:

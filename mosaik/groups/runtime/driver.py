@@ -206,6 +206,7 @@ class Driver:
             on_persisted=lambda sequence: self._push(Persisted(sequence)),
             on_blocked=self._on_write_blocked,
             on_error=self._on_storage_error,
+            pending_prune=self._pending_prune,
         )
         self._inbox = [Bonded(bond.remote) for bond in self._bonds]
         self.view = core.view
@@ -620,6 +621,19 @@ class Driver:
         if self.view is not None:
             self._publisher.publish(self.view, writable=False)
         self.resign()
+        if self.is_store_full:
+            self.snapshots.make_room()
+
+    @property
+    def is_store_full(self) -> bool:
+        """True while a write does not fit into the log's store."""
+        return self._log is not None and self._log.is_full
+
+    def _pending_prune(self) -> WriteBatch[Any] | None:
+        batch = self._core.pending_prune() if self._core is not None else None
+        if batch is not None:
+            self._note_pruning(batch)
+        return batch
 
     def resign(self) -> None:
         """Hand leadership to another voter, if this node is the leader."""

@@ -7,6 +7,8 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
+from msgspec.structs import replace
+
 from mosaik.consensus import Persist
 from mosaik.errors import StorageError, StorageFull
 from mosaik.primitives.entry import Entry
@@ -52,6 +54,7 @@ class LogIO:
         on_blocked: Called each time a write finds the disk full, and periodically while one is
             stalled; see `write_error`.
         on_error: Called when the log fails.
+        pending_prune: Returns a batch that makes room for a write; see `Consensus.pending_prune`.
     """
 
     def __init__(
@@ -63,6 +66,7 @@ class LogIO:
         on_persisted: Callable[[int], None],
         on_blocked: Callable[[], None],
         on_error: Callable[[StorageError], None],
+        pending_prune: Callable[[], WriteBatch[Any] | None] = lambda: None,
     ) -> None:
         self._name = name
         self._log = async_log
@@ -70,10 +74,13 @@ class LogIO:
         self._on_persisted = on_persisted
         self._on_blocked = on_blocked
         self._on_error = on_error
+        self._pending_prune = pending_prune
         self._detached = False
         self._stall_timer: asyncio.TimerHandle
         #: Why the store currently accepts no writes. Empty while it does.
         self.write_error = ""
+        #: True while the write in progress does not fit into the store.
+        self.is_full = False
 
     def detach(self) -> None:
         """Ignore all further completions and writes."""
@@ -95,13 +102,32 @@ class LogIO:
                 self._clear_blocked()
                 self._on_persisted(write.sequence)
             elif isinstance(error, StorageFull):
+                self.is_full = True
                 self._set_blocked(str(error))
                 longer = min(2 * pause, _MAX_BACKOFF)
-                self._loop.call_later(pause, self.write, write, longer)
+                self._loop.call_later(pause, self._prune_and_write, write, longer)
             else:
                 self._on_error(error)
 
         self._log.write(write.batch, done)
+
+    def _prune_and_write(self, write: Persist, pause: float) -> None:
+        """Retry a write that did not fit. A prune would wait behind it forever, so it goes first."""
+        prune = None if self._detached else self._pending_prune()
+        if prune is None:
+            self.write(write, pause)
+            return
+
+        def done(error: WriteOutcome) -> None:
+            if error is None:
+                rest = replace(write.batch, prune_to=None, snapshot=None)
+                self.write(Persist(write.sequence, rest), pause)
+            elif isinstance(error, StorageFull):
+                self.write(write, pause)
+            elif not self._detached:
+                self._on_error(error)
+
+        self._log.write(prune, done)
 
     def _on_stall(self) -> None:
         if not self._detached:
@@ -115,6 +141,7 @@ class LogIO:
         self._on_blocked()
 
     def _clear_blocked(self) -> None:
+        self.is_full = False
         if self.write_error:
             self.write_error = ""
             log.warning("%s: the store accepts writes again", self._name)

@@ -61,6 +61,11 @@ class SnapshotHost(Protocol):
 
     view: View | None
 
+    @property
+    def is_store_full(self) -> bool:
+        """True while a write does not fit into the log's store."""
+        ...
+
     def submit(self, item: Compact | SnapshotReceived) -> None:
         """Pass an input to the core."""
         ...
@@ -132,10 +137,12 @@ class SnapshotManager:
         self._serving: list[asyncio.Future[SnapshotRef]] = []
         #: The applied index and bytes at the last snapshot, and its size before compression.
         self._last_index = self._last_bytes = self._last_size = 0
-        #: The index that a peer needs a snapshot of.
+        #: The index that a peer or a full store needs a snapshot of.
         self._wanted_index = 0
         #: The index up to which to prune once no member holds pruning back, or 0.
         self._prune_target = 0
+        #: The snapshot up to which `make_room` last had the log pruned.
+        self._made_room_at: SnapshotRef | None = None
         self._backoff = _MIN_BACKOFF
         self._retry_timer: asyncio.TimerHandle | None = None
         #: False once it is known that this node cannot take snapshots.
@@ -160,7 +167,7 @@ class SnapshotManager:
                 archive, self.policy, checksum_at, self._host.wake, self.clusters
             )
         self._needs_scan = True
-        self._prune_target = 0
+        self._prune_target, self._made_room_at = 0, None
 
     def detach(self, error: Callable[[], MosaikError] | None = None) -> None:
         """Cancel the job, and fail the callers of `take`. Call `wait_idle` before the next `attach`."""
@@ -202,9 +209,26 @@ class SnapshotManager:
         return await request
 
     def want(self, index: int) -> None:
-        """Make a snapshot due unless the last one includes ``index``, because a peer needs it."""
+        """Make a snapshot due unless the last one includes ``index``."""
         self._wanted_index = index
         self._host.wake()
+
+    def make_room(self) -> None:
+        """Prune a full store up to the recorded snapshot, or else up to a new one. Keep no tail."""
+        inventory, applier = self.inventory, self._applier
+        if inventory is None or not self.policy.enabled or applier.is_suspended:
+            return
+        recorded = inventory.recorded
+        if (
+            recorded is not None
+            and recorded != self._made_room_at
+            and recorded in inventory.valid
+            and inventory.pruned_index < index_of(recorded) <= applier.applied
+        ):
+            self._made_room_at = recorded
+            self._compact(recorded, index_of(recorded))
+        else:
+            self.want(applier.applied)
 
     def require_inventory(self) -> Inventory:
         """Return `inventory`. Raise `StorageUnavailable` or `ConfigError` if there is none."""
@@ -407,7 +431,8 @@ class SnapshotManager:
         self._last_size = capture.size
         self._warn_of_results(capture.unavailable)
         self._prune_target = inventory.prune_target(snapshot)
-        prune_to = self._prunable(inventory, self._view())
+        is_full = self._host.is_store_full
+        prune_to = last.index if is_full else self._prunable(inventory, self._view())
         self._compact(snapshot, prune_to)
         if not await self._wait_for_log(
             lambda: not inventory.is_pending(snapshot) and inventory.pruned_index >= prune_to
