@@ -360,6 +360,7 @@ class RunningGroup:
                 volatile=opened.volatile,
                 owner=opened.store if isinstance(chosen, str) else chosen,
                 data_dir=self.node.data_dir,
+                is_remote=opened.is_remote and self.machine.supports_snapshots,
             )
             if store is not None:
                 group, peer = self.config.group_id, self.node.peer

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import weakref
 from contextlib import suppress
 from pathlib import Path
@@ -13,6 +14,8 @@ from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotStore, open_sn
 from mosaik.storage.url import is_memory_url
 
 __all__ = ["NO_STORE", "choose_store"]
+
+log = logging.getLogger("mosaik.groups")
 
 #: Why a node has no snapshot store, and the remedy.
 NO_STORE: Final = (
@@ -26,7 +29,13 @@ _companions: Final[dict[int, MemorySnapshotStore]] = {}
 
 
 def choose_store(
-    policy: SnapshotPolicy, *, log_url: str, volatile: bool, owner: object, data_dir: Path | None
+    policy: SnapshotPolicy,
+    *,
+    log_url: str,
+    volatile: bool,
+    owner: object,
+    data_dir: Path | None,
+    is_remote: bool = False,
 ) -> SnapshotStore | None:
     """Return the snapshot store for a log, or None if the node has no suitable place.
 
@@ -36,9 +45,10 @@ def choose_store(
         volatile: The log may be lost when the process dies.
         owner: The object that an in-memory log lasts as long as.
         data_dir: The node's data directory.
+        is_remote: The log is on a database server.
 
     Raises:
-        ConfigError: The log is durable and the snapshot store is not, or the URL is invalid.
+        ConfigError: The log outlasts a restart and the snapshot store does not, or the URL is invalid.
         StorageError: The URL's scheme is unknown, or its driver is missing.
     """
     store = policy.store
@@ -49,10 +59,21 @@ def choose_store(
         if policy.url is None and data_dir is None:
             return None
         store = open_snapshot_store(policy.url, data_dir=data_dir)
-    if not volatile and not store.durable:
+        if is_remote and policy.url is None and policy.enabled:
+            log.warning(
+                "the log is in %s, but its snapshots are in %s. A backup of the database alone cannot "
+                'restore a pruned log; set [snapshots] url to another store, or to "file" to silence '
+                "this warning",
+                log_url,
+                store.url,
+            )
+    # A volatile log may use a volatile store only if the application keeps that store.
+    if not store.durable and not (
+        volatile and (policy.store is not None or is_memory_url(log_url))
+    ):
         raise ConfigError(
-            f"the log in {log_url} is durable, but the snapshot store {store.url} is not, so a "
-            "restart would lose the pruned entries; choose a durable snapshot store, such as 'file'"
+            f"the log in {log_url} outlasts a restart, but the snapshot store {store.url} does not, "
+            "so a restart would lose the pruned entries; choose a durable snapshot store, such as 'file'"
         )
     return store
 
