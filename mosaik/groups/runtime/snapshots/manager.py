@@ -403,6 +403,8 @@ class SnapshotManager:
             outcome = error
         else:
             self._backoff = _MIN_BACKOFF
+        # Also after a failure: the next attempt precedes any cleanup, and may need the space.
+        if inventory.can_delete:
             await self._clean(inventory)
         for request in self._serving:
             if request.done():
@@ -519,7 +521,8 @@ class SnapshotManager:
             if fetches > _MAX_FETCHES or not await self._fetch(view.snapshot):
                 raise type(problem)(
                     f"the log is pruned up to index {view.pruned_index}, and no snapshot can replace "
-                    f"those entries: {problem}. Put the snapshot back, restore a backup, or run "
+                    f"those entries: {problem}. If [snapshots] url has changed, copy the files there or "
+                    "change it back. Otherwise put the snapshot back, restore a backup, or run "
                     "`mosaik log reset` to rejoin as a new member"
                 ) from problem
 

@@ -101,6 +101,14 @@ async def test_older_snapshot_without_its_log_is_not_restored(tmp_path: Path) ->
     assert files(tmp_path) == [old]
 
 
+async def test_changed_snapshot_url_stops_with_remedy_and_can_be_undone(tmp_path: Path) -> None:
+    await fill(tmp_path, 2)
+    async with running(tmp_path, online=False, url=f"file://{tmp_path}/other") as group:
+        assert "If [snapshots] url has changed" in str(await cause_of_end(group))
+    async with running(tmp_path) as group:
+        assert await group.query(VALUE) == 25
+
+
 async def test_snapshot_in_newer_layout_is_not_restored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

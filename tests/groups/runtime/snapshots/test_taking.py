@@ -124,6 +124,25 @@ async def test_failed_snapshot_prunes_nothing_and_is_retried(
         await until(lambda: (view := group._driver.view) is not None and view.pruned_index > 0)
 
 
+async def test_leftovers_are_deleted_although_every_snapshot_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They may be what fills the disk."""
+    monkeypatch.setattr(manager, "_MIN_BACKOFF", 0.01)
+    (file,) = await fill(tmp_path, 1)
+    machine = Probe()
+    machine.in_snapshot = gate = Gate()
+    async with running(tmp_path, machine, entries=50) as group:
+        await group.execute_many([ONE] * 50)
+        await gate.reached.wait()
+        file.with_name(f"{file.name}~partial-0").touch()
+        inventory = group._driver.snapshots.require_inventory()
+        inventory.has_garbage = True
+        monkeypatch.setattr(inventory, "add_pending", lambda _: fail(OSError("planted"))())
+        gate.open()
+        await until(lambda: files(tmp_path) == [file])
+
+
 async def test_group_closed_before_recording_leaves_file_that_next_start_deletes(
     tmp_path: Path,
 ) -> None:
