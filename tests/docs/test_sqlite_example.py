@@ -12,6 +12,7 @@ from tests.docs.pages import ROOT
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(240)
 def test_replicated_sqlite_example_passes_its_tests(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", f"--basetemp={tmp_path}"]
     directory = ROOT / "examples" / "replicated-sqlite"

@@ -28,6 +28,10 @@ class Observed(Database):
         self.note("reset")
         super().reset()
 
+    def snapshot(self) -> Iterable[bytes]:
+        self.note("snapshot")
+        return super().snapshot()
+
     def restore(self, chunks: Iterable[bytes]) -> None:
         self.note("restore")
         super().restore(chunks)

@@ -17,18 +17,19 @@ INSERT = Sql("INSERT INTO notes (text) VALUES (?)", ("hello",))
 COUNT = Sql("SELECT count(*) FROM notes")
 
 
-def take_calls(node: ClusterNode) -> list[str]:
-    """Return the calls of a node's machine since this function was last called."""
-    file = node.data_dir.with_suffix(".calls")
-    calls = file.read_text().splitlines()
-    file.write_text("")
-    return calls
+def calls(node: ClusterNode) -> list[str]:
+    """Return the calls of a node's machine, in all its runs."""
+    return node.data_dir.with_suffix(".calls").read_text().splitlines()
 
 
-async def insert(cluster: Cluster, count: int) -> int:
-    """Insert rows, wait until all running nodes have them, and return the last index."""
+def changes(node: ClusterNode) -> list[str]:
+    return [call for call in calls(node) if call != "snapshot"]
+
+
+async def execute(cluster: Cluster, command: Sql, count: int = 1) -> int:
+    """Repeat a command, wait until all running nodes have applied it, and return the last index."""
     leader = await cluster.leader()
-    replies = await asyncio.gather(*(leader.execute(INSERT) for _ in range(count)))
+    replies = await asyncio.gather(*(leader.execute(command) for _ in range(count)))
     index = max(index for index, _ in replies)
     for node in cluster.nodes:
         if node.is_running:
@@ -36,35 +37,49 @@ async def insert(cluster: Cluster, count: int) -> int:
     return index
 
 
+async def prune(cluster: Cluster) -> None:
+    """Return when the running nodes have pruned entries that follow the present ones."""
+    running = [node for node in cluster.nodes if node.is_running]
+    # Snapshots are taken one at a time. The second is new, and is complete when the third begins.
+    wanted = {node: calls(node).count("snapshot") + 3 for node in running}
+    while any(calls(node).count("snapshot") < count for node, count in wanted.items()):
+        await execute(cluster, Sql("SELECT length(?)", ("x" * 2000,)), 10)
+
+
 @pytest.mark.asyncio
 @pytest.mark.mosaik(
-    machine="observed:for_node", result_type=Result, snapshots={"entries": 20, "keep": 1}
+    machine="observed:for_node",
+    result_type=Result,
+    consensus={"bootstrap_delay": 0.2},
+    snapshots={"entries": 20, "keep": 1},
 )
 async def test_killed_nodes_continue_without_replay(cluster: Cluster) -> None:
     async with cluster:
         await cluster.wait_online()
-        await (await cluster.leader()).execute(CREATE)
-        await insert(cluster, 30)
+        await execute(cluster, CREATE)
+        await prune(cluster)
+        await execute(cluster, INSERT, 3)
 
         await cluster.kill()
-        for node in cluster.nodes:
-            take_calls(node)
+        before = {node: changes(node) for node in cluster.nodes}
         await cluster.start()
         await cluster.wait_online()
-        index = await insert(cluster, 1)
+        index = await execute(cluster, INSERT)
         for node in cluster.nodes:
-            assert await node.query(COUNT) == Result([(31,)])
-            assert take_calls(node) == [f"apply {index}"]
+            assert await node.query(COUNT) == Result([(4,)])
+            assert changes(node) == [*before[node], f"apply {index}"]
 
         # A node that misses pruned commands gets the database as a snapshot.
         leader = await cluster.leader()
         absent = next(node for node in cluster.nodes if node is not leader)
         await absent.kill()
-        await insert(cluster, 200)
+        restores = calls(absent).count("restore")
+        await execute(cluster, INSERT)
+        await prune(cluster)
         await absent.start()
         await absent.wait_online()
-        assert await absent.query(COUNT) == Result([(231,)])
-        assert take_calls(absent)[0] == "restore"
+        assert await absent.query(COUNT) == Result([(5,)])
+        assert calls(absent).count("restore") > restores
         await assert_replicas_agree(cluster)
 
 

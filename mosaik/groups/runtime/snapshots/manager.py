@@ -587,7 +587,7 @@ class SnapshotManager:
             return False
         inventory = self.require_inventory()
         fetching = asyncio.ensure_future(self.fetch_from_peer(recorded))
-        tasks = [fetching, self._loop.create_task(self._recorded.wait())]
+        tasks: list[asyncio.Future[Any]] = [fetching, self._loop.create_task(self._recorded.wait())]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             if fetching.done():

@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -40,6 +41,7 @@ from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
+from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots import SnapshotArchive
 
@@ -54,7 +56,7 @@ class ResumePoint(NamedTuple):
     """What the applier would know if it had applied the log up to the machine's last command.
 
     Attributes:
-        last: That command's entry.
+        last: That command's entry, or the snapshot's last entry if no command lies between them.
         metadata: The snapshot metadata up to it.
         sessions: The session table after it.
         size: The bytes of the entries between the recorded snapshot and it.
@@ -130,8 +132,11 @@ async def _find(
         return "that entry of the log is corrupt"
     if last.index >= recovered.last_pruned.index:
         await _require_in_log(machine, last, opened)
-    if last.index < index_of(snapshot):
-        return f"the snapshot at index {index_of(snapshot)} is newer"
+    if snapshot is not None and last.index < index_of(snapshot):
+        is_pruned = last.index < recovered.last_pruned.index
+        if is_pruned or await _has_command(opened, last.index + 1, index_of(snapshot)):
+            return f"the snapshot at index {index_of(snapshot)} is newer"
+        last = snapshot.last_included  # The machine has the same state as the snapshot.
     scan = _Scan(index_of(snapshot), snapshot.metadata if snapshot else SnapshotMetadata())
     if snapshot is not None:
         if archive is None:
@@ -166,6 +171,21 @@ async def _require_in_log(machine: AnyMachine, last: LogId, opened: OpenedLog) -
         "another cluster. The machine's data was not changed. Start with the log that belongs to it, "
         "or move that data away to have it rebuilt from the group"
     )
+
+
+async def _has_command(opened: OpenedLog, first: int, last: int) -> bool:
+    """Return True if one of the entries from ``first`` to ``last`` may have reached the machine."""
+    while first <= last:
+        entries = await opened.call(
+            partial(opened.storage.get_range, first, last, limit=READ_BYTES)
+        )
+        for entry in entries:
+            if entry.kind is EntryKind.COMMAND:
+                header, _ = unwrap(entry.payload)
+                if header is None or header.op is SessionOp.COMMAND:
+                    return True
+        first = entries[-1].index + 1
+    return False
 
 
 def _log_id_at(group_log: GroupLog[Any], index: int) -> LogId | None:

@@ -129,6 +129,17 @@ async def test_machine_behind_the_snapshot_is_restored(tmp_path: Path, keep: int
     assert stale.calls == ["restore", "apply"]
 
 
+async def test_machine_is_not_restored_from_a_snapshot_that_adds_no_command(tmp_path: Path) -> None:
+    machine = await count(tmp_path, Durable(), 2)
+    async with running(tmp_path, machine) as group:
+        async with await group.session() as session:
+            await session.execute(ONE)
+        await group.snapshot()
+    machine = machine.restarted()
+    assert await value_after_start(tmp_path, machine) == 3
+    assert machine.calls == []
+
+
 async def test_machine_without_an_id_after_an_interrupted_restore_is_rebuilt(
     tmp_path: Path,
 ) -> None:
@@ -174,9 +185,11 @@ async def test_machine_whose_command_is_in_a_corrupt_tail_is_not_refused(
 ) -> None:
     await count(tmp_path, Durable(), 2)
     recover = opening.recover
-    monkeypatch.setattr(
-        opening, "recover", lambda *args: msgspec.structs.replace(recover(*args), suspect=99)
-    )
+
+    def recover_with_corrupt_tail(log: Any, peer: bytes) -> Any:
+        return msgspec.structs.replace(recover(log, peer), suspect=99)
+
+    monkeypatch.setattr(opening, "recover", recover_with_corrupt_tail)
     machine = Durable(50, LogId(1, 99, 1))
     async with running(tmp_path, machine, online=False) as group:
         assert await group.query(VALUE, Consistency.WEAK) <= 2
