@@ -12,10 +12,10 @@ built from what the store holds, never from memory. The state machine keeps its 
 store still holds the last applied entry, as identified by its chained checksum. Otherwise the
 machine is reset and the log is replayed, or it is restored from a snapshot. Bonds stay up throughout.
 
-If an acknowledged entry is corrupt, the node prunes the log up to its snapshot, which may remove
-the entry. Otherwise it tries to repair the entry from its peers. If that fails, the log is opened
-without that entry and all later ones. The replica then neither leads nor counts towards a quorum
-until a leader has resent them or sent a snapshot. If there is no other voter, the group ends.
+If an acknowledged entry is corrupt and the node's snapshot covers it, the log is pruned up to that
+snapshot. Otherwise the node tries to repair the entry from its peers. If that fails, the log is
+opened without that entry and all later ones. The replica then neither leads nor counts towards a
+quorum until a leader has resent them or sent a snapshot. If there is no other voter, the group ends.
 
 The group also ends after `MAX_FAILURES` consecutive failures, at once on an error that reopening
 cannot fix, and if the store cannot be opened at the start. Once the group has served, transient

@@ -300,6 +300,17 @@ class EngineStore:
             self._require_usable()
             return self.catalog.find(bytes(group)) is not None
 
+    def snapshot_index(self, group: bytes) -> int:
+        """Return the last index of a log's snapshot, or 0. The log's entries may be corrupt.
+
+        Raises:
+            CorruptEntry: The log's record is corrupt or lost.
+        """
+        with self._lock, self.translate_errors():
+            self._require_usable()
+            record = self.catalog.find(bytes(group))
+            return record.snapshot.last_included.index if record and record.snapshot else 0
+
     # -- Used by EngineLog -------------------------------------------------------------------------
 
     @contextmanager

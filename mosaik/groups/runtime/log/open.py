@@ -248,12 +248,21 @@ class CorruptLog:
             return index
         return await self._writer.call(lambda: store.first_corrupt(identity, index))
 
-    async def discard_covered(self) -> bool:
-        """Prune the log up to its snapshot, and return True if it has changed; see `Repairable`."""
-        store, identity = self._writer.store, self._identity
-        return await self._writer.call(
-            lambda: isinstance(store, Repairable) and store.discard_covered(identity)
-        )
+    async def discard_covered(self, index: int) -> bool:
+        """Prune the log up to its snapshot, if that can remove the corruption; see `Repairable`."""
+        store, shared, identity = self._writer.store, self._writer.shared_store, self._identity
+        first = await self.first_corrupt(index)
+
+        def discard() -> bool:
+            # The entry that follows the snapshot may be hidden by a corrupt one in its segment.
+            if (
+                isinstance(shared, EngineStore)
+                and first > shared.snapshot_index(identity.group) + 1
+            ):
+                return False
+            return isinstance(store, Repairable) and store.discard_covered(identity)
+
+        return await self._writer.call(discard)
 
     async def repair(self, entries: Sequence[Entry[Any]]) -> bool:
         """Write fetched entries back, and return True if that repaired the log; see `Repairable`."""

@@ -23,7 +23,7 @@ async def discard_covered(
     try:
         opened = await open_store()
         try:
-            has_changed = await opened.discard_covered()
+            has_changed = await opened.discard_covered(index)
         finally:
             await opened.close()
     except StorageError:

@@ -14,7 +14,7 @@ from mosaik.groups.bonds.wire import SnapshotMessage
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.machines import Counter
 from tests.groups.fakes import KEY, FakeNode, World, fast
-from tests.groups.runtime.snapshots.harness import ONE, AnyGroup, FlakyStore, files
+from tests.groups.runtime.snapshots.harness import ONE, VALUE, AnyGroup, FlakyStore, files
 from tests.waiting import until
 
 #: Bytes that do not compress, so that a snapshot takes several windows.
@@ -49,7 +49,8 @@ class Member:
     def __init__(self, node: FakeNode, directory: Path, voters: int, **policy: Any) -> None:
         self.node, self.directory, self.voters = node, directory, voters
         self.store = FlakyStore(directory / "snapshots")
-        self.policy = {"keep": 1, "store": self.store if node.durable else None, **policy}
+        store = self.store if node.durable else None
+        self.policy: dict[str, Any] = {"keep": 1, "store": store, **policy}
         self.storage: Any = f"sqlite:///{directory}/log.db" if node.durable else "memory"
         self.drop: Callable[[SnapshotMessage], object] = lambda _: False
         directory.mkdir()
@@ -57,12 +58,15 @@ class Member:
     def start(self) -> AnyGroup:
         self.machine = Heavy()
         self.received: list[Any] = []
+        # The tests rely on who leads, so a pause of the process must not cause an election.
+        timeout = 1.0 if self.voters > 1 else 0.15
+        config = fast(bootstrap_expect=self.voters, forward_timeout=20, election_timeout=timeout)
         self.group: AnyGroup = (
             self.node.groups.with_key(KEY)
             .with_snapshots(SnapshotPolicy(**self.policy))
             .with_state_machine(self.machine)
             .with_log_storage(self.storage)
-            .with_consensus_config(fast(bootstrap_expect=self.voters, forward_timeout=20))
+            .with_consensus_config(config)
             .join()
         )
         deliver = self.transfers.on_message
@@ -90,6 +94,12 @@ class Member:
 
     def messages(self, kind: type[Any]) -> list[Any]:
         return [message for message in self.received if isinstance(message, kind)]
+
+    async def value(self) -> int:
+        """Wait until the member is online, and return its counter."""
+        await self.group.when().online()
+        value: int = await self.group.query(VALUE)
+        return value
 
     async def until_downloading(self, offset: int = 1) -> None:
         await until(lambda: (each := self.transfers.download) and each.offset >= offset)

@@ -116,7 +116,7 @@ async def test_uploads_are_limited_in_number_and_to_one_per_peer(sender: Sender)
 
 
 async def test_uploads_share_the_rate(sender: Sender) -> None:
-    sender.uploader = Uploader("test", 200_000, lambda *_: None)
+    sender.uploader = Uploader("test", 200_000, lambda _snapshot, _error: None)
     peers, clock = [Peer(), Peer()], asyncio.get_running_loop().time
     started_at = clock()
     for peer in peers:

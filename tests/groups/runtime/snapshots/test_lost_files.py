@@ -20,13 +20,7 @@ from tests.storage.support import open_disk
 from tests.waiting import until
 
 
-async def value_of(member: Member) -> int:
-    await member.group.when().online()
-    value: int = await member.group.query(VALUE)
-    return value
-
-
-@pytest.mark.parametrize("spoil", [corrupt, Path.unlink])
+@pytest.mark.parametrize("spoil", [corrupt, pytest.param(Path.unlink, marks=pytest.mark.slow)])
 async def test_lost_snapshot_is_replaced_from_peer(members: Members, spoil: Any) -> None:
     """The second time, the replacement has the same name as the lost file."""
     leader, other, victim = await members.form(3)
@@ -37,17 +31,18 @@ async def test_lost_snapshot_is_replaced_from_peer(members: Members, spoil: Any)
         (file,) = victim.files
         spoil(file)
         victim.start()
-        assert (await value_of(victim), victim.machine.restores) == (count, 1)
+        assert (await victim.value(), victim.machine.restores) == (count, 1)
         await until(lambda: len(victim.files) == 1)
 
 
+@pytest.mark.slow
 async def test_peer_takes_snapshot_for_member_that_lost_its_own(members: Members) -> None:
     _, _, victim = await members.form(3)
     await count_and_prune(victim)
     await victim.group.close()
     victim.files[0].unlink()
     victim.start()
-    assert await value_of(victim) == 10
+    assert await victim.value() == 10
 
 
 @pytest.mark.slow
@@ -66,9 +61,10 @@ async def test_leader_without_snapshot_resigns_and_answers_no_query(members: Mem
     assert not query.done()
     query.cancel()
     victim.drop = lambda _: False
-    assert await value_of(victim) == 11
+    assert await victim.value() == 11
 
 
+@pytest.mark.slow
 async def test_search_gives_up_names_file_and_deletes_nothing(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -136,11 +132,27 @@ async def test_corrupt_entry_that_own_snapshot_covers_is_pruned(members: Members
     faulty.site.flip(index - 3)
     faulty.start()
     async with asyncio.timeout(20):
-        assert (await value_of(member), member.pruned_index) == (11, index)
+        assert (await member.value(), member.pruned_index) == (11, index)
+    await faulty.stop()
+
+
+@pytest.mark.slow
+async def test_repair_of_entry_after_snapshot_prunes_nothing(members: Members) -> None:
+    (leader,) = await members.form(1)
+    victim = await members.add(keep=2)
+    (faulty := Faulty(victim)).start()
+    await victim.group.when().online()
+    await victim.group.snapshot()
+    index = [await victim.group.execute(ONE) for _ in range(10)][-1]
+    await faulty.stop()
+    faulty.site.flip(index - 3)
+    faulty.start()
+    assert (await victim.value(), await leader.value(), victim.pruned_index) == (10, 10, 0)
     await faulty.stop()
 
 
 @pytest.mark.usefixtures("long_repair")
+@pytest.mark.slow
 async def test_corrupt_entry_that_peers_have_pruned_is_replaced_by_snapshot(
     members: Members,
 ) -> None:
@@ -154,7 +166,7 @@ async def test_corrupt_entry_that_peers_have_pruned_is_replaced_by_snapshot(
     faulty.site.flip(index - 3)
     faulty.start()
     async with asyncio.timeout(20):
-        assert (await value_of(victim), victim.machine.restores) == (11, 1)
+        assert (await victim.value(), victim.machine.restores) == (11, 1)
     await other.group.close()
     await leader.group.when().online()
     assert (await victim.group.execute(ONE)).result == 12  # It counts towards the quorum again.

@@ -8,20 +8,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from mosaik import ConfigError, GroupTerminated, OutcomeUnknown
 from mosaik.errors import StorageFull, StoragePoisoned
 from mosaik.groups.bonds.wire import SnapshotChunk, SnapshotEnd, SnapshotRequest
 from mosaik.groups.runtime.snapshots import download
-from tests.groups.runtime.snapshots.harness import ONE, VALUE, corrupt, fail
+from tests.groups.runtime.snapshots.harness import ONE, corrupt, fail
 from tests.groups.runtime.snapshots.members import BALLAST, Member, Members, count_and_prune
 from tests.waiting import until
-
-
-async def value_of(member: Member) -> int:
-    await member.group.when().online()
-    value: int = await member.group.query(VALUE)
-    return value
 
 
 async def stalled_newcomer(members: Members) -> Member:
@@ -43,28 +38,30 @@ async def test_new_member_catches_up_with_snapshot(
     await leader.group.execute(ONE)
     new = await members.add(durable=durable)
     new.start()
-    assert (await value_of(new), new.machine.restores) == (11, 1)
+    assert (await new.value(), new.machine.restores) == (11, 1)
     assert (await new.group.execute(ONE)).result == 12
     for line in ("sending the snapshot", "downloading the snapshot", "downloaded the snapshot"):
         assert caplog.text.count(line) == 1
     assert (await leader.group.inspect()).transfers == ()
 
 
+@pytest.mark.slow
 async def test_member_that_was_down_catches_up_and_restarts_from_snapshot(members: Members) -> None:
     leader, other, down = await members.form(3)
     await count_and_prune(leader, other, down)
     await down.group.close()
     await count_and_prune(leader, other)
     down.start()
-    assert await value_of(down) == 20
+    assert await down.value() == 20
     await until(
         lambda: [file.read_bytes() for file in down.files] == [leader.files[0].read_bytes()]
     )
     await down.group.close()
     down.start()
-    assert (await value_of(down), down.received) == (20, [])
+    assert (await down.value(), down.received) == (20, [])
 
 
+@pytest.mark.slow
 async def test_download_reports_progress_and_resumes_after_broken_link(members: Members) -> None:
     """The leader takes newer snapshots meanwhile, but keeps this one and the entries after it."""
     (leader,) = await members.form(1)
@@ -81,7 +78,7 @@ async def test_download_reports_progress_and_resumes_after_broken_link(members: 
         await leader.group.snapshot()
     new.drop = lambda _: False
     members.world.hub.heal()
-    assert (await value_of(new), new.machine.restores) == (12, 1)
+    assert (await new.value(), new.machine.restores) == (12, 1)
     first, second = leader.messages(SnapshotRequest)
     assert (first.offset, second.offset, second.digest) == (0, down.transferred, first.digest)
     await until(lambda: leader.pruned_index > index and len(leader.files) == 1)
@@ -99,7 +96,7 @@ async def test_download_continues_from_peer_with_same_file(
     new.drop, leader.drop = lambda _: False, lambda _: True
     if not is_silent:
         await leader.group.close()
-    assert await value_of(new) == 10
+    assert await new.value() == 10
     offsets = [each.offset for other in others for each in other.messages(SnapshotRequest)]
     assert min(offsets) >= 20_000
 
@@ -112,7 +109,7 @@ async def test_download_starts_over_if_new_leader_has_another_snapshot(members: 
     new = await stalled_newcomer(members)
     new.drop = lambda _: False
     await leader.group.close()
-    assert await value_of(new) == 20
+    assert await new.value() == 20
 
 
 @pytest.mark.slow
@@ -121,7 +118,7 @@ async def test_download_is_cancelled_if_new_leader_has_the_entries(members: Memb
     await count_and_prune(leader)
     new = await stalled_newcomer(members)
     await leader.group.transfer_leadership(other.node.peer)
-    assert (await value_of(new), new.machine.restores) == (10, 0)
+    assert (await new.value(), new.machine.restores) == (10, 0)
     assert new.transfers.download is None
     await until(lambda: not leader.transfers.uploader.uploads and not new.files)
 
@@ -140,7 +137,7 @@ async def test_member_catches_up_with_one_snapshot_under_steady_writes(members: 
             count += 1
             during_download += new.transfers.download is not None
     assert during_download >= 2
-    assert (await value_of(new), new.machine.restores) == (10 + count, 1)
+    assert (await new.value(), new.machine.restores) == (10 + count, 1)
     assert len(leader.messages(SnapshotRequest)) == 1
 
 
@@ -148,7 +145,10 @@ def truncate(file: Path) -> None:
     file.write_bytes(file.read_bytes()[:-1])
 
 
-@pytest.mark.parametrize("spoil", [corrupt, truncate, Path.unlink])
+@pytest.mark.parametrize(
+    "spoil",
+    [corrupt, *(pytest.param(each, marks=pytest.mark.slow) for each in (truncate, Path.unlink))],
+)
 async def test_sender_replaces_its_unusable_snapshot(members: Members, spoil: Any) -> None:
     (leader,) = await members.form(1)
     await count_and_prune(leader)
@@ -156,10 +156,11 @@ async def test_sender_replaces_its_unusable_snapshot(members: Members, spoil: An
     spoil(file)
     new = await members.add()
     new.start()
-    assert (await value_of(new), new.machine.restores) == (10, 1)
+    assert (await new.value(), new.machine.restores) == (10, 1)
     await until(lambda: len(leader.files) == 1 and file not in leader.files)
 
 
+@pytest.mark.slow
 async def test_bytes_corrupted_in_transit_are_not_installed(members: Members) -> None:
     (leader,) = await members.form(1)
     await count_and_prune(leader)
@@ -177,11 +178,12 @@ async def test_bytes_corrupted_in_transit_are_not_installed(members: Members) ->
 
     new.drop = corrupt_once
     new.start()
-    assert (await value_of(new), new.machine.restores) == (10, 1)
+    assert (await new.value(), new.machine.restores) == (10, 1)
     assert [end.is_invalid for end in leader.messages(SnapshotEnd)] == [True, False]
     assert leader.files == before
 
 
+@pytest.mark.slow
 async def test_download_is_retried_after_full_disk(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -192,10 +194,11 @@ async def test_download_is_retried_after_full_disk(
     new.start()
     await until(lambda: "failed: the disk is full" in caplog.text)
     new.store.before_put = lambda: None
-    assert await value_of(new) == 10
+    assert await new.value() == 10
 
 
 @pytest.mark.parametrize("side", ["receiver", "sender"])
+@pytest.mark.slow
 async def test_close_during_transfer_leaves_no_file_or_task(members: Members, side: str) -> None:
     (leader,) = await members.form(1)
     await count_and_prune(leader)
@@ -210,6 +213,28 @@ async def test_close_during_transfer_leaves_no_file_or_task(members: Members, si
 
 
 @pytest.mark.slow
+async def test_download_is_cancelled_when_replica_leaves_its_cluster(members: Members) -> None:
+    (leader,) = await members.form(1)
+    await count_and_prune(leader)
+    new = await stalled_newcomer(members)
+    view = new.group._driver.view
+    assert view is not None
+    new.transfers.after_step(replace(view, cluster_id=b""))
+    assert new.transfers.download is None
+    await until(lambda: leader.messages(SnapshotEnd))
+
+
+@pytest.mark.slow
+async def test_leave_during_download_leaves_no_file(members: Members) -> None:
+    (leader,) = await members.form(1)
+    await count_and_prune(leader)
+    new = await stalled_newcomer(members)
+    await new.group.leave()
+    assert new.files == []
+    await until(lambda: not leader.transfers.uploader.uploads)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["receiver", "sender"])
 async def test_transfer_survives_reopened_store(members: Members, side: str) -> None:
     (leader,) = await members.form(1)
@@ -217,10 +242,11 @@ async def test_transfer_survives_reopened_store(members: Members, side: str) -> 
     new = await stalled_newcomer(members)
     new.drop = lambda _: False
     (leader if side == "sender" else new).group._driver._on_storage_error(StoragePoisoned("failed"))
-    assert await value_of(new) == 10
+    assert await new.value() == 10
     await until(lambda: len(new.files) == 1)
 
 
+@pytest.mark.slow
 async def test_member_without_snapshot_store_stops_with_remedy(members: Members) -> None:
     (leader,) = await members.form(1)
     await count_and_prune(leader)
@@ -257,4 +283,4 @@ async def test_command_in_flight_across_install_is_applied_once(
     else:
         with pytest.raises(OutcomeUnknown, match="snapshot"):
             await pending
-    assert (await value_of(follower), follower.machine.restores) == (11, 1)
+    assert (await follower.value(), follower.machine.restores) == (11, 1)
