@@ -39,6 +39,7 @@ FAULTS: Final[Mapping[str, float]] = {
     "leave": 40.0,
     "remove member": 40.0,
     "join": 20.0,
+    "corrupt snapshot": 20.0,
 }
 
 #: A node count that is larger than any simulated group.
@@ -95,6 +96,8 @@ class Scenario:
             entries from its store.
         small_batches: Limit writes and messages to a few entries. A light workload then splits
             into batches as a heavy one does.
+        snapshot_entries: Mean number of entries between two snapshots. Each node draws its own policy
+            around it, and a few take none. If it is 0, no node takes snapshots.
         split_bootstrap: Start with a partitioned network, and allow any node to bootstrap alone.
         quorum_loss: Destroy data on a majority of the voters. The group must then stop serving
             instead of returning wrong results.
@@ -116,6 +119,7 @@ class Scenario:
     max_voters: int = 5
     tail_entries: int = 16_384
     small_batches: bool = False
+    snapshot_entries: int = 0
     split_bootstrap: bool = False
     quorum_loss: bool = False
     corrupt_tails: bool = False
@@ -185,4 +189,5 @@ def draw_scenario(rng: random.Random, *, quorum_loss: bool = False) -> Scenario:
         quorum_loss=quorum_loss,
         corrupt_tails=quorum_loss and rng.random() < 0.5,
         volatile_nodes=0 if quorum_loss else rng.choice((0, 0, 0, 0, 0, 0, 1, 2, 2, _ALL_NODES)),
+        snapshot_entries=rng.choice((0, 15, 30, 60)),
     )

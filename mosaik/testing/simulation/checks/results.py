@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import pairwise, zip_longest
 from typing import Any, Final, NamedTuple
+from zlib import crc32
 
 import msgspec
 
@@ -18,7 +19,7 @@ from mosaik.testing.simulation.checks.ledger import Ledger
 from mosaik.testing.simulation.checks.reference_map import ReferenceMap
 from mosaik.testing.simulation.checks.violation import Property
 
-__all__ = ["MachineState", "ResultChecker", "WeakRead"]
+__all__ = ["ContextSummary", "MachineState", "ResultChecker", "WeakRead"]
 
 
 class _Acknowledgement(NamedTuple):
@@ -43,12 +44,25 @@ class WeakRead(NamedTuple):
     value: int | None
 
 
+class ContextSummary(NamedTuple):
+    """The number and the checksum of the contexts of a series of commands."""
+
+    commands: int = 0
+    checksum: int = 0
+
+    def extended(self, contexts: Sequence[ApplyContext]) -> ContextSummary:
+        """Return the summary of this series followed by `contexts`."""
+        data = b"".join(b"%d %d %d %b" % (*cursor, *rest) for cursor, *rest in contexts)
+        return ContextSummary(self.commands + len(contexts), crc32(data, self.checksum))
+
+
 class MachineState(NamedTuple):
-    """The state machine of a node at the end of a run.
+    """The state machine of a node when it takes a snapshot, or at the end of a run.
 
     Attributes:
         items: The content of the map.
-        contexts: The context that was passed with each applied command.
+        restored: The summary of the commands in the snapshot that it restored.
+        contexts: The context that was passed with each later command.
     """
 
     node: str
@@ -56,6 +70,7 @@ class MachineState(NamedTuple):
     group_id: bytes
     applied_index: int
     items: object
+    restored: ContextSummary
     contexts: Sequence[ApplyContext]
 
 
@@ -176,11 +191,21 @@ class ResultChecker:
             Property.MACHINES_EQUAL,
             f"{machine.node} has {machine.items} at applied index {applied}; expected {items}",
         )
-        contexts = [
+        expected = [
             ApplyContext(cursor, time_ms, machine.group_id)
             for cursor, time_ms in reference.positions
             if cursor.index <= applied
         ]
+        covered, contexts = (
+            expected[: machine.restored.commands],
+            expected[machine.restored.commands :],
+        )
+        self._ledger.require(
+            machine.restored == ContextSummary().extended(covered),
+            Property.MACHINES_EQUAL,
+            f"{machine.node} restored {machine.restored.commands} commands that are not the first ones "
+            f"up to index {applied}",
+        )
         pairs = zip_longest(machine.contexts, contexts)
         mismatch = next((pair for pair in pairs if pair[0] != pair[1]), None)
         self._ledger.require(

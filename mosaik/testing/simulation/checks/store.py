@@ -98,6 +98,15 @@ class PlainStore:
         self.suspect_term = max(self.suspect_term, self.tail.term)
         self.entries = self.entries[: from_index - self.last_pruned.index - 1]
 
+    def discard_covered(self) -> None:
+        """Prune all entries that the snapshot covers, readable or not."""
+        assert self.snapshot is not None
+        self.last_pruned = end = self.snapshot.last_included
+        self.entries = [entry for entry in self.entries if entry.index > end.index]
+        self.unreadable = [entry for entry in self.unreadable if entry.index > end.index]
+        if self.suspect <= end.index:
+            self.suspect = 0
+
     def trimmed_to(self, log: GroupLog[Any]) -> PlainStore:
         """Return a copy that ends where the real log on a corrupt disk ends."""
         trimmed = self.copy()

@@ -33,6 +33,7 @@ class Property(StrEnum):
     SNAPSHOT_IS_COMMITTED = "Snapshot Equals the Committed Prefix"
     SNAPSHOT_METADATA = "Snapshot Keeps the Control Entries"
     PRUNED_IS_COVERED = "Snapshot Covers All Pruned Entries"
+    DURABLE_SNAPSHOT = "Snapshot Persisted before Pruning"
 
     # Guarantees to clients.
     ACKNOWLEDGED = "Acknowledged Means Committed"

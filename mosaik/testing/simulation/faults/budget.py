@@ -1,6 +1,7 @@
 """The limit on data loss within which a correct group must survive.
 
 In every configuration that is in use on any node, a majority of the voters must keep an intact disk.
+A disk whose recorded snapshot is corrupt or missing is not intact.
 
 A replica cannot detect a rollback of its own disk, so mosaik promises less for that fault. A disk is
 rolled back only to a state with the same vote. In addition, a majority without it must store
@@ -71,7 +72,11 @@ class FaultBudget:
             if other is node or contents is None or other.disk.volatile:
                 continue
             entry = contents.entry(newest.index)
-            if entry is not None and entry.checksum == newest.checksum:
+            is_covered = (
+                contents.hard_state.cluster_id == node.cluster_id
+                and newest.index <= contents.last_pruned.index
+            )
+            if is_covered or (entry is not None and entry.checksum == newest.checksum):
                 holders.add(contents.hard_state.store)
         return self._is_quorum(holders, lambda store: store == node.replica.store)
 
@@ -124,5 +129,6 @@ class FaultBudget:
             and node.disk.volatile == volatile_group
             and (contents := node.disk.contents) is not None
             and not (node.disk.corrupted_since_open or node.has_suspect_tail or node.terminated)
+            and not node.disk.has_lost_snapshot
             and contents.last >= node.disk.last_before_rollback
         }

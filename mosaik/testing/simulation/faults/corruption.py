@@ -1,10 +1,11 @@
-"""Corruption of the log segments on the disk of a stopped node."""
+"""Corruption of the log segments on the disk of a stopped node, and of snapshot files."""
 
 from __future__ import annotations
 
 import random
 from bisect import bisect_right
 from collections.abc import Callable
+from itertools import pairwise
 from typing import Final
 
 from mosaik.testing.simulation.world.disk import SimDisk
@@ -12,6 +13,7 @@ from mosaik.testing.simulation.world.disk import SimDisk
 __all__ = [
     "Mutation",
     "corrupt_random_segment",
+    "corrupt_snapshots",
     "corrupt_tail",
     "corrupt_within",
     "flip_bit",
@@ -52,16 +54,23 @@ def corrupt_within(
     """
     for log in disk.data.group_logs():
         starts = disk.data.segment_starts(log)
-        ends = [*starts[1:], disk.contents.last + 1 if disk.contents is not None else 0]
+        log_end = disk.contents.last + 1 if disk.contents is not None else 0
         within = [
-            start
-            for start, end in zip(starts, ends, strict=True)
-            if first <= start < end <= last + 1
+            start for start, end in pairwise([*starts, log_end]) if first <= start < end <= last + 1
         ]
         if within:
             offset = rng.randrange(len(within))
             for start in within[offset : offset + rng.choice((1, 1, 4))]:
                 _corrupt(disk, log, start, mutation, rng)
+
+
+def corrupt_snapshots(disk: SimDisk, recorded: str, rng: random.Random) -> None:
+    """Corrupt, truncate or delete the snapshot named `recorded`, and each older one by chance."""
+    for name, content in sorted(disk.snapshots.visible.items()):
+        # Names sort by index. A newer file is spared, because the budget does not count it yet.
+        if name == recorded or (name < recorded and rng.random() < 0.5):
+            variants = (flip_bit(content, rng), content[:-1]) if content else ()
+            disk.snapshots.destroy(name, rng.choice((*variants, None)))
 
 
 def _corrupt(disk: SimDisk, log: bytes, start: int, mutation: Mutation, rng: random.Random) -> None:

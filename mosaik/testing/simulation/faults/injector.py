@@ -11,6 +11,7 @@ from mosaik.testing.simulation.faults.budget import FaultBudget
 from mosaik.testing.simulation.faults.corrupt_config_change import corrupt_config_change
 from mosaik.testing.simulation.faults.corruption import (
     corrupt_random_segment,
+    corrupt_snapshots,
     corrupt_tail,
     flip_bit,
     flip_bit_near_end,
@@ -19,7 +20,7 @@ from mosaik.testing.simulation.faults.corruption import (
 from mosaik.testing.simulation.faults.operator import Operator
 from mosaik.testing.simulation.scenario import RELIABLE
 from mosaik.testing.simulation.workload.clients import ONE_SHOT_CLIENT, Clients
-from mosaik.testing.simulation.world.disk import NORMAL_COMMIT_SECONDS, DiskData, DiskImage
+from mosaik.testing.simulation.world.disk import NORMAL_COMMIT_SECONDS, DiskImage
 from mosaik.testing.simulation.world.node import SimNode
 from mosaik.testing.simulation.world.world import World
 
@@ -82,6 +83,7 @@ class FaultInjector:
             "leave": operator.leave,
             "remove member": operator.remove_member,
             "join": operator.add_joiner,
+            "corrupt snapshot": self._corrupt_snapshot,
         }
 
     # -- scheduling ---------------------------------------------------------------------------------
@@ -357,6 +359,18 @@ class FaultInjector:
             corrupt_random_segment(node.disk, flip_bit, self._rng)
             self._restart_later(node)
 
+    def _corrupt_snapshot(self, record: _Record) -> None:
+        """Destroy snapshot files. The node notices that when it restarts or a peer downloads one."""
+        node = self._world.random_leader() if self._rng.random() < 0.5 else self._choose_victim()
+        if node is None or node.disk.contents is None or not self._can_lose_disk(node):
+            return
+        if (recorded := node.disk.contents.snapshot) is not None:
+            record()
+            corrupt_snapshots(node.disk, recorded.name, self._rng)
+            if self._rng.random() < 0.5:
+                node.crash()
+                self._restart_later(node)
+
     def _disk_wipe(self, record: _Record) -> None:
         """Erase a disk. The node rejoins as a new replica."""
         node = self._choose_victim()
@@ -408,7 +422,7 @@ class FaultInjector:
         if node is None or node.disk.contents is None:
             return
         data, store = node.disk.data, node.disk.contents.hard_state.store
-        earlier, commits = data.copy(), data.commits
+        earlier, commits = node.disk.image(), data.commits
 
         def lose() -> None:
             contents = node.disk.contents
@@ -421,7 +435,7 @@ class FaultInjector:
         # Keep the window short. A longer one would also lose hard state, which no peer can repair.
         self._later(0.02, 0.3, lose)
 
-    def _try_losing_writes(self, node: SimNode, earlier: DiskData, record: _Record) -> bool:
+    def _try_losing_writes(self, node: SimNode, earlier: DiskImage, record: _Record) -> bool:
         """Restore earlier engine data if the loss is detectable. Return whether it was restored."""
         store = node.live_store
         if (
@@ -434,7 +448,7 @@ class FaultInjector:
         record()
         store.idle()  # updates the watermark, which may lag by a second and would then hide the loss
         node.crash(persist_write=False)
-        node.disk.lose_writes(earlier)
+        node.disk.lose_writes(earlier, self._world.ledger.cluster(node.cluster_id).committed)
         self._run_script(self._restart_twice(node))
         return True
 

@@ -7,7 +7,14 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
-from mosaik.errors import CorruptEntry, GroupTerminated, MosaikError, OutcomeUnknown
+from mosaik.errors import (
+    CorruptEntry,
+    GroupTerminated,
+    InvalidSnapshot,
+    MosaikError,
+    OutcomeUnknown,
+    SnapshotUnavailable,
+)
 from mosaik.groups import Group
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.ids import PeerId
@@ -43,7 +50,10 @@ class Operator:
         """Restart a node whose group failed. Wipe its disk first if the log is unusable."""
         if cause is None or self.hands_off:
             return  # the code that requests a termination also restarts the node
-        unusable = isinstance(cause, CorruptEntry) or node.disk.contents is None
+        unusable = (
+            isinstance(cause, CorruptEntry | InvalidSnapshot | SnapshotUnavailable)
+            or node.disk.contents is None
+        )
         node.crash(persist_write=False)
         if unusable:
             node.disk.wipe()

@@ -20,7 +20,7 @@ from mosaik.machines import Map
 from mosaik.primitives.position import Applied
 from mosaik.testing.linearizability import History
 from mosaik.testing.simulation.checks import Property
-from mosaik.testing.simulation.checks.results import MachineState, ResultChecker, WeakRead
+from mosaik.testing.simulation.checks.results import ResultChecker, WeakRead
 from mosaik.testing.simulation.world.node import SimNode
 from mosaik.testing.simulation.world.world import World
 
@@ -119,19 +119,10 @@ class Clients:
         return [f"{call.requests} at {call.node.name}" for call in self._in_flight.values()]
 
     def check_results(self) -> None:
-        """Check all results and all running state machines against the committed log."""
-        machines = [
-            MachineState(
-                node=node.name,
-                cluster_id=node.cluster_id,
-                group_id=node.group.id,
-                applied_index=node.applied_index,
-                items=node.machine.query(Map.Items()),
-                contexts=node.machine.contexts,
-            )
-            for node in self._world.nodes
-            if node.machine is not None and node.group is not None and node.cluster_id
-        ]
+        """Check all results and all recorded state machines against the committed log."""
+        for node in self._world.nodes:
+            node.record_machine()
+        machines = [state for node in self._world.nodes for state in node.machine_states]
         self.results.check_all(self.history.operations(), machines)
 
     # -- requests -----------------------------------------------------------------------------------

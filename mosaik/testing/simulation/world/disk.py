@@ -9,17 +9,36 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from mosaik.errors import CorruptEntry, StorageFull, StoragePoisoned, StorageUnavailable
+from blake3 import blake3
+
+from mosaik.errors import (
+    CorruptEntry,
+    InvalidSnapshot,
+    SnapshotUnavailable,
+    StorageFull,
+    StoragePoisoned,
+    StorageUnavailable,
+)
+from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.contract import Capability, Description, SyncMode
 from mosaik.storage.engine import Change
 from mosaik.storage.store.format.metadata import STORE_KEY
 from mosaik.testing.simulation.checks import PlainStore
 
-__all__ = ["NORMAL_COMMIT_SECONDS", "DiskData", "DiskImage", "SimDisk", "SimEngine"]
+__all__ = [
+    "NORMAL_COMMIT_SECONDS",
+    "DiskData",
+    "DiskImage",
+    "SimDisk",
+    "SimEngine",
+    "SnapshotFiles",
+]
 
 #: The minimum and maximum duration of a commit on a healthy disk, in virtual seconds.
 NORMAL_COMMIT_SECONDS: Final = (0.001, 0.008)
@@ -74,12 +93,54 @@ class DiskData(MemoryEngine):
         return list(segments.first_indexes) if segments is not None else []
 
 
+@dataclass
+class SnapshotFiles:
+    """The snapshot files on a disk.
+
+    Attributes:
+        visible: The content of each file that a process sees, by name.
+        durable: The files that survive a power failure.
+        destroyed: The names of the files that a fault has corrupted or deleted.
+    """
+
+    visible: dict[str, bytes] = field(default_factory=dict[str, bytes])
+    durable: dict[str, bytes] = field(default_factory=dict[str, bytes])
+    destroyed: set[str] = field(default_factory=set[str])
+
+    def copy(self) -> SnapshotFiles:
+        """Return an independent copy."""
+        return SnapshotFiles(dict(self.visible), dict(self.durable), set(self.destroyed))
+
+    def sync(self) -> None:
+        """Make all changes durable."""
+        self.durable = dict(self.visible)
+
+    def lose_unsynced(self) -> None:
+        """Undo the changes since the last sync. Deleted files come back."""
+        self.visible = dict(self.durable)
+
+    def destroy(self, name: str, content: bytes | None) -> None:
+        """Replace the content of a file, or delete the file if `content` is None."""
+        self.destroyed.add(name)
+        for files in (self.visible, self.durable):
+            if content is None:
+                files.pop(name, None)
+            else:
+                files[name] = content
+
+    def is_intact(self, snapshot: SnapshotRef) -> bool:
+        """Return whether the snapshot can be read, both now and after a power failure."""
+        contents = {files.get(snapshot.name, b"") for files in (self.visible, self.durable)}
+        return all(blake3(content).digest() == snapshot.digest for content in contents)
+
+
 class DiskImage(NamedTuple):
     """A point-in-time copy of a disk."""
 
     data: DiskData
     watermark: bytes | None
     contents: PlainStore | None
+    snapshots: SnapshotFiles
 
 
 class SimDisk:
@@ -88,6 +149,7 @@ class SimDisk:
     Attributes:
         data: What the engine has stored.
         contents: The reference model of the log on this disk, or None if there is no log.
+        snapshots: The snapshot files.
         commit_seconds: Minimum and maximum duration of a commit.
         sync_failure: If set, commits fail. It returns whether the data reached the disk anyway.
         full: Whether commits fail for lack of space.
@@ -106,6 +168,7 @@ class SimDisk:
         self.watermark: Final = directory / name / "mosaik.watermark"
         self.data = DiskData(self.url)
         self.contents: PlainStore | None = None
+        self.snapshots = SnapshotFiles()
         self.commit_seconds = NORMAL_COMMIT_SECONDS
         self.sync_failure: Callable[[], bool] | None = None
         self.full = self.volatile = False
@@ -113,10 +176,17 @@ class SimDisk:
         self.has_failed_commit = False
         self.last_before_rollback = 0
 
+    @property
+    def has_lost_snapshot(self) -> bool:
+        """Whether the snapshot that the log records is corrupt or missing."""
+        recorded = self.contents.snapshot if self.contents is not None else None
+        return recorded is not None and not self.snapshots.is_intact(recorded)
+
     def wipe(self) -> None:
         """Erase the disk and clear its faults."""
         self.data = DiskData(self.url)
         self.contents = None
+        self.snapshots = SnapshotFiles()
         self.watermark.unlink(missing_ok=True)
         self.full, self.sync_failure = False, None
         self.corrupted_since_open = self.corrupted_since_wipe = False
@@ -127,21 +197,32 @@ class SimDisk:
         """Return a copy of everything on the disk."""
         watermark = self.watermark.read_bytes() if self.watermark.exists() else None
         contents = self.contents.copy() if self.contents is not None else None
-        return DiskImage(self.data.copy(), watermark, contents)
+        return DiskImage(self.data.copy(), watermark, contents, self.snapshots.copy())
 
     def roll_back(self, image: DiskImage) -> None:
         """Restore an earlier image, including its watermark."""
         self.last_before_rollback = self.contents.last if self.contents is not None else 0
-        self.data = image.data.copy()
+        self.data, self.snapshots = image.data.copy(), image.snapshots.copy()
         self.contents = image.contents.copy() if image.contents is not None else None
         self.watermark.unlink(missing_ok=True)
         if image.watermark is not None:
             self.watermark.write_bytes(image.watermark)
         self.mark_corrupted()
 
-    def lose_writes(self, earlier: DiskData) -> None:
-        """Restore earlier engine data but keep the current watermark."""
-        self.data = earlier
+    def lose_writes(self, earlier: DiskImage, committed: Sequence[Entry[Any]]) -> None:
+        """Restore earlier engine data but keep the current watermark and snapshot files.
+
+        Args:
+            earlier: An image of the same log.
+            committed: The committed entries. The model gets back those that were pruned since.
+        """
+        self.data, old, model = earlier.data, earlier.contents, self.contents
+        if old is not None and model is not None:
+            unpruned = committed[old.last_pruned.index : model.last_pruned.index]
+            model.entries = [*unpruned, *model.entries]
+            model.last_pruned, model.snapshot = old.last_pruned, old.snapshot
+            if old.snapshot is not None and self.has_lost_snapshot:
+                self.snapshots.destroyed.add(old.snapshot.name)
         self.mark_corrupted()
 
     def mark_corrupted(self) -> None:
@@ -155,6 +236,8 @@ class SimDisk:
         """
         if isinstance(error, CorruptEntry):
             return self.corrupted_since_wipe
+        if isinstance(error, InvalidSnapshot | SnapshotUnavailable):
+            return self.has_lost_snapshot
         return isinstance(error, StorageFull | StoragePoisoned) and self.has_failed_commit
 
 

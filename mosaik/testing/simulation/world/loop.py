@@ -29,7 +29,7 @@ __all__ = ["VirtualLoop"]
 
 T = TypeVar("T")
 
-#: The duration of a `run_in_executor` call, in virtual seconds.
+#: The default duration of a `run_in_executor` call, in virtual seconds.
 _EXECUTOR_SECONDS: Final = 0.0005
 #: A timer that fires less than this many seconds early counts as due.
 _RESOLUTION: Final = 1e-9
@@ -47,6 +47,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     Attributes:
         wall_offset_ms: The process's wall-clock time when its monotonic clock is 0.
+        executor_seconds: The duration of a `run_in_executor` call.
         dead: Whether the process has been killed.
     """
 
@@ -60,6 +61,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self.scheduler: Final = scheduler
         self.owner: Final = owner
         self.wall_offset_ms = 0
+        self.executor_seconds = _EXECUTOR_SECONDS
         self.dead = False
         self._on_error = on_error
         self._deferred: list[Callable[[], None]] | None = None
@@ -199,7 +201,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             except Exception as error:  # noqa: BLE001  # passed on to the caller
                 future.set_exception(error)
 
-        self.call_later(_EXECUTOR_SECONDS, work)
+        self.call_later(self.executor_seconds, work)
         return future
 
     # -- tasks --------------------------------------------------------------------------------------
@@ -273,11 +275,16 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         """Do nothing. A cancelled timer stays in the scheduler and is skipped when it is due."""
 
 
+class _Killed(BaseException):
+    """Raised in the tasks of a killed process."""
+
+
 def _unwind(task: asyncio.Task[Any]) -> None:
     """Run the `finally` blocks of a task that will never resume."""
     task._log_destroy_pending = False  # type: ignore[attr-defined]  # it stays pending on purpose
     coroutine: Any = task.get_coro()
-    for _ in range(100):
-        with suppress(RuntimeError):  # a `finally` block awaited, so close the coroutine again
-            coroutine.close()
-            return
+    # `close` would abandon a nested coroutine whose `finally` block awaits, and leave it to the
+    # garbage collector. `throw` reaches it again.
+    with suppress(_Killed, Exception, asyncio.CancelledError):
+        for _ in range(100):
+            coroutine.throw(_Killed())

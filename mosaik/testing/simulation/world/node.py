@@ -10,31 +10,40 @@ from typing import Any, Final, Protocol
 from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY
 from mosaik.errors import MosaikError
-from mosaik.groups import ConsensusConfig, Group, GroupKey, Groups
+from mosaik.groups import ConsensusConfig, Group, GroupKey, Groups, SnapshotPolicy
 from mosaik.groups.bonds.wire import PROTOCOL as BONDS
 from mosaik.groups.config import Observer
-from mosaik.machines import ApplyContext, Map
+from mosaik.machines import Map
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
 from mosaik.storage import writer
 from mosaik.testing.simulation.checks import MonitoredNode, PlainStore
+from mosaik.testing.simulation.checks.results import MachineState
 from mosaik.testing.simulation.world.context import RunContext
 from mosaik.testing.simulation.world.disk import SimDisk
 from mosaik.testing.simulation.world.loop import VirtualLoop
+from mosaik.testing.simulation.world.machine import RecordingMap
 from mosaik.testing.simulation.world.network import SimTransport, address_of
 from mosaik.testing.simulation.world.patches import EPOCH_MS
+from mosaik.testing.simulation.world.snapshots import SimSnapshotStore
 from mosaik.testing.simulation.world.store import SimStore
 from mosaik.testing.simulation.world.writer import SimWorker
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["NodeListener", "RecordingMap", "SimNode"]
+__all__ = ["NodeListener", "SimNode"]
 
 _NETWORK_ID: Final = Digest("simulation")
 _GROUP_KEY: Final = GroupKey.from_secret("a simulated group")
 _DISCOVERY_CONFIG: Final = DiscoveryConfig(max_backoff=2.0)
 #: Every node uses this many of the first nodes as its bootstrap peers.
 _BOOTSTRAP_PEERS: Final = 3
+#: The fraction of nodes that take no snapshots although the others do.
+_NO_SNAPSHOTS_RATE: Final = 0.15
+#: Upload rates in bytes per second. At the lowest, a transfer takes about a second.
+_UPLOAD_RATES: Final = (1_000, 5_000, 64 << 20)
+#: The durations of a call in a worker thread, in virtual seconds. Each process draws one.
+_THREAD_SECONDS: Final = (0.0005, 0.0005, 0.005, 0.02)
 
 
 class NodeListener(Protocol):
@@ -55,25 +64,6 @@ class NodeListener(Protocol):
     def on_quarantined(self, node: SimNode) -> None:
         """Handle the replica's report that its disk was rolled back."""
         ...
-
-
-class RecordingMap(Map[str, int]):
-    """A map that records the context of every command that it applies.
-
-    The content of the map would not reveal a command that is applied twice or with a wrong timestamp.
-    """
-
-    def __init__(self) -> None:
-        super().__init__(str, int)
-        self.contexts: list[ApplyContext] = []
-
-    def apply(self, command: Any, context: ApplyContext) -> Any:
-        self.contexts.append(context)
-        return super().apply(command, context)
-
-    def reset(self) -> None:
-        self.contexts = []
-        super().reset()
 
 
 class _SimHost:
@@ -144,6 +134,7 @@ class SimNode(MonitoredNode):
         loop: The event loop of the process.
         group: The group handle of the process.
         machine: The state machine of the process.
+        machine_states: The states in which its machines were observed, in all its processes.
         live_store: The store that the process has opened.
         worker: The writer of that store.
         observer: Whether the node joins as an observer.
@@ -162,6 +153,7 @@ class SimNode(MonitoredNode):
         self.loop: VirtualLoop | None = None
         self.group: Group[Any, Any, Any] | None = None
         self.machine: RecordingMap | None = None
+        self.machine_states: Final[list[MachineState]] = []
         self.live_store: SimStore | None = None
         self.worker: SimWorker | None = None
         self.observer = self.closing = self.terminated = False
@@ -170,7 +162,18 @@ class SimNode(MonitoredNode):
         self._listener: Final = listener
         self._transport: SimTransport | None = None
         self._clock_error_ms = context.rng.randrange(-2000, 2000)
+        self._policy: Final = self._draw_policy()
         context.addresses.append(address_of(self.peer_id))
+
+    def _draw_policy(self) -> SnapshotPolicy:
+        rng, mean = self._context.rng, self._context.scenario.snapshot_entries
+        return SnapshotPolicy(
+            entries=max(1, rng.randint(mean // 2, mean * 3 // 2)),
+            keep=rng.choice((1, 1, 2, 3)),
+            rate=rng.choice(_UPLOAD_RATES),
+            store=SimSnapshotStore(self._context, self.disk),
+            enabled=bool(mean) and rng.random() >= _NO_SNAPSHOTS_RATE,
+        )
 
     @property
     def is_up(self) -> bool:
@@ -201,6 +204,27 @@ class SimNode(MonitoredNode):
         assert self.group is not None
         return self.group._driver.applier.applied  # pyright: ignore[reportPrivateUsage]  # the public index lags behind
 
+    def record_machine(self) -> None:
+        """Add the machine's state to `machine_states`, unless there is none or it is being restored."""
+        machine, group = self.machine, self.group
+        if machine is None or group is None or not self.cluster_id:
+            return
+        if not group._driver.applier.is_suspended:  # pyright: ignore[reportPrivateUsage]  # no public equivalent
+            state = MachineState(
+                node=self.name,
+                cluster_id=self.cluster_id,
+                group_id=group.id,
+                applied_index=self.applied_index,
+                items=machine.query(Map.Items()),
+                restored=machine.restored,
+                contexts=[*machine.contexts],
+            )
+            self.machine_states.append(state)
+
+    def _on_restore(self) -> None:
+        self._context.trace(f"{self.name} restores a snapshot")
+        self._context.ledger.counts["restores"] += 1
+
     def start(self) -> None:
         """Start the process on the current disk contents, unless it is already running."""
         if self.is_up:
@@ -214,6 +238,7 @@ class SimNode(MonitoredNode):
         loop = self.loop = VirtualLoop(  # type: ignore[abstract]  # it has no sockets or subprocesses
             context.scheduler, self, on_error=context.report_error
         )
+        loop.executor_seconds = context.rng.choice(_THREAD_SECONDS)
         self.sync_wall_clock()
         self.spawn(partial(self._main, loop))
 
@@ -248,12 +273,13 @@ class SimNode(MonitoredNode):
         await transport.start(host.dispatch)
         await discovery.start()
         groups = Groups(host)
-        machine = self.machine = RecordingMap()
+        machine = self.machine = RecordingMap(self.record_machine, self._on_restore)
         group = self.group = (
             groups.with_key(_GROUP_KEY)
             .with_state_machine(machine)
             .with_log_storage(self.disk.url, allow_volatile=self.disk.volatile)
             .with_consensus_config(self._consensus_config())
+            .with_snapshots(self._policy)
             .join()
         )
         # An application sees a termination on its next call. The simulator must see it immediately.
@@ -317,6 +343,8 @@ class SimNode(MonitoredNode):
             self.live_store.kill(power_loss=power_loss)
             writer.workers.pop(id(self.live_store), None)
             self.live_store = None
+        if power_loss:
+            self.disk.snapshots.lose_unsynced()
         if self.disk.volatile:
             self.disk.wipe()
         self.core = None

@@ -17,6 +17,7 @@ from typing import Any, Final
 from mosaik.consensus import Consensus
 from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.log import open as log_open
+from mosaik.groups.runtime.snapshots import download
 from mosaik.storage import writer
 from mosaik.storage.contract import Store
 from mosaik.testing.simulation.world.context import RunContext
@@ -28,6 +29,8 @@ __all__ = ["EPOCH_MS", "patch_system"]
 EPOCH_MS: Final = 1_790_000_000_000
 #: The maximum simulated CPU time between two reads of `time.perf_counter`, in seconds.
 _MAX_CPU_SECONDS: Final = 0.0008
+#: The initial window of a snapshot download in bytes. It is smaller than a simulated snapshot.
+_DOWNLOAD_WINDOW: Final = 256
 
 
 @contextmanager
@@ -71,6 +74,7 @@ def patch_system(
         (writer, "Worker", create_worker),
         (log_open, "open_unrecorded", open_store),
         (log_open, "_NEWEST_ENTRIES", context.scenario.tail_entries),
+        (download, "_MIN_WINDOW", _DOWNLOAD_WINDOW),
         (lifecycle, "Consensus", create_core),
     ]
     originals = [(module, name, getattr(module, name)) for module, name, _ in patches]

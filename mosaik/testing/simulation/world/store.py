@@ -8,6 +8,7 @@ from typing import Any, Final
 from mosaik.errors import CorruptEntry, MosaikError, StorageError
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage.contract import GroupLog, LogIdentity, SyncMode
+from mosaik.storage.engine import Engine
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.ownership import claim
 from mosaik.storage.store.state import LogSlot
@@ -84,6 +85,31 @@ class SimStore(EngineStore):
                     for _, batch in batches:
                         node.store.apply(batch)
                         monitor.after_write(context.ledger, node, batch)
+                        if batch.snapshot is not None or batch.prune_to is not None:
+                            self._check_snapshot_is_durable()
+
+    def _check_snapshot_is_durable(self) -> None:
+        """Require that the recorded snapshot is durable and intact, unless a fault destroyed it."""
+        model, files = self._node.store, self.disk.snapshots
+        snapshot = model.snapshot
+        if snapshot is not None and snapshot.name not in files.destroyed:
+            self._context.require(
+                files.is_intact(snapshot),
+                Property.DURABLE_SNAPSHOT,
+                f"{self._node.name} has the log {model} and records {snapshot.name}, "
+                "which is not durable or not intact",
+            )
+
+    def _discard_covered(self, engine: Engine, group: bytes) -> bool:
+        commits = self.disk.data.commits
+        try:
+            return super()._discard_covered(engine, group)
+        finally:
+            model = self.disk.contents
+            if self.disk.data.commits > commits and model is not None:
+                self._require(self.disk.corrupted_since_wipe, "prunes an intact log to repair it")
+                self._context.ledger.counts["prunes of corrupt logs"] += 1
+                model.discard_covered()
 
     def first_corrupt(self, identity: LogIdentity, index: int) -> int:
         self._require(self.disk.corrupted_since_wipe, f"starts to repair an intact log at {index}")

@@ -1,0 +1,58 @@
+"""The state machine of a simulated node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import chain
+from typing import Any, Final
+
+import msgspec
+
+from mosaik.machines import ApplyContext, Map
+from mosaik.testing.simulation.checks.results import ContextSummary
+
+__all__ = ["RecordingMap"]
+
+
+class RecordingMap(Map[str, int]):
+    """A map that records the context of every command that it applies.
+
+    The content of the map would not reveal a command that is applied twice or with a wrong timestamp.
+    A snapshot holds only a summary of the contexts. If it grew with the log, snapshots would become
+    ever rarer.
+
+    Args:
+        on_snapshot: Called when a snapshot is started.
+        on_restore: Called when a snapshot has been restored.
+
+    Attributes:
+        restored: The summary of the contexts in the restored snapshot.
+        contexts: The contexts of the commands that were applied after that snapshot.
+    """
+
+    def __init__(self, on_snapshot: Callable[[], None], on_restore: Callable[[], None]) -> None:
+        super().__init__(str, int)
+        self.restored = ContextSummary()
+        self.contexts: list[ApplyContext] = []
+        self._on_snapshot: Final = on_snapshot
+        self._on_restore: Final = on_restore
+
+    def apply(self, command: Any, context: ApplyContext) -> Any:
+        self.contexts.append(context)
+        return super().apply(command, context)
+
+    def reset(self) -> None:
+        self.restored, self.contexts = ContextSummary(), []
+        super().reset()
+
+    def snapshot(self) -> Iterable[bytes]:
+        self._on_snapshot()
+        summary = msgspec.msgpack.encode(self.restored.extended(self.contexts))
+        return chain([summary], super().snapshot())
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        remaining = iter(chunks)
+        self.restored = msgspec.msgpack.decode(next(remaining), type=ContextSummary)
+        self.contexts = []
+        super().restore(remaining)
+        self._on_restore()
