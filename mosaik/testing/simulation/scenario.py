@@ -39,7 +39,7 @@ FAULTS: Final[Mapping[str, float]] = {
     "leave": 40.0,
     "remove member": 40.0,
     "join": 20.0,
-    "corrupt snapshot": 20.0,
+    "corrupt snapshot": 10.0,
 }
 
 #: A node count that is larger than any simulated group.

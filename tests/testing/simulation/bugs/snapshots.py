@@ -1,0 +1,113 @@
+"""Bugs in taking, storing, transferring and restoring snapshots."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+from collections.abc import AsyncIterable, Iterable, Iterator
+from typing import Any
+
+import msgspec
+import pytest
+
+from mosaik.consensus.state.log_summary import LogSummary
+from mosaik.groups.runtime.apply import Applier
+from mosaik.groups.runtime.proposals import ProposalPipeline
+from mosaik.groups.runtime.session_table import SessionTable
+from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
+from mosaik.machines import Map
+from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
+from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotArchive
+from mosaik.testing.simulation import Property
+from tests.testing.simulation.bugs.registry import bug
+
+__all__: list[str] = []
+
+#: The properties that a wrong state machine violates, whichever is checked first.
+WRONG_STATE = (Property.ACKNOWLEDGED, Property.WEAK_READ, Property.MACHINES_EQUAL)
+
+
+@bug(Property.LINEARIZABLE, seeds=20)
+def command_in_installed_snapshot_is_reported_as_rejected(patch: pytest.MonkeyPatch) -> None:
+    """The node never applies the entry itself, and concludes that another one replaced it."""
+    patch.setattr(ProposalPipeline, "on_restored", lambda pipeline, index: None)
+
+
+@bug(Property.SNAPSHOT_METADATA, seeds=5)
+def snapshot_omits_first_command(patch: pytest.MonkeyPatch) -> None:
+    """A replica that installs it considers the cluster empty, and may abandon it."""
+    metadata = Applier.metadata
+
+    def without_first_command(applier: Applier, cluster_id: bytes) -> SnapshotMetadata:
+        return msgspec.structs.replace(metadata(applier, cluster_id), first_command=0)
+
+    patch.setattr(Applier, "metadata", without_first_command)
+    patch.setattr(LogSummary, "agrees_with", lambda *_: True)
+
+
+@bug(Property.DURABLE_SNAPSHOT, seeds=5)
+def log_is_pruned_before_snapshot_is_durable(patch: pytest.MonkeyPatch) -> None:
+    """The snapshot is buffered, and reaches the disk in the background."""
+    write = SnapshotArchive.write
+
+    async def write_behind(
+        archive: SnapshotArchive,
+        last_included: LogId,
+        metadata: SnapshotMetadata,
+        chunks: AsyncIterable[bytes],
+    ) -> SnapshotRef:
+        buffer = copy.copy(archive)
+        buffer.store = MemorySnapshotStore()
+        ref = await write(buffer, last_included, metadata, chunks)
+        asyncio.get_running_loop().create_task(archive.store.put(ref.name, buffer.read_raw(ref)))
+        return ref
+
+    patch.setattr(SnapshotArchive, "write", write_behind)
+
+
+@bug(Property.DURABLE_SNAPSHOT, seeds=5)
+def recorded_snapshot_is_deleted(patch: pytest.MonkeyPatch) -> None:
+    """The cleanup keeps one file too few."""
+    retain = SnapshotArchive.retain
+
+    async def retain_older(archive: SnapshotArchive, refs: Iterable[SnapshotRef]) -> None:
+        await retain(archive, sorted(set(refs), key=lambda ref: ref.name)[:-1])
+
+    patch.setattr(SnapshotArchive, "retain", retain_older)
+
+
+@bug(*WRONG_STATE, seeds=5)
+def snapshot_omits_session_table(patch: pytest.MonkeyPatch) -> None:
+    """A restored replica skips the commands of the sessions that it does not know."""
+    patch.setattr(SessionTable, "export", lambda table: [])
+
+
+@bug(*WRONG_STATE, seeds=20)
+def snapshot_is_not_isolated_from_later_commands(patch: pytest.MonkeyPatch) -> None:
+    """The map is copied when its first chunk is encoded, instead of when the snapshot starts."""
+    snapshot = Map[Any, Any].snapshot
+
+    def late_snapshot(machine: Map[Any, Any]) -> Iterator[bytes]:
+        yield from snapshot(machine)
+
+    patch.setattr(Map, "snapshot", late_snapshot)
+
+
+@bug(Property.DURABLE_SNAPSHOT, seeds=20, faults={"corrupt snapshot": 2.0})
+def snapshot_is_installed_without_verification(patch: pytest.MonkeyPatch) -> None:
+    """A follower replaces its log with the leader's corrupt file."""
+
+    async def write_raw(
+        archive: SnapshotArchive, ref: SnapshotRef, blocks: AsyncIterable[bytes]
+    ) -> SnapshotRef:
+        name = archive._name(ref.last_included, ref.digest)
+        await archive.store.put(name, blocks)
+        return msgspec.structs.replace(ref, name=name)
+
+    patch.setattr(SnapshotArchive, "write_raw", write_raw)
+
+
+@bug(Property.LIVENESS, seeds=5)
+def offered_snapshot_is_ignored(patch: pytest.MonkeyPatch) -> None:
+    """A follower that needs a pruned entry never catches up."""
+    patch.setattr(SnapshotTransfers, "on_offer", lambda *_: None)
