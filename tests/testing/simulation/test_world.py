@@ -134,6 +134,28 @@ def test_killed_loop_unwinds_tasks_and_runs_nothing_more(scheduler: Scheduler) -
     assert events == ["unwound"]
 
 
+def test_killed_loop_unwinds_nested_cleanup_that_awaits(scheduler: Scheduler) -> None:
+    loop = loop_on(scheduler)
+    events: list[int] = []
+
+    async def worker(depth: int) -> None:
+        try:
+            await (worker(depth - 1) if depth else asyncio.sleep(10))  # virtual
+        finally:
+            try:
+                await asyncio.sleep(10)
+            finally:
+                try:
+                    await asyncio.sleep(10)
+                finally:
+                    events.append(depth)
+
+    loop.call_soon(lambda: loop.create_task(worker(2)))
+    scheduler.run_until(1)
+    loop.kill()
+    assert events == [0, 1, 2]
+
+
 def test_loop_reports_unhandled_exception(scheduler: Scheduler) -> None:
     errors: list[BaseException | None] = []
 
@@ -344,13 +366,29 @@ def test_second_bit_flip_does_not_restore_segment(disk: SimDisk) -> None:
 
 def test_lost_writes_keep_watermark(disk: SimDisk) -> None:
     SimEngine(disk).commit([change(1, b"one")])
-    earlier = disk.data.copy()
+    earlier = disk.image()
     SimEngine(disk).commit([change(2, b"two")])
     disk.watermark.write_bytes(b"mark 2")
-    disk.lose_writes(earlier)
+    disk.lose_writes(earlier, [])
     assert segments(disk) == [(1, b"one")]
     assert disk.watermark.read_bytes() == b"mark 2"
     assert disk.corrupted_since_open
+
+
+def test_snapshot_files_follow_power_failure_rollback_and_wipe(disk: SimDisk) -> None:
+    disk.snapshots.visible["synced"] = b"one"
+    disk.snapshots.sync()
+    image = disk.image()
+    disk.snapshots.visible = {"unsynced": b"two"}
+    disk.snapshots.lose_unsynced()
+    assert disk.snapshots.visible == {"synced": b"one"}
+    disk.snapshots.destroy("synced", None)
+    disk.snapshots.lose_unsynced()
+    assert not disk.snapshots.visible
+    disk.roll_back(image)
+    assert disk.snapshots.visible == {"synced": b"one"}
+    disk.wipe()
+    assert not disk.snapshots.durable
 
 
 def test_running_loop_is_cleared_outside_simulated_processes(scheduler: Scheduler) -> None:
