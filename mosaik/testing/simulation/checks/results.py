@@ -52,7 +52,7 @@ class ContextSummary(NamedTuple):
 
     def extended(self, contexts: Sequence[ApplyContext]) -> ContextSummary:
         """Return the summary of this series followed by `contexts`."""
-        data = b"".join(b"%d %d %d %b" % (*cursor, *rest) for cursor, *rest in contexts)
+        data = b"".join(b"%d %d %d %b" % (*at, time_ms, group) for at, time_ms, group in contexts)
         return ContextSummary(self.commands + len(contexts), crc32(data, self.checksum))
 
 
