@@ -22,14 +22,14 @@ class ReferenceMap:
 
     Attributes:
         results: The result of each applied command, by log index.
-        positions: The cursor and the timestamp in milliseconds of each applied command.
+        positions: The cursor, the timestamp in milliseconds and the checksum of each applied command.
     """
 
     def __init__(self, committed: Iterable[Entry[Any]]) -> None:
         machine: Map[str, int] = Map(str, int)
         decode = msgspec.msgpack.Decoder(machine.command_type).decode
         self.results: dict[int, Any] = {}
-        self.positions: list[tuple[Cursor, int]] = []
+        self.positions: list[tuple[Cursor, int, int]] = []
         sessions = _ReferenceSessions()
         #: By key: the index of each command on it, and the value after that command.
         self._versions: dict[str, list[tuple[int, int | None]]] = defaultdict(lambda: [(0, None)])
@@ -39,7 +39,7 @@ class ReferenceMap:
             header, payload = unwrap(entry.payload)
             if header is not None and not sessions.admit(header, entry.time_ms):
                 continue
-            self.positions.append((Cursor(entry.term, entry.index), entry.time_ms))
+            self.positions.append((Cursor(entry.term, entry.index), entry.time_ms, entry.checksum))
             command: Any = decode(payload)
             apply: Callable[..., Any] = machine.apply
             self.results[entry.index] = apply(command, None)

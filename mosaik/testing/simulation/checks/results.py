@@ -52,7 +52,10 @@ class ContextSummary(NamedTuple):
 
     def extended(self, contexts: Sequence[ApplyContext]) -> ContextSummary:
         """Return the summary of this series followed by `contexts`."""
-        data = b"".join(b"%d %d %d %b" % (*at, time_ms, group) for at, time_ms, group in contexts)
+        data = b"".join(
+            b"%d %d %d %b %d" % (*each.cursor, each.time_ms, each.group, each.checksum)
+            for each in contexts
+        )
         return ContextSummary(self.commands + len(contexts), crc32(data, self.checksum))
 
 
@@ -192,8 +195,8 @@ class ResultChecker:
             f"{machine.node} has {machine.items} at applied index {applied}; expected {items}",
         )
         expected = [
-            ApplyContext(cursor, time_ms, machine.group_id)
-            for cursor, time_ms in reference.positions
+            ApplyContext(cursor, time_ms, machine.group_id, checksum)
+            for cursor, time_ms, checksum in reference.positions
             if cursor.index <= applied
         ]
         covered, contexts = (

@@ -233,9 +233,9 @@ def state_machine_reads_local_clock(patch: pytest.MonkeyPatch) -> None:
 def apply_context_has_local_time(patch: pytest.MonkeyPatch) -> None:
     """The context has the time of the apply instead of the timestamp of the entry."""
 
-    def context(cursor: Cursor, time_ms: int, group: bytes) -> ApplyContext:
+    def context(cursor: Cursor, time_ms: int, group: bytes, checksum: int) -> ApplyContext:
         del time_ms
-        return ApplyContext(cursor, time.time_ns() // 1_000_000, group)
+        return ApplyContext(cursor, time.time_ns() // 1_000_000, group, checksum)
 
     patch.setattr(applier, "ApplyContext", context)
 
