@@ -43,8 +43,8 @@ _PLAIN: Final = (type(None), bool, float, str, bytes)
 _RECORD: Final = "record"
 
 #: The names of the classes below are part of the snapshot format.
-_SEQUENCES: Final = (list, tuple, set, frozenset)
-_MAPPINGS: Final = (dict, collections.OrderedDict, collections.Counter)
+_SEQUENCES: Final[tuple[Any, ...]] = (list, tuple, set, frozenset)
+_MAPPINGS: Final[tuple[Any, ...]] = (dict, collections.OrderedDict, collections.Counter)
 #: For each class, the conversions to and from a plain value.
 _SCALARS: Final[dict[type, tuple[Callable[[Any], Any], Callable[[Any], Any]]]] = {
     int: (hex, lambda text: int(text, 16)),
@@ -169,9 +169,8 @@ def _construct(cls: Any, names: list[str], values: list[Any]) -> Any:
     if issubclass(cls, Enum):
         return cls(values[0])
     fields = dict(zip(names, values, strict=True))
-    if issubclass(cls, msgspec.Struct | tuple):
-        create: Callable[..., Any] = cls
-        return create(**fields)
+    if hasattr(cls, "__struct_fields__") or hasattr(cls, "_fields"):
+        return cls(**fields)
     instance = object.__new__(cls)
     for name, value in fields.items():
         object.__setattr__(instance, name, value)

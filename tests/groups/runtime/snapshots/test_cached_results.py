@@ -78,7 +78,7 @@ def cyclic() -> list[Any]:
     [
         [None, True, -(2**70), 2**64 - 1, float("nan"), "text", b"bytes", bytearray(b"array")],
         ((1, [2]), {3}, frozenset({(4,)}), {(2,): 1, (1,): 2}),
-        [collections.OrderedDict(b=1, a=2), collections.Counter("aab")],
+        [collections.OrderedDict[str, int](b=1, a=2), collections.Counter("aab")],
         [datetime(2026, 1, 2, tzinfo=UTC), date(2026, 1, 2), time(3), timedelta(-1, 2, 3)],
         [UUID(int=1), Digest("name"), Index(4), Cursor(1, 2)],
         Box(item=Pair(Color.RED | Color.BLUE, (Total(Decimal("1.50")), No(), Yes()))),

@@ -65,6 +65,7 @@ async def test_snapshot_of_restored_replica_keeps_cluster_facts(tmp_path: Path) 
 
 
 @pytest.mark.parametrize(("snapshots", "spoil"), [(2, corrupt), (2, Path.unlink), (1, corrupt)])
+@pytest.mark.slow
 async def test_unusable_snapshot_is_replaced_by_older_one_or_whole_log(
     tmp_path: Path, snapshots: int, spoil: Any
 ) -> None:
@@ -78,6 +79,7 @@ async def test_unusable_snapshot_is_replaced_by_older_one_or_whole_log(
         await until(lambda: newest not in files(tmp_path) and len(files(tmp_path)) == snapshots)
 
 
+@pytest.mark.slow
 async def test_snapshot_is_verified_before_machine_sees_any_of_it(tmp_path: Path) -> None:
     (file,) = await fill(tmp_path, 1, Probe(padding=60), keep=1)
     file.write_bytes(file.read_bytes()[:-1])
@@ -90,6 +92,7 @@ async def test_snapshot_is_verified_before_machine_sees_any_of_it(tmp_path: Path
     assert (restores, files(tmp_path)) == ([], [file])
 
 
+@pytest.mark.slow
 async def test_older_snapshot_without_its_log_is_not_restored(tmp_path: Path) -> None:
     (old,) = await fill(tmp_path, 1, keep=1)
     data = old.read_bytes()
@@ -109,6 +112,7 @@ async def test_changed_snapshot_url_stops_with_remedy_and_can_be_undone(tmp_path
         assert await group.query(VALUE) == 25
 
 
+@pytest.mark.slow
 async def test_snapshot_in_newer_layout_is_not_restored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -119,6 +123,7 @@ async def test_snapshot_in_newer_layout_is_not_restored(
         assert "upgrade mosaik" in str(await cause_of_end(group))
 
 
+@pytest.mark.slow
 async def test_corrupt_snapshot_is_replaced_through_peer_hook(tmp_path: Path) -> None:
     (file,) = await fill(tmp_path, 1, keep=1)
     data = file.read_bytes()
@@ -138,6 +143,7 @@ async def test_corrupt_snapshot_is_replaced_through_peer_hook(tmp_path: Path) ->
         await until(lambda: [each.read_bytes() for each in files(tmp_path)] == [data])
 
 
+@pytest.mark.slow
 async def test_restore_that_raises_ends_group_and_deletes_nothing(tmp_path: Path) -> None:
     before = await fill(tmp_path, 2)
     machine = Probe()
@@ -149,9 +155,12 @@ async def test_restore_that_raises_ends_group_and_deletes_nothing(tmp_path: Path
     assert files(tmp_path) == before
 
 
+@pytest.mark.slow
 async def test_machine_without_snapshots_stops_on_pruned_log(tmp_path: Path) -> None:
     class NoSnapshots(Counter):
-        supports_snapshots = False
+        @property
+        def supports_snapshots(self) -> bool:
+            return False
 
     await fill(tmp_path, 2)
     async with running(tmp_path, NoSnapshots(), online=False) as group:
@@ -177,6 +186,7 @@ async def test_queries_and_online_wait_for_restore(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("padding", [0, 60])
+@pytest.mark.slow
 async def test_close_waits_for_thread_that_runs_restore(tmp_path: Path, padding: int) -> None:
     await fill(tmp_path, 1, Probe(padding=padding))
     machine = Probe(padding=padding)
@@ -209,11 +219,14 @@ async def test_retry_after_restore_returns_cached_result_with_its_type(tmp_path:
         assert (retried, retried.result) == (applied, Point(1, (1,)))
 
 
+@pytest.mark.slow
 async def test_retry_after_restore_is_not_applied_again_if_result_cannot_be_encoded(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     class Opaque(Probe):
-        supports_snapshots = True
+        @property
+        def supports_snapshots(self) -> bool:
+            return True
 
         def apply(self, command: Any, context: ApplyContext) -> Any:
             return ValueError(super().apply(command, context))

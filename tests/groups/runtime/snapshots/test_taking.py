@@ -12,6 +12,7 @@ import pytest
 from mosaik import ConfigError, GroupTerminated, SnapshotPolicy
 from mosaik.config import Config
 from mosaik.errors import SnapshotUnavailable, StorageFull, StoragePoisoned, StorageUnavailable
+from mosaik.groups import SnapshotReport
 from mosaik.groups.runtime.snapshots import manager
 from mosaik.machines import ApplyContext, Counter
 from mosaik.network import Network
@@ -46,7 +47,7 @@ async def test_log_is_pruned_up_to_oldest_kept_snapshot(
 ) -> None:
     caplog.set_level(logging.INFO, "mosaik.groups")
     async with running(tmp_path) as group:
-        taken, pruned = [], []
+        taken, pruned = list[SnapshotReport](), list[int]()
         for _ in range(3):
             await group.execute_many([ONE] * 10)
             taken.append(await group.snapshot())
@@ -78,6 +79,7 @@ async def test_snapshot_is_taken_when_configured_limit_is_reached(
 
 
 @pytest.mark.parametrize(("padding", "enabled"), [(1, True), (0, False)])
+@pytest.mark.slow
 async def test_no_snapshot_is_due_if_state_outweighs_log_or_policy_is_disabled(
     tmp_path: Path, padding: int, enabled: bool
 ) -> None:
@@ -143,6 +145,7 @@ async def test_leftovers_are_deleted_although_every_snapshot_fails(
         await until(lambda: files(tmp_path) == [file])
 
 
+@pytest.mark.slow
 async def test_group_closed_before_recording_leaves_file_that_next_start_deletes(
     tmp_path: Path,
 ) -> None:
@@ -162,6 +165,7 @@ async def test_group_closed_before_recording_leaves_file_that_next_start_deletes
         await until(lambda: files(tmp_path) == [recorded])
 
 
+@pytest.mark.slow
 async def test_close_waits_for_thread_that_runs_snapshot(tmp_path: Path) -> None:
     machine = Probe()
     machine.in_snapshot = gate = Gate()
@@ -178,6 +182,7 @@ async def test_close_waits_for_thread_that_runs_snapshot(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("is_written", [False, True])
+@pytest.mark.slow
 async def test_failed_write_of_record_keeps_snapshot_that_log_names(
     tmp_path: Path, is_written: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
