@@ -31,8 +31,11 @@ def parse_location(location: str | os.PathLike[str]) -> Path | StorageURL:
     url = StorageURL.parse(location)
     if url.scheme != "file":
         return url
-    if url.host or url.query or not url.path:
-        raise ConfigError("the file URL of a backup has the form file:///backups/app.backup")
+    if url.host or url.query or not url.path.rpartition("/")[2]:
+        raise ConfigError(
+            "the file URL of a backup must end with the file's name and have no host or options, "
+            "as in file:///backups/app.backup"
+        )
     return Path(url.path)
 
 

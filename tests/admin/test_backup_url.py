@@ -1,0 +1,18 @@
+"""The locations of backups."""
+
+from pathlib import Path
+
+import pytest
+
+from mosaik.admin.backup_url import parse_location
+from mosaik.errors import ConfigError
+
+
+def test_file_url_is_parsed_as_path() -> None:
+    assert parse_location("file:///backups/app.backup") == Path("/backups/app.backup")
+
+
+def test_file_url_of_directory_is_refused() -> None:
+    """`Path` drops the slash, so the backup would become a file named like the directory."""
+    with pytest.raises(ConfigError, match="must end with the file's name"):
+        parse_location("file:///backups/")
