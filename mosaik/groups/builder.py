@@ -17,7 +17,7 @@ groups.
 from __future__ import annotations
 
 from copy import copy
-from inspect import iscoroutinefunction
+from inspect import isasyncgenfunction, iscoroutinefunction
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, NoReturn, Protocol, Self, TypeVar
 
 from mosaik.errors import CodecError, ConfigError
@@ -186,7 +186,8 @@ class KeyStage(_Stage):
         if not isinstance(machine, StateMachine):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
             raise ConfigError(f"with_state_machine takes a StateMachine, not {machine!r}")
         for method in ("apply", "apply_batch", "query", "reset", "snapshot", "restore"):
-            if iscoroutinefunction(getattr(machine, method)):
+            function = getattr(machine, method)
+            if iscoroutinefunction(function) or isasyncgenfunction(function):
                 name = f"{type(machine).__name__}.{method}()"
                 raise ConfigError(
                     f"{name} is 'async def', but mosaik calls it synchronously; write 'def'"

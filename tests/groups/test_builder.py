@@ -108,6 +108,15 @@ async def test_machine_with_async_method_is_refused(node: FakeNode, method: str)
         node.groups.with_key(KEY).with_state_machine(machine)
 
 
+async def test_machine_with_async_generator_as_snapshot_is_refused(node: FakeNode) -> None:
+    async def snapshot(_: object) -> Any:
+        yield b""
+
+    machine = type("Slow", (Counter,), {"snapshot": snapshot})()
+    with pytest.raises(ConfigError, match=r"Slow\.snapshot\(\) is 'async def'"):
+        node.groups.with_key(KEY).with_state_machine(machine)
+
+
 async def test_join_refuses_signature_that_is_not_digest(node: FakeNode) -> None:
     class Named(Counter):
         def signature(self) -> Any:
