@@ -287,7 +287,9 @@ class Decoder:
         self._has_ended = True
 
     def _invalid(
-        self, problem: str, remedy: str = "Use a copy from another member or from a backup"
+        self,
+        problem: str,
+        remedy: str = "If no older snapshot and no peer can replace it, restore a backup",
     ) -> InvalidSnapshot:
         return InvalidSnapshot(f"snapshot {self._name} {problem}. {remedy}", url=self._url)
 

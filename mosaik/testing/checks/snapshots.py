@@ -61,7 +61,7 @@ def assert_snapshot_equivalent(
         raise ValueError("nothing to check: give at least one command and two snapshots")
     if not factory().supports_snapshots:
         raise SnapshotDiffers(
-            f"{type(factory()).__name__} does not support snapshots. Override snapshot() and "
+            f"{type(factory()).__name__} does not support snapshots. Override both snapshot() and "
             "restore(), also in a subclass that adds state or overrides apply()."
         )
     for cut in sorted({step * script.length // (snapshots - 1) for step in range(snapshots)}):

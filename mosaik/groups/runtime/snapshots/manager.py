@@ -337,7 +337,7 @@ class SnapshotManager:
 
     def _unsupported(self) -> str:
         name = type(self._machine).__name__
-        return f"{name} does not support snapshots; define its snapshot() and restore()"
+        return f"{name} does not support snapshots; define both snapshot() and restore()"
 
     def _start(self, job: Coroutine[Any, Any, None], name: str) -> None:
         self._is_cancelled = False
