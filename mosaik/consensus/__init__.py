@@ -42,6 +42,7 @@ from mosaik.consensus.inputs import (
     Submit,
     TransferLeadership,
     Unbonded,
+    WriteRefused,
 )
 from mosaik.consensus.messages import Envelope, envelope_codec
 from mosaik.consensus.parameters import Parameters
@@ -76,6 +77,7 @@ __all__ = [
     "TransferLeadership",
     "Unbonded",
     "View",
+    "WriteRefused",
     "BootstrapProgress",
     "Persist",
     "Compact",

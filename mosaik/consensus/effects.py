@@ -34,7 +34,10 @@ LAST_VOTER: Final = "it is the last voter"
 
 
 class Persist(msgspec.Struct, frozen=True, gc=False):
-    """A request to write a batch durably and then pass `Persisted`. At most one is in flight."""
+    """A request to write a batch durably and then pass `Persisted`. At most one is in flight.
+
+    If the store is full, pass `WriteRefused` instead.
+    """
 
     sequence: int
     batch: WriteBatch[Any]

@@ -32,6 +32,7 @@ __all__ = [
     "Submit",
     "TransferLeadership",
     "Unbonded",
+    "WriteRefused",
 ]
 
 
@@ -83,6 +84,15 @@ class Submit(msgspec.Struct, frozen=True, gc=False):
 
 class Persisted(msgspec.Struct, frozen=True, gc=False):
     """The completion of the `Persist` with this sequence number: its batch is durable."""
+
+    sequence: int
+
+
+class WriteRefused(msgspec.Struct, frozen=True, gc=False):
+    """The store was full, and wrote nothing of the `Persist` with this sequence number.
+
+    The step returns the write to try next, so the driver should pause before it passes this input.
+    """
 
     sequence: int
 
@@ -197,6 +207,7 @@ Input = (
     Received
     | Submit
     | Persisted
+    | WriteRefused
     | Fetched
     | Compact
     | SnapshotReceived

@@ -44,6 +44,7 @@ from mosaik.consensus.inputs import (
     Submit,
     TransferLeadership,
     Unbonded,
+    WriteRefused,
 )
 from mosaik.consensus.membership import (
     bootstrap,
@@ -68,7 +69,6 @@ from mosaik.consensus.raft import (
 )
 from mosaik.consensus.state.core import ANY_STATUS, Core
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import Replica
 
 __all__ = ["Consensus"]
@@ -128,14 +128,6 @@ class Consensus:
     def unstable_bytes(self) -> int:
         """The size of the entries that only memory holds, because their write has not completed."""
         return self._core.log.unstable_bytes
-
-    def pending_prune(self) -> WriteBatch[Any] | None:
-        """Return a batch that only prunes, and that may be written before the write in progress.
-
-        That is the way out of a full store. The write in progress must then lose its own ``snapshot``
-        and ``prune_to``, which are not newer. A later write repeats the prune, which changes nothing.
-        """
-        return self._core.log.pending_prune()
 
     def entries(self, first: int, last: int) -> list[Entry[Any]] | None:
         """Return the entries from index ``first`` to ``last``, inclusive.
@@ -209,6 +201,8 @@ def _handle(core: Core, item: Input) -> None:
             core.on_persisted(item.sequence)
             corrupt_tail.check_repaired(core)
             follower.acknowledge_persisted(core)
+        case WriteRefused():
+            core.on_write_refused(item.sequence)
         case Fetched():
             merge.on_fetched(core, item)
             leader.on_fetched(core, item)

@@ -70,6 +70,8 @@ MUTATORS = {
         "record_snapshot",
         "take_pending",
         "mark_stable",
+        "mark_compacted",
+        "cancel_write",
         "discard_corrupt_tail",
     ),
     *("record", "forget_corrupt", "post", "hold_for_next_write", "begin_write", "complete_write"),

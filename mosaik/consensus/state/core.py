@@ -17,6 +17,10 @@ wait. A leader may replicate entries while it is still writing them (thesis §10
 itself only up to ``log.stable``, and a follower acknowledges only up to there.
 
 At most one write is in flight. Changes made in the meantime go into the next write, which gives group commit.
+
+A write that a full store refused stays in flight and is repeated. Two things can make room for it. A
+compaction of durable entries is written ahead of it, under the same sequence number, and releases no message.
+A reset of the log replaces it.
 """
 
 from __future__ import annotations
@@ -68,7 +72,7 @@ from mosaik.consensus.state.requests import (
 from mosaik.consensus.state.roles import CandidateState, FollowerState, LeaderState, RaftRole
 from mosaik.errors import InternalError
 from mosaik.primitives.entry import Entry, EntryKind, seal, unseal
-from mosaik.primitives.hard_state import ABANDONED_KEPT, HardState, LogId, SnapshotRef
+from mosaik.primitives.hard_state import ABANDONED_KEPT, HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.membership import (
     BootstrapProposal,
     Configuration,
@@ -124,6 +128,9 @@ class Core:
         self.clock = LogClock(now, report_lifetime=2 * parameters.election_timeout)
         self.effects = Effects()
         self.outbox = Outbox()
+        #: The batch of the write in flight, and the compaction that is being written ahead of it.
+        self._batch: WriteBatch[Any] = WriteBatch()
+        self._ahead: WriteBatch[Any] | None = None
 
         # Persistent state.
         self.me = Replica(recovered.peer, hard.store, hard.incarnation)
@@ -632,8 +639,27 @@ class Core:
 
     def on_persisted(self, sequence: int) -> None:
         """Handle the completion of the write in flight."""
+        if self._ahead is not None:
+            self.log.mark_compacted(self._ahead)
+            # The refused batch's snapshot may be older, and would no longer cover the pruned entries.
+            self._batch, self._ahead = replace(self._batch, prune_to=None, snapshot=None), None
+            self.effects.write = Persist(sequence, self._batch)
+            return
         self.outbox.complete_write(sequence, self._context(), self.effects.send)
         self.log.mark_stable()
+        self._batch = WriteBatch()
+
+    def on_write_refused(self, sequence: int) -> None:
+        """Choose what to write after a full store has refused the write in flight."""
+        self._ahead = None
+        if self.log.is_reset_pending:
+            # The reset is written with the whole hard state, so nothing of the refused write is needed.
+            self.outbox.cancel_write()
+            self.log.cancel_write()
+            return
+        if self._batch.reset_to is None:
+            self._ahead = self.log.durable_compaction()
+        self.effects.write = Persist(sequence, self._ahead or self._batch)
 
     def finish(self) -> Effects:
         """End the step: start a write if one is needed, and return the effects."""
@@ -659,6 +685,7 @@ class Core:
             self._positions_dirty = False
             self._positions_deadline = self.now + self.parameters.heartbeat_interval
             batch = replace(batch, hard_state=hard_state)
+        self._batch = batch
         self.effects.write = Persist(self.outbox.begin_write(), batch)
 
     def _hard_state(self, written: int) -> HardState:

@@ -311,13 +311,6 @@ class Log:
         self._submitted_snapshot, self._submitted_pruned = self.snapshot, pruned
         return WriteBatch(None, reset_to, truncate_from, entries, prune_to, self.snapshot)
 
-    def pending_prune(self) -> WriteBatch[Any] | None:
-        """Return the prune that is not durable yet, if it needs nothing from the other pending writes."""
-        pruned = self.last_pruned.index
-        if pruned <= self.stable_pruned or self.snapshot_index > self.stable:
-            return None
-        return WriteBatch(prune_to=pruned, snapshot=self.snapshot)
-
     def mark_stable(self) -> None:
         """Record that the write in flight is durable."""
         if self._in_flight_last is not None:
@@ -325,6 +318,29 @@ class Log:
             self._in_flight_last = None
         self.stable_snapshot, self.stable_pruned = self._submitted_snapshot, self._submitted_pruned
         self._evict()
+
+    @property
+    def is_reset_pending(self) -> bool:
+        """Whether the next write replaces the whole log."""
+        return self._reset_to is not None
+
+    def cancel_write(self) -> None:
+        """Give up the write in flight. The pending reset makes it unnecessary."""
+        self._in_flight_last = None
+
+    def durable_compaction(self) -> WriteBatch[Any] | None:
+        """Return the compaction that the store lacks, if it concerns only durable entries."""
+        pruned = self.last_pruned.index
+        is_stored = (self.snapshot, pruned) == (self.stable_snapshot, self.stable_pruned)
+        if is_stored or self.snapshot is None or self.snapshot_index > self.stable:
+            return None
+        return WriteBatch(prune_to=pruned, snapshot=self.snapshot)
+
+    def mark_compacted(self, compaction: WriteBatch[Any]) -> None:
+        """Record that a `durable_compaction` was written ahead of the write in flight."""
+        if not self.is_reset_pending:
+            self.stable_snapshot = self._submitted_snapshot = compaction.snapshot
+            self.stable_pruned = self._submitted_pruned = compaction.prune_to or 0
 
     def _evict(self) -> None:
         """Evict old durable entries, down to three quarters of the limits, in bounded steps."""

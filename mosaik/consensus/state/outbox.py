@@ -75,6 +75,10 @@ class Outbox:
         self._next += 1
         return self._in_flight
 
+    def cancel_write(self) -> None:
+        """Give up the write in flight. The messages that wait for it are released by the next one."""
+        self._in_flight = None
+
     def complete_write(self, sequence: int, context: SendContext, ready: list[Outgoing]) -> None:
         """Record that a write is durable, and release the messages that waited for it and are still
         current.

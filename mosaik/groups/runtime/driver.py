@@ -52,6 +52,7 @@ from mosaik.consensus import (
     TransferLeadership,
     Unbonded,
     View,
+    WriteRefused,
 )
 from mosaik.consensus.messages import AppendEntries
 from mosaik.errors import (
@@ -204,9 +205,10 @@ class Driver:
             async_log,
             self._loop,
             on_persisted=lambda sequence: self._push(Persisted(sequence)),
+            on_refused=lambda sequence: self._push(WriteRefused(sequence)),
+            free_space=self.snapshots.free_space,
             on_blocked=self._on_write_blocked,
             on_error=self._on_storage_error,
-            pending_prune=self._pending_prune,
         )
         self._inbox = [Bonded(bond.remote) for bond in self._bonds]
         self.view = core.view
@@ -263,8 +265,10 @@ class Driver:
         self.wake()
 
     def submit(self, item: Compact | SnapshotReceived) -> None:
-        """Pass a durable snapshot to the core."""
+        """Pass a durable snapshot to the core. It may make room for a refused write."""
         self._push(item)
+        if self._log is not None:
+            self._log.retry()
 
     def wake(self) -> None:
         """Schedule a turn, unless one is scheduled."""
@@ -621,19 +625,6 @@ class Driver:
         if self.view is not None:
             self._publisher.publish(self.view, writable=False)
         self.resign()
-        if self.is_store_full:
-            self.snapshots.make_room()
-
-    @property
-    def is_store_full(self) -> bool:
-        """True while a write does not fit into the log's store."""
-        return self._log is not None and self._log.is_full
-
-    def _pending_prune(self) -> WriteBatch[Any] | None:
-        batch = self._core.pending_prune() if self._core is not None else None
-        if batch is not None:
-            self._note_pruning(batch)
-        return batch
 
     def resign(self) -> None:
         """Hand leadership to another voter, if this node is the leader."""

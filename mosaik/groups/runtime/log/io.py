@@ -7,8 +7,6 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from msgspec.structs import replace
-
 from mosaik.consensus import Persist
 from mosaik.errors import StorageError, StorageFull
 from mosaik.primitives.entry import Entry
@@ -51,10 +49,12 @@ class LogIO:
         async_log: The open log.
         loop: The event loop.
         on_persisted: Called with a write's sequence number when the write is durable.
-        on_blocked: Called each time a write finds the disk full, and periodically while one is
-            stalled; see `write_error`.
+        on_refused: Called with a write's sequence number when it is time to retry after a full disk.
+        free_space: Called when a write finds the disk full. It returns True if space is being freed.
+            The write then counts as slow, and blocks the node only after `WRITE_STALL_TIMEOUT`.
+        on_blocked: Called each time a write finds the disk full otherwise, and periodically while
+            one is stalled; see `write_error`.
         on_error: Called when the log fails.
-        pending_prune: Returns a batch that makes room for a write; see `Consensus.pending_prune`.
     """
 
     def __init__(
@@ -64,30 +64,34 @@ class LogIO:
         loop: asyncio.AbstractEventLoop,
         *,
         on_persisted: Callable[[int], None],
+        on_refused: Callable[[int], None],
+        free_space: Callable[[], bool],
         on_blocked: Callable[[], None],
         on_error: Callable[[StorageError], None],
-        pending_prune: Callable[[], WriteBatch[Any] | None] = lambda: None,
     ) -> None:
         self._name = name
         self._log = async_log
         self._loop = loop
         self._on_persisted = on_persisted
+        self._on_refused = on_refused
+        self._free_space = free_space
         self._on_blocked = on_blocked
         self._on_error = on_error
-        self._pending_prune = pending_prune
         self._detached = False
         self._stall_timer: asyncio.TimerHandle
+        #: The sequence number of the refused write, and the timer for its retry.
+        self._retry: tuple[int, asyncio.TimerHandle] | None = None
+        self._pause = _MIN_BACKOFF
+        self._full_since: float | None = None
         #: Why the store currently accepts no writes. Empty while it does.
         self.write_error = ""
-        #: True while the write in progress does not fit into the store.
-        self.is_full = False
 
     def detach(self) -> None:
         """Ignore all further completions and writes."""
         self._detached = True
 
-    def write(self, write: Persist, pause: float = _MIN_BACKOFF) -> None:
-        """Make a step's batch durable. If the disk is full, retry until there is space."""
+    def write(self, write: Persist) -> None:
+        """Make a step's batch durable. If the disk is full, have the core retry after a pause."""
         if self._detached:
             return
 
@@ -99,35 +103,34 @@ class LogIO:
             if self._detached:
                 return
             if error is None:
+                self._pause, self._full_since = _MIN_BACKOFF, None
                 self._clear_blocked()
                 self._on_persisted(write.sequence)
             elif isinstance(error, StorageFull):
-                self.is_full = True
-                self._set_blocked(str(error))
-                longer = min(2 * pause, _MAX_BACKOFF)
-                self._loop.call_later(pause, self._prune_and_write, write, longer)
+                self._on_full(write, error)
             else:
                 self._on_error(error)
 
         self._log.write(write.batch, done)
 
-    def _prune_and_write(self, write: Persist, pause: float) -> None:
-        """Retry a write that did not fit. A prune would wait behind it forever, so it goes first."""
-        prune = None if self._detached else self._pending_prune()
-        if prune is None:
-            self.write(write, pause)
-            return
+    def _on_full(self, write: Persist, error: StorageFull) -> None:
+        now, batch = self._loop.time(), write.batch
+        if self._full_since is None:
+            self._full_since = now
+        is_overdue = now - self._full_since >= WRITE_STALL_TIMEOUT
+        self._retry = write.sequence, self._loop.call_later(self._pause, self.retry)
+        self._pause = min(2 * self._pause, _MAX_BACKOFF)
+        # A store that refuses even a compaction cannot be helped by another one.
+        may_help = bool(batch.entries) or batch.snapshot is None
+        if not (may_help and self._free_space()) or is_overdue or self.write_error:
+            self._set_blocked(str(error))
 
-        def done(error: WriteOutcome) -> None:
-            if error is None:
-                rest = replace(write.batch, prune_to=None, snapshot=None)
-                self.write(Persist(write.sequence, rest), pause)
-            elif isinstance(error, StorageFull):
-                self.write(write, pause)
-            elif not self._detached:
-                self._on_error(error)
-
-        self._log.write(prune, done)
+    def retry(self) -> None:
+        """End the pause after a refused write, if there is one."""
+        if self._retry is not None and not self._detached:
+            (sequence, timer), self._retry = self._retry, None
+            timer.cancel()
+            self._on_refused(sequence)
 
     def _on_stall(self) -> None:
         if not self._detached:
@@ -141,7 +144,6 @@ class LogIO:
         self._on_blocked()
 
     def _clear_blocked(self) -> None:
-        self.is_full = False
         if self.write_error:
             self.write_error = ""
             log.warning("%s: the store accepts writes again", self._name)

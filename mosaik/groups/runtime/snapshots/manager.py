@@ -12,6 +12,9 @@ job at a time:
   and only then asks the core to record it and prune the log.
 * **Cleaning** deletes the files that the `Inventory` no longer needs.
 
+When the log's store is full, `SnapshotManager.free_space` has the log pruned up to the recorded snapshot.
+If it is still full, a snapshot becomes due, and the next refusal prunes up to that one.
+
 Jobs belong to one open log. When the log is closed, they are cancelled and awaited. A restore that
 was cancelled leaves the applier suspended, so the next open log starts with another restore.
 """
@@ -60,11 +63,6 @@ class SnapshotHost(Protocol):
     """The manager's access to the driver."""
 
     view: View | None
-
-    @property
-    def is_store_full(self) -> bool:
-        """True while a write does not fit into the log's store."""
-        ...
 
     def submit(self, item: Compact | SnapshotReceived) -> None:
         """Pass an input to the core."""
@@ -137,12 +135,12 @@ class SnapshotManager:
         self._serving: list[asyncio.Future[SnapshotRef]] = []
         #: The applied index and bytes at the last snapshot, and its size before compression.
         self._last_index = self._last_bytes = self._last_size = 0
-        #: The index that a peer or a full store needs a snapshot of.
+        #: The index that a peer needs a snapshot of.
         self._wanted_index = 0
+        #: The index that a full store needs a snapshot of, and the last one up to which it was pruned.
+        self._full_index = self._freed_index = 0
         #: The index up to which to prune once no member holds pruning back, or 0.
         self._prune_target = 0
-        #: The snapshot up to which `make_room` last had the log pruned.
-        self._made_room_at: SnapshotRef | None = None
         self._backoff = _MIN_BACKOFF
         self._retry_timer: asyncio.TimerHandle | None = None
         #: False once it is known that this node cannot take snapshots.
@@ -167,7 +165,7 @@ class SnapshotManager:
                 archive, self.policy, checksum_at, self._host.wake, self.clusters
             )
         self._needs_scan = True
-        self._prune_target, self._made_room_at = 0, None
+        self._prune_target = self._full_index = self._freed_index = 0
 
     def detach(self, error: Callable[[], MosaikError] | None = None) -> None:
         """Cancel the job, and fail the callers of `take`. Call `wait_idle` before the next `attach`."""
@@ -189,6 +187,7 @@ class SnapshotManager:
         """Drop the job and the counters, which belong to the state that is being discarded."""
         self._cancel_job()
         self._last_index = self._last_size = self._prune_target = 0
+        self._full_index = self._freed_index = 0
         self._last_bytes = self._applier.applied_bytes
 
     def on_machine_resumed(self, recorded: SnapshotRef | None) -> None:
@@ -209,26 +208,32 @@ class SnapshotManager:
         return await request
 
     def want(self, index: int) -> None:
-        """Make a snapshot due unless the last one includes ``index``."""
+        """Make a snapshot due unless the last one includes ``index``, because a peer needs it."""
         self._wanted_index = index
         self._host.wake()
 
-    def make_room(self) -> None:
-        """Prune a full store up to the recorded snapshot, or else up to a new one. Keep no tail."""
-        inventory, applier = self.inventory, self._applier
-        if inventory is None or not self.policy.enabled or applier.is_suspended:
-            return
-        recorded = inventory.recorded
-        if (
-            recorded is not None
-            and recorded != self._made_room_at
-            and recorded in inventory.valid
-            and inventory.pruned_index < index_of(recorded) <= applier.applied
-        ):
-            self._made_room_at = recorded
-            self._compact(recorded, index_of(recorded))
-        else:
-            self.want(applier.applied)
+    def free_space(self) -> bool:
+        """Shorten the log, because its store is full. Return False if that is not possible now.
+
+        This ignores ``keep`` and the members that are catching up.
+        """
+        view, inventory = self._host.view, self.inventory
+        if view is None or inventory is None or self._applier.is_suspended:
+            return False
+        if not (self.policy.enabled and self._machine.supports_snapshots):
+            return False
+        recorded, index = inventory.recorded, index_of(inventory.recorded)
+        is_prunable = index > max(view.pruned_index, self._freed_index)
+        if recorded is not None and recorded in inventory.valid and is_prunable:
+            log.warning("%s: the store is full; pruning the log up to index %d", self._name, index)
+            self._freed_index = index
+            self._compact(recorded, index)
+            return True
+        if view.applicable_index <= index or not self._can_record(view):
+            return False
+        self._full_index = view.applicable_index
+        self._host.wake()
+        return self._retry_timer is None
 
     def require_inventory(self) -> Inventory:
         """Return `inventory`. Raise `StorageUnavailable` or `ConfigError` if there is none."""
@@ -328,7 +333,10 @@ class SnapshotManager:
         policy, size = self.policy, self._applier.applied_bytes - self._last_bytes
         applied = self._applier.applied
         has_grown = applied - self._last_index >= policy.entries or size >= policy.size
-        is_wanted = self._last_index < self._wanted_index <= applied
+        is_wanted = (
+            self._last_index < self._wanted_index <= applied
+            or self._last_index < self._full_index <= applied
+        )
         return (
             ((has_grown and size >= self._last_size) or is_wanted)
             and policy.enabled
@@ -433,8 +441,7 @@ class SnapshotManager:
         self._last_size = capture.size
         self._warn_of_results(capture.unavailable)
         self._prune_target = inventory.prune_target(snapshot)
-        is_full = self._host.is_store_full
-        prune_to = last.index if is_full else self._prunable(inventory, self._view())
+        prune_to = self._prunable(inventory, self._view())
         self._compact(snapshot, prune_to)
         if not await self._wait_for_log(
             lambda: not inventory.is_pending(snapshot) and inventory.pruned_index >= prune_to

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from msgspec import structs
 
-from mosaik.consensus import Compact, SnapshotReceived
+from mosaik.consensus import Compact, Persist, SnapshotReceived
 from mosaik.consensus.messages import AppendEntries, CommandStatus
 from mosaik.consensus.raft import leader, snapshot
+from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.log_summary import LogSummary
-from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.hard_state import LogId, WriteBatch
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching, view_of
 from tests.consensus.rules.registry import bug, edits, returns, rule, skips
 from tests.consensus.simulation import Property
@@ -198,3 +200,66 @@ def prune_overtakes_fetch() -> None:
     assert core_of(transcript, 1).leader.progress[core_of(transcript, 3).me].fetch_index
     do(transcript, "snapshot 1", "deliver", "run 1", "download 3", "run 1")
     assert core_of(transcript, 3).commit_index == 8
+
+
+def refuse_write(core: Core) -> Persist:
+    """Refuse the write in flight, and return the next one."""
+    assert core.outbox._in_flight is not None
+    core.on_write_refused(core.outbox._in_flight)
+    write = core.finish().write
+    assert write is not None
+    return write
+
+
+@rule(
+    "a compaction passes a write that a full store refused, and makes none of that write durable",
+    bug("it waits behind the write", returns(Log.durable_compaction, None)),
+    bug(
+        "it completes the write",
+        edits(Core.on_persisted, "self.log.mark_compacted(self._ahead)", "self.log.mark_stable()"),
+    ),
+    bug(
+        "the write then records its older snapshot",
+        edits(Core.on_persisted, ", snapshot=None", ""),
+    ),
+)
+def compaction_passes_refused_write() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a b", "run 1")
+    older, newer = transcript.snapshot_of(1, 3), transcript.snapshot_of(1, 4)
+    core = core_of(transcript, 1)
+    core.append(EntryKind.COMMAND, [b"c"])
+    snapshot.on_compact(core, Compact(older, 0))
+    refused = core.finish().write
+    assert refused is not None
+    snapshot.on_compact(core, Compact(newer, 4))
+    assert refuse_write(core).batch == WriteBatch(prune_to=4, snapshot=newer)
+    core.on_persisted(refused.sequence)
+    assert (core.log.stable, core.log.stable_snapshot, core.log.stable_pruned) == (4, newer, 4)
+    repeated = core.finish().write
+    assert repeated == Persist(refused.sequence, structs.replace(refused.batch, snapshot=None))
+    assert refuse_write(core) == repeated
+    core.on_persisted(refused.sequence)
+    assert (core.log.stable, core.log.stable_snapshot, core.log.stable_pruned) == (5, newer, 4)
+
+
+@rule(
+    "the installation of a snapshot replaces a write that a full store refused",
+    bug(
+        "it waits behind the write",
+        edits(Core.on_write_refused, "self.log.is_reset_pending", "False"),
+    ),
+)
+def installation_replaces_refused_write() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "run 1", "crash 3", "submit 1 b c", "run 1", "start 3")
+    offered, core = transcript.snapshot_of(1, 5), core_of(transcript, 3)
+    core.extend(core_of(transcript, 1).log.entries(4, 4) or [])
+    assert core.finish().write is not None
+    snapshot.on_received(core, offered)
+    write = refuse_write(core)
+    assert (write.batch.reset_to, write.batch.snapshot) == (offered.last_included, offered)
+    assert write.batch.hard_state is not None
+    assert core.log.stable < 4
+    core.on_persisted(write.sequence)
+    assert (core.log.stable, core.log.stable_snapshot) == (5, offered)
