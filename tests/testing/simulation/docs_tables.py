@@ -30,6 +30,8 @@ def _scenario_changes(bug: Bug) -> str:
     changes = [f"{name} every {mean:g} s" for name, mean in bug.faults.items()]
     if bug.clients is not None:
         changes.append(f"{bug.clients} clients")
+    if not bug.snapshots:
+        changes.append("no snapshots")
     if bug.quorum_loss:
         changes.append(
             f"`--quorum-loss` with {'corrupt tails' if bug.corrupt_tails else 'wiped disks'}"

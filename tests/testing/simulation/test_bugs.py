@@ -17,6 +17,8 @@ def scenario(bug: Bug, seed: int) -> Scenario:
     drawn = replace(
         scenario_for_seed(seed, quorum_loss=bug.quorum_loss), corrupt_tails=bug.corrupt_tails
     )
+    if not bug.snapshots:
+        drawn = replace(drawn, snapshot_entries=0)
     if not bug.faults and bug.clients is None:
         return drawn  # exactly what `mosaik simulate` runs
     return replace(

@@ -28,6 +28,7 @@ class Bug:
         seeds: The violation must occur within this many seeds.
         faults: Overrides the mean seconds between faults of these types.
         clients: Overrides the number of clients.
+        snapshots: If False, no node takes snapshots.
         quorum_loss: Use scenarios that destroy data on a majority of the voters.
         corrupt_tails: The quorum loss corrupts log tails instead of wiping disks.
         ignored: Properties that would detect the bug earlier. They are disabled to show its
@@ -40,6 +41,7 @@ class Bug:
     seeds: int
     faults: Mapping[str, float]
     clients: int | None
+    snapshots: bool
     quorum_loss: bool
     corrupt_tails: bool
     ignored: frozenset[Property]
@@ -53,6 +55,7 @@ def bug(
     seeds: int,
     faults: Mapping[str, float] | None = None,
     clients: int | None = None,
+    snapshots: bool = True,
     quorum_loss: bool = False,
     corrupt_tails: bool = False,
     ignored: Iterable[Property] = (),
@@ -69,6 +72,7 @@ def bug(
                 seeds=seeds,
                 faults=faults or {},
                 clients=clients,
+                snapshots=snapshots,
                 quorum_loss=quorum_loss,
                 corrupt_tails=corrupt_tails,
                 ignored=frozenset(ignored),

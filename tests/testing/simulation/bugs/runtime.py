@@ -345,7 +345,7 @@ def resumed_session_reuses_sequence_numbers(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(group, "skip_ahead", skip_ahead)
 
 
-@bug(Property.LIVENESS, seeds=20)
+@bug(Property.LIVENESS, seeds=20, snapshots=False)
 def repair_requests_are_ignored(patch: pytest.MonkeyPatch) -> None:
     """Peers do not serve entries to a corrupt replica, so no replica can lead."""
 
