@@ -70,8 +70,10 @@ def recorded_snapshot_is_deleted(patch: pytest.MonkeyPatch) -> None:
     """The cleanup keeps one file too few."""
     retain = SnapshotArchive.retain
 
-    async def retain_older(archive: SnapshotArchive, refs: Iterable[SnapshotRef]) -> None:
-        await retain(archive, sorted(set(refs), key=lambda ref: ref.name)[:-1])
+    async def retain_older(
+        archive: SnapshotArchive, refs: Iterable[SnapshotRef], *more: Any
+    ) -> None:
+        await retain(archive, sorted(set(refs), key=lambda ref: ref.name)[:-1], *more)
 
     patch.setattr(SnapshotArchive, "retain", retain_older)
 
