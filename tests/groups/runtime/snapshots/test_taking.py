@@ -6,6 +6,7 @@ import asyncio
 import logging
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -140,7 +141,7 @@ async def test_leftovers_are_deleted_although_every_snapshot_fails(
         file.with_name(f"{file.name}~partial-0").touch()
         inventory = group._driver.snapshots.require_inventory()
         inventory.has_garbage = True
-        monkeypatch.setattr(inventory, "add_pending", lambda _: fail(OSError("planted"))())
+        monkeypatch.setattr(inventory, "add_pending", Mock(side_effect=OSError("planted")))
         gate.open()
         await until(lambda: files(tmp_path) == [file])
 
