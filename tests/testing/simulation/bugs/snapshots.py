@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import copy
-from collections.abc import AsyncIterable, Iterable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator
 from typing import Any
 
 import msgspec
@@ -28,9 +28,9 @@ WRONG_STATE = (Property.ACKNOWLEDGED, Property.WEAK_READ, Property.MACHINES_EQUA
 
 
 @bug(Property.LINEARIZABLE, seeds=20)
-def command_in_installed_snapshot_is_reported_as_rejected(patch: pytest.MonkeyPatch) -> None:
-    """The node never applies the entry itself, and concludes that another one replaced it."""
-    patch.setattr(ProposalPipeline, "on_restored", lambda pipeline, index: None)
+def command_in_flight_during_install_is_reported_as_rejected(patch: pytest.MonkeyPatch) -> None:
+    """The caller is told that it was not applied, although it may be in the snapshot or follow it."""
+    patch.setattr(ProposalPipeline, "on_restored", lambda pipeline, _: pipeline._fail_superseded(0))
 
 
 @bug(Property.SNAPSHOT_METADATA, seeds=5)
@@ -95,15 +95,20 @@ def snapshot_is_not_isolated_from_later_commands(patch: pytest.MonkeyPatch) -> N
     patch.setattr(Map, "snapshot", late_snapshot)
 
 
-@bug(Property.DURABLE_SNAPSHOT, seeds=20, faults={"corrupt snapshot": 2.0})
+@bug(Property.DURABLE_SNAPSHOT, seeds=5)
 def snapshot_is_installed_without_verification(patch: pytest.MonkeyPatch) -> None:
-    """A follower replaces its log with the leader's corrupt file."""
+    """A download loses its last byte, and the follower replaces its log with it."""
 
     async def write_raw(
         archive: SnapshotArchive, ref: SnapshotRef, blocks: AsyncIterable[bytes]
     ) -> SnapshotRef:
         name = archive._name(ref.last_included, ref.digest)
-        await archive.store.put(name, blocks)
+        content = b"".join([block async for block in blocks])
+
+        async def truncated() -> AsyncIterator[bytes]:
+            yield content[:-1]
+
+        await archive.store.put(name, truncated())
         return msgspec.structs.replace(ref, name=name)
 
     patch.setattr(SnapshotArchive, "write_raw", write_raw)
