@@ -15,7 +15,7 @@ from tests.testing.simulation.vacuity import LeaderTrackingSimulation, busier, w
 
 @pytest.mark.slow
 def test_client_has_one_operation_in_flight() -> None:
-    scenario = replace(scenario_for_seed(3), faults={"isolate leader": 3.0})
+    scenario = replace(scenario_for_seed(3), faults={"isolate leader": 3.0}, split_bootstrap=False)
     simulation = Simulation(3, scenario).run()
     last: dict[object, float] = {}
     one_shots = 0
