@@ -30,7 +30,11 @@ WRONG_STATE = (Property.ACKNOWLEDGED, Property.WEAK_READ, Property.MACHINES_EQUA
 @bug(Property.LINEARIZABLE, seeds=20)
 def command_in_flight_during_install_is_reported_as_rejected(patch: pytest.MonkeyPatch) -> None:
     """The caller is told that it was not applied, although it may be in the snapshot or follow it."""
-    patch.setattr(ProposalPipeline, "on_restored", lambda pipeline, _: pipeline._fail_superseded(0))
+
+    def on_restored(pipeline: ProposalPipeline, _: int) -> None:
+        pipeline._fail_superseded(0)
+
+    patch.setattr(ProposalPipeline, "on_restored", on_restored)
 
 
 @bug(Property.SNAPSHOT_METADATA, seeds=5)
@@ -41,8 +45,11 @@ def snapshot_omits_first_command(patch: pytest.MonkeyPatch) -> None:
     def without_first_command(applier: Applier, cluster_id: bytes) -> SnapshotMetadata:
         return msgspec.structs.replace(metadata(applier, cluster_id), first_command=0)
 
+    def agrees_with(*_: object) -> bool:
+        return True
+
     patch.setattr(Applier, "metadata", without_first_command)
-    patch.setattr(LogSummary, "agrees_with", lambda *_: True)
+    patch.setattr(LogSummary, "agrees_with", agrees_with)
 
 
 @bug(Property.DURABLE_SNAPSHOT, seeds=5)
@@ -81,7 +88,11 @@ def recorded_snapshot_is_deleted(patch: pytest.MonkeyPatch) -> None:
 @bug(*WRONG_STATE, seeds=5)
 def snapshot_omits_session_table(patch: pytest.MonkeyPatch) -> None:
     """A restored replica skips the commands of the sessions that it does not know."""
-    patch.setattr(SessionTable, "export", lambda table: [])
+
+    def export(_: SessionTable) -> list[Any]:
+        return []
+
+    patch.setattr(SessionTable, "export", export)
 
 
 @bug(*WRONG_STATE, seeds=20)
@@ -117,4 +128,8 @@ def snapshot_is_installed_without_verification(patch: pytest.MonkeyPatch) -> Non
 @bug(Property.LIVENESS, seeds=5)
 def offered_snapshot_is_ignored(patch: pytest.MonkeyPatch) -> None:
     """A follower that needs a pruned entry never catches up."""
-    patch.setattr(SnapshotTransfers, "on_offer", lambda *_: None)
+
+    def on_offer(*_: object) -> None:
+        pass
+
+    patch.setattr(SnapshotTransfers, "on_offer", on_offer)
