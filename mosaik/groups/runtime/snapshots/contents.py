@@ -90,7 +90,10 @@ class Capture:
         self.size = 0
         self.unavailable = ""
         with _translate(self._error):
-            self._rest = iter(machine.snapshot())
+            chunks: Any = machine.snapshot()
+            if isinstance(chunks, bytes):
+                raise TypeError("it returned bytes instead of chunks; yield the bytes")
+            self._rest: Iterator[bytes] = iter(chunks)
             self._first = list(islice(self._rest, 1))
 
     def _error(self, what: str) -> SnapshotUnavailable:
