@@ -31,7 +31,7 @@ def test_mutant_is_detected(mutant: Mutant) -> None:
     Simulation(seed, mutant.scenario).run_fault_phase()
 
 
-#: These need the recovery phase (`test_simulation`), or state machines and clients
+#: These need the recovery phase (`test_simulation`), or state machines, snapshot files and clients
 #: (`tests/testing/simulation`).
 ELSEWHERE = {
     Property.LIVENESS,
@@ -41,6 +41,7 @@ ELSEWHERE = {
     Property.STOPS_ON_QUORUM_LOSS,
     Property.SESSION_RESULT_KEPT,
     Property.CONFIRMED_CHANGE,
+    Property.DURABLE_SNAPSHOT,
 }
 
 

@@ -22,11 +22,14 @@ import msgspec
 import pytest
 
 import mosaik
-from mosaik import Applied, ConsensusConfig, Digest, GroupKey, tickets
+from mosaik import Applied, ConsensusConfig, Digest, GroupKey, SnapshotPolicy, tickets
 from mosaik.discovery import Catalog, DiscoveryConfig
 from mosaik.groups import AppliedRange
+from mosaik.primitives.entry import EntryKind, seal
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.storage import StorageURL
+from mosaik.testing import StoredLog
 
 #: Packages that applications do not use.
 INTERNAL = {"cli", "consensus", "demo"}
@@ -57,6 +60,8 @@ SAMPLES: dict[Any, Any] = {
         DiscoveryConfig(),
         GroupKey.from_secret("secret"),
         StorageURL.parse("sqlite:///log.db?sync=os"),
+        SnapshotPolicy(entries=7, url="memory"),
+        StoredLog([seal(EntryKind.NOOP, 4, 1, 0, b"", 9)], LogId(1, 3, 9)),
         ENTRY,
         ENTRY.sign(SECRET),
         *(kind.random().verifying_key() for kind in SIGNING),
