@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import platform
 import signal
 import subprocess
 import sys
@@ -59,6 +60,27 @@ def test_exit_of_forked_child_loses_no_acknowledged_entry(
     assert (log.last_id.index, log.suspect) == (25, None)
     store.verify(log)
     store.close()
+
+
+#: `abort` stands for a native exit handler that must not run in the child.
+EXIT_HANDLER_PROGRAM = """
+import ctypes, os, sys
+from mosaik.storage import open_storage
+
+store = open_storage(sys.argv[1], peer=bytes(range(32)))
+libc = ctypes.CDLL(None)
+libc.on_exit(libc["abort"], None)
+if os.fork() == 0:
+    sys.exit(3)
+os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="on_exit needs glibc")
+def test_child_of_rocksdb_user_skips_native_exit_handlers_and_keeps_status(tmp_path: Path) -> None:
+    require("rocksdb")
+    command = [sys.executable, "-c", EXIT_HANDLER_PROGRAM, url_of("rocksdb", tmp_path)]
+    assert subprocess.run(command, cwd=ROOT, check=False).returncode == 3
 
 
 def run_forked(work: Callable[[], object]) -> Callable[[], str]:

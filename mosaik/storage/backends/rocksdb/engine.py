@@ -26,6 +26,7 @@ square of the number of overlapping range deletions. The files are then compacte
 
 from __future__ import annotations
 
+import ctypes
 import os
 import re
 import time
@@ -92,6 +93,21 @@ _SETTINGS_FILE: Final = re.compile(r"OPTIONS-\d+")
 _RECOVERY_MODE: Final = "kTolerateCorruptedTailRecords"
 #: The id of the process that has opened a database. A forked child inherits its parent's.
 _opener_pids: Final[set[int]] = set()
+
+
+def _skip_native_exit_handlers() -> None:
+    """Make a forked child end with `_exit` once the interpreter has shut down.
+
+    RocksDB's static destructors clean up after its background threads, which a fork does not copy. With
+    rocksdict 0.3.29 they occasionally crash the child. glibc's `on_exit` handlers receive the exit
+    status, and the newest runs first.
+    """
+    if _opener_pids and hasattr(_libc, "on_exit"):
+        _libc.on_exit(_libc["_exit"], None)
+
+
+_libc: Final = ctypes.CDLL(None)
+os.register_at_fork(after_in_child=_skip_native_exit_handlers)
 
 
 class RocksdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
