@@ -36,6 +36,7 @@ async def test_kills_with_frequent_snapshots_keep_history_linearizable(tmp_path:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(120)
 async def test_planted_weak_reads_fail_linearizability_check(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -46,8 +47,14 @@ async def test_planted_weak_reads_fail_linearizability_check(
 
     query_ = ClusterNode.query
     monkeypatch.setattr(ClusterNode, "query", weak)
+
+    async def run_rounds() -> None:
+        # A weak read is stale only if it overtakes replication, which one short round can miss.
+        for seed in range(2, 8):
+            await kills.run("lmdb", 2, seed=seed, directory=tmp_path / str(seed))
+
     with pytest.raises(NotLinearizable):
-        await kills.run("lmdb", 2, seed=2, directory=tmp_path)
+        await run_rounds()
 
 
 @pytest.mark.slow

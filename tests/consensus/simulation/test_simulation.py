@@ -33,21 +33,19 @@ from tests.consensus.simulation.runner import (
 
 ROOT = Path(__file__).resolve().parents[3]
 
-#: The real time in seconds for all parts together. They run two at a time.
-BUDGET = float(os.environ.get("MOSAIK_SIM_SECONDS", "26"))
+#: The seeds are fixed, so that the coverage of a part does not depend on the machine's speed.
 PARTS = 4
+SEEDS_PER_PART = 100
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(BUDGET + 60)
+@pytest.mark.timeout(120)
 @pytest.mark.parametrize("part", range(PARTS))
 def test_correct_core_passes_random_scenarios(
     part: int, record_property: Callable[[str, object], None]
 ) -> None:
     summary, began = new_summary(), time.monotonic()
-    for result in run_seeds(
-        run_seed, part * 1_000_000, None, seconds=2 * BUDGET / PARTS, workers=1
-    ):
+    for result in run_seeds(run_seed, part * 1_000_000, SEEDS_PER_PART, workers=1):
         summary.add(result)
     summary.seconds = time.monotonic() - began
     record_property("simulation", (summary.seeds, summary.steps, dict(summary.counts)))

@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from mosaik import ConfigError, GroupTerminated, OutcomeUnknown
+from mosaik.consensus import Input, Received
 from mosaik.errors import StorageFull, StoragePoisoned
 from mosaik.groups.bonds.wire import SnapshotChunk, SnapshotEnd, SnapshotRequest
 from mosaik.groups.runtime.snapshots import download
@@ -265,18 +266,24 @@ async def test_command_in_flight_across_install_is_applied_once(
     leader, other, follower = await members.form(3)
     sender = await follower.group.session() if has_session else follower.group
     driver = follower.group._driver
-    on_accepted = driver._on_accepted
+    on_accepted, push = driver._on_accepted, driver._push
+
+    def drop_messages(item: Input) -> None:
+        if not isinstance(item, Received):
+            push(item)
 
     def isolate(*args: Any) -> None:
         driver._on_accepted = on_accepted  # type: ignore[method-assign]
         on_accepted(*args)
-        driver._inbox.clear()
+        # The entry and its commit may have arrived in the same read as the acceptance.
+        driver._push = drop_messages  # type: ignore[method-assign]
         members.world.hub.isolate(follower.node.peer)
 
     driver._on_accepted = isolate  # type: ignore[method-assign,assignment]
     pending = asyncio.ensure_future(sender.execute(ONE))
     await until(lambda: not leader.group.bonds().contains_peer(follower.node.peer))
     await count_and_prune(leader, other)
+    driver._push = push  # type: ignore[method-assign]
     members.world.hub.heal()
     if has_session:
         assert (await pending).result == 1
