@@ -37,12 +37,14 @@ MosaikError
 │   ├── SessionFull               the session has too many unanswered commands
 │   ├── QueryError
 │   │   └── QueryOffline          the query timed out; retrying is safe
+│   ├── VersionNotInForce         the request needs a newer machine version; it was not applied
 │   ├── ApplyError                the state machine raised an exception
 │   ├── JoinConflict              the group already runs here with another store or machine
 │   ├── GroupMismatch             a peer uses other parameters or validators
 │   ├── LastVoter                 the only voter tried to leave
 │   ├── ClusterLost               a volatile majority lost its log, or the store was rolled back
 │   └── GroupTerminated           the group has stopped on this node
+├── Rejected                      the state machine refused a command or query; the group continues
 └── InternalError                 an invariant is broken: a bug in mosaik
 ```
 
@@ -85,6 +87,7 @@ __all__ = [
     "ProtocolViolation",
     "QueryError",
     "QueryOffline",
+    "Rejected",
     "ResultUnavailable",
     "SequenceConflict",
     "SessionExpired",
@@ -101,6 +104,7 @@ __all__ = [
     "StorageUnavailable",
     "UnexpectedStore",
     "UnknownScheme",
+    "VersionNotInForce",
 ]
 
 
@@ -381,6 +385,10 @@ class QueryOffline(QueryError):
     """The query could not be served with the requested consistency in time. Retrying is safe."""
 
 
+class VersionNotInForce(GroupError):
+    """A command, query or argument is newer than the machine version in force. Nothing was applied."""
+
+
 class ApplyError(GroupError):
     """The state machine raised an exception while it applied a command or restored a snapshot.
 
@@ -429,6 +437,13 @@ class ClusterLost(GroupError):
 
 class GroupTerminated(GroupError):
     """The group has stopped on this node. If an error stopped it, `__cause__` holds that error."""
+
+
+class Rejected(MosaikError):
+    """A state machine refused a command or query. The caller receives the error; the group continues.
+
+    Raise it, or a subclass, before the command changes any state.
+    """
 
 
 class InternalError(MosaikError, AssertionError):

@@ -20,7 +20,7 @@ import msgspec
 from mosaik.admin.progress import log_warning
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.machine import StateMachine
+from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import SnapshotRef

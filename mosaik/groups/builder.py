@@ -26,8 +26,8 @@ from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-from mosaik.machines.machine import StateMachine
 from mosaik.machines.noop import NoOp
+from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip
 from mosaik.storage.contract import GroupLog, Store
 from mosaik.storage.protocol import Storage

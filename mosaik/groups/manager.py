@@ -20,7 +20,7 @@ from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-from mosaik.machines.machine import StateMachine
+from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest
 from mosaik.tickets.validator import TicketValidator, has_same_keys
 from mosaik.transport.contract import CloseReason

@@ -8,7 +8,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from mosaik.errors import CodecError
-from mosaik.machines.machine import ApplyContext, StateMachine
+from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.machines.subclasses import has_complete_snapshots
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest

@@ -9,8 +9,8 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 import msgspec
 
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.machine import ApplyContext, StateMachine
 from mosaik.machines.map_snapshot import RemovalCount, decode_items, encode_items, free_items
+from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.machines.subclasses import has_complete_snapshots
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.declared_types import require_round_trip

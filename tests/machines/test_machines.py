@@ -12,7 +12,7 @@ import pytest
 
 from mosaik.errors import ConfigError
 from mosaik.machines import ApplyContext, Counter, Map, NoOp
-from mosaik.machines.machine import StateMachine
+from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
 

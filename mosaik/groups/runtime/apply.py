@@ -39,7 +39,7 @@ from mosaik.groups.runtime.session_table import (
     UnknownSession,
     fingerprint,
 )
-from mosaik.machines.machine import ApplyContext, StateMachine
+from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from mosaik.errors import CodecError, FrameTooLarge
-from mosaik.machines.machine import StateMachine
+from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.primitives.encoding.type_info import has_bounded_depth

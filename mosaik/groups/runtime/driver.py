@@ -91,7 +91,7 @@ from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.resume import ResumePoint
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState, StatePublisher
-from mosaik.machines.machine import StateMachine
+from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.ids import PeerId

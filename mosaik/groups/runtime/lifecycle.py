@@ -75,7 +75,7 @@ from mosaik.groups.runtime.snapshots.resume import (
 )
 from mosaik.groups.runtime.snapshots.store_choice import choose_store
 from mosaik.groups.runtime.state import GroupState
-from mosaik.machines.machine import StateMachine
+from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Role
 from mosaik.storage.snapshots import SnapshotArchive

@@ -17,7 +17,7 @@ from typing import Any, BinaryIO, Final, cast
 
 import msgspec
 
-from mosaik.machines.machine import ApplyContext, StateMachine
+from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of

@@ -28,7 +28,7 @@ from typing import Any, Final, TypeGuard, get_origin
 
 import msgspec
 
-from mosaik.machines.machine import StateMachine
+from mosaik.machines.state_machine import StateMachine
 
 __all__ = ["digest_of", "digest_with_opaque", "parts_of"]
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
-from mosaik.machines.machine import ApplyContext, StateMachine
+from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of

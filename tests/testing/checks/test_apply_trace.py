@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from mosaik.machines import Counter, Map
-from mosaik.machines.machine import ApplyContext
+from mosaik.machines.state_machine import ApplyContext
 from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.agreement import first_difference
 from mosaik.testing.checks.apply_trace import (

@@ -25,7 +25,7 @@ from mosaik._util.threads import run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.session_table import CachedResult, SessionState
 from mosaik.groups.runtime.snapshots.cached_results import ResultCodec
-from mosaik.machines.machine import StateMachine
+from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots import SnapshotArchive

@@ -42,7 +42,7 @@ from mosaik.groups.runtime.snapshots import contents
 from mosaik.groups.runtime.snapshots.inventory import Inventory, index_of
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.store_choice import NO_STORE
-from mosaik.machines.machine import StateMachine
+from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots import SnapshotArchive
 

@@ -38,7 +38,7 @@ from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.groups.runtime.session_table import SessionState, SessionTable
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.groups.runtime.snapshots.inventory import index_of
-from mosaik.machines.machine import StateMachine
+from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.session_header import SessionOp, unwrap

@@ -27,12 +27,15 @@ class ApplyContext(NamedTuple):
             instead of reading a clock.
         group: The group's id.
         checksum: The entry's checksum, which also covers all earlier entries.
+        version: The machine version in force when the entry was appended. New code must give an
+            entry the meaning that it had in that version.
     """
 
     cursor: Cursor
     time_ms: int
     group: bytes
     checksum: int = 0
+    version: int = 1
 
     @property
     def log_id(self) -> LogId:
@@ -111,6 +114,29 @@ class StateMachine(ABC, Generic[C, Q, R]):
         This is also called whenever the group starts, unless `last_applied` reports a command. It
         discards anything that the application put into the machine before joining, so all state must
         come from commands.
+        """
+
+    @property
+    def version(self) -> int:
+        """The newest version of the machine that this code implements, starting at 1.
+
+        Unlike the signature, the version is not part of the group id. The code must also implement
+        every earlier version; see `ApplyContext.version`.
+        """
+        return 1
+
+    def required_version(self, request: C | Q) -> int:
+        """Return the oldest version that understands a command or query, including its arguments.
+
+        A request is refused while an older version is in force.
+        """
+        return 1
+
+    def migrate(self, version: int) -> None:
+        """Convert the state from `version - 1` to `version`. Optional.
+
+        Every member calls it at the log position where `version` comes into force, once for each
+        version in order. Like `apply`, it must be deterministic.
         """
 
     def last_applied(self) -> LogId | None:
