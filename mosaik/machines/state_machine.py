@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 
-__all__ = ["ApplyContext", "StateMachine"]
+__all__ = ["ApplyContext", "Hasher", "StateMachine"]
 
 C = TypeVar("C")
 Q = TypeVar("Q")
@@ -41,6 +41,18 @@ class ApplyContext(NamedTuple):
     def log_id(self) -> LogId:
         """The identity of the command's entry, for `StateMachine.last_applied`."""
         return LogId(self.cursor.term, self.cursor.index, self.checksum)
+
+
+class Hasher(Protocol):
+    """A hash in progress, such as `hashlib.sha256()`. See `StateMachine.state_digest`."""
+
+    def update(self, chunk: bytes, /) -> object:
+        """Add the next chunk of a snapshot."""
+        ...
+
+    def digest(self) -> bytes:
+        """Return the hash of all chunks."""
+        ...
 
 
 class StateMachine(ABC, Generic[C, Q, R]):
@@ -189,6 +201,19 @@ class StateMachine(ABC, Generic[C, Q, R]):
             Exception: Any exception stops the group on this node. Nothing is deleted.
         """
         raise NotImplementedError(f"{type(self).__name__} does not implement restore()")
+
+    def state_digest(self) -> Hasher | None:
+        """Return a new hasher with which members compare their states, or None. Optional.
+
+        mosaik passes it the chunks of one `snapshot`, in order and on a worker thread. Members
+        compare the digests of snapshots at the same log index, and report a difference as an error.
+
+        Return `hashlib.sha256()` if equal states always produce the same bytes: in every process,
+        and whether or not the state was restored from a snapshot. A `set` does not, because its
+        order depends on the hash seed. Sort it in `snapshot`, or return a hasher that ignores the
+        order. With None, the default, states are not compared.
+        """
+        return None
 
     @property
     def supports_snapshots(self) -> bool:
