@@ -9,7 +9,8 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 import msgspec
 
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.map_snapshot import RemovalCount, decode_items, encode_items, free_items
+from mosaik.machines.map_snapshot import decode_items, encode_items
+from mosaik.machines.segmented_dict import SegmentedDict
 from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.machines.subclasses import has_complete_snapshots
 from mosaik.primitives.encoding.codec import Codec
@@ -26,7 +27,7 @@ V = TypeVar("V")
 _SIGNATURE: Final = Digest("mosaik.machines.Map")
 #: The attributes that `Map.__init__` sets.
 _ATTRIBUTES: Final = (
-    *("_key", "_value", "_items", "_removals", "_signature"),
+    *("_key", "_value", "_items", "_signature"),
     *("_copy_results", "_key_codec", "_value_codec", "_dict_codec"),
 )
 
@@ -145,8 +146,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
     def __init__(self, key: type[K], value: type[V]) -> None:
         self._key: Any = key
         self._value: Any = value
-        self._items: dict[K, V] = {}
-        self._removals = RemovalCount()
+        self._items: SegmentedDict[K, V] = SegmentedDict()
         try:
             require_round_trip(_subscript(dict, self._key, self._value))
             unhashable_part = find_unhashable(self._key)
@@ -211,22 +211,15 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
             return None
         match command:
             case _Insert():
-                before = self._items.get(command.key)
-                self._items[command.key] = command.value
-                return self._result(before)
+                return self._result(self._items.put(command.key, command.value))
             case _Remove():
-                return self._result(self._remove(command.key))
+                return self._result(self._items.pop(command.key, None))
             case _Exchange():
                 return self._exchange(command)
             case _Clear():
                 count = len(self._items)
                 self._items.clear()
-                self._removals.value = 0
                 return count
-
-    def _remove(self, key: K) -> V | None:
-        self._removals.value += key in self._items
-        return self._items.pop(key, None)
 
     def _result(self, value: V | None) -> Any:
         # A replaced or removed value is copied too, because a snapshot in progress may still hold it.
@@ -238,7 +231,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
         if not _equal(self._items.get(command.key), command.expected):
             return False
         if command.new is None:
-            self._remove(command.key)
+            self._items.pop(command.key, None)
         else:
             self._items[command.key] = command.new
         return True
@@ -255,11 +248,8 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
             case _Size():
                 return len(self._items)
             case _Items():
-                return (
-                    _copy(self._dict_codec, self._items)
-                    if self._copy_results
-                    else self._items.copy()
-                )
+                items = self._items.copy()
+                return _copy(self._dict_codec, items) if self._copy_results else items
             case _:  # pyright: ignore[reportUnnecessaryComparison]  # untyped callers
                 raise CodecError(
                     f"{query!r} is not a query of a Map; use Get(key), Size() or Items()"
@@ -267,15 +257,13 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
 
     def reset(self) -> None:
         self._items.clear()
-        self._removals.value = 0
 
     def snapshot(self) -> Iterable[bytes]:
-        # A shallow copy is enough: stored values are replaced, never modified or handed out.
-        return encode_items(self._items, self._removals)
+        # A shallow view is enough: stored values are replaced, never modified or handed out.
+        return encode_items(self._items)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        free_items(self._items)  # first, so that memory never holds both states
-        self._removals.value = 0
+        self._items.clear()  # first, so that memory never holds both states
         self._items = decode_items(chunks, self._key, self._value)
 
     @property

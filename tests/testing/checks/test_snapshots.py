@@ -49,14 +49,18 @@ class Nondeterministic(OmitsAttribute):
 class SortsKeys(Lists):
     def restore(self, chunks: Iterable[bytes]) -> None:
         super().restore(chunks)
-        self._items = dict(sorted(self._items.items()))
+        items = sorted(self._items.items())
+        self._items.clear()
+        self._items.update(items)
 
 
 class Merges(Lists):
     def restore(self, chunks: Iterable[bytes]) -> None:
         before = self._items.copy()
         super().restore(chunks)
-        self._items = before | self._items
+        items = before | self._items.copy()
+        self._items.clear()
+        self._items.update(items)
 
 
 class Drains(Lists):
@@ -77,7 +81,8 @@ class CopiesLate(Lists):
 
 class IteratesLiveState(Lists):
     def snapshot(self) -> Iterable[bytes]:
-        chunks = super().snapshot()
+        chunks = list(super().snapshot())
+        self._items._shared.clear()  # so that writes modify the segment that is being iterated
         for _ in self._items:
             yield b""
         yield from chunks
