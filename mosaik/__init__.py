@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from mosaik.groups import GroupKey as GroupKey
     from mosaik.groups import SnapshotPolicy as SnapshotPolicy
     from mosaik.network import Network as Network
+    from mosaik.primitives.encoding.since import Since as Since
     from mosaik.primitives.ids import Digest as Digest
     from mosaik.primitives.ids import PeerId as PeerId
     from mosaik.primitives.position import Applied as Applied
@@ -63,6 +64,7 @@ __all__ = [
     "SequenceConflict",
     "SessionExpired",
     "SessionFull",
+    "Since",
     "SnapshotPolicy",
     "StorageError",
     "Term",
@@ -99,6 +101,7 @@ _HOMES = {
     "QueryOffline": _ERRORS,
     "SessionExpired": _ERRORS,
     "SessionFull": _ERRORS,
+    "Since": "mosaik.primitives.encoding.since",
     "SnapshotPolicy": _GROUPS,
     "StorageError": _ERRORS,
     "Term": _CURSOR,

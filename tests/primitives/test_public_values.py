@@ -25,6 +25,7 @@ import mosaik
 from mosaik import Applied, ConsensusConfig, Digest, GroupKey, SnapshotPolicy, tickets
 from mosaik.discovery import Catalog, DiscoveryConfig
 from mosaik.groups import AppliedRange
+from mosaik.primitives.encoding.since import Since
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
@@ -58,6 +59,7 @@ SAMPLES: dict[Any, Any] = {
         AppliedRange(5, 6, [1, 2]),
         ConsensusConfig(heartbeat_interval=0.25, bootstrap_expect=3).deprioritize_leadership(),
         DiscoveryConfig(),
+        Since(2),
         GroupKey.from_secret("secret"),
         StorageURL.parse("sqlite:///log.db?sync=os"),
         SnapshotPolicy(entries=7, url="memory"),

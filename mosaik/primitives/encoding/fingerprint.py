@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import enum
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
@@ -28,10 +28,10 @@ from msgspec import inspect
 
 from mosaik.errors import CodecError
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.type_info import class_of
+from mosaik.primitives.encoding.type_info import Record, class_of, members_of, type_info
 from mosaik.primitives.ids import Digest
 
-__all__ = ["describe_shape"]
+__all__ = ["describe_node", "describe_shape", "encoded_default"]
 
 _KINDS: Final[dict[type[inspect.Type], str]] = {
     inspect.AnyType: "any",
@@ -69,9 +69,6 @@ _CONSTRAINTS: Final = (
     "pattern",
     "tz",
 )
-_Record = (
-    inspect.StructType | inspect.DataclassType | inspect.TypedDictType | inspect.NamedTupleType
-)
 #: A label and the types directly below it.
 _Node = tuple[str, Sequence[inspect.Type]]
 
@@ -84,7 +81,7 @@ def describe_shape(of: Any) -> str:
     Raises:
         TypeError: The type cannot be encoded.
     """
-    labels, children = _graph(inspect.type_info(of))
+    labels, children = _graph(type_info(of))
     classes = _numbered(labels)
     while True:
         keys = [
@@ -114,7 +111,7 @@ def _graph(root: inspect.Type) -> tuple[list[str], list[list[int]]]:
     labels: list[str] = []
     children: list[list[int]] = []
     for node in nodes:  # grows while it is read
-        label, below = _node(node)
+        label, below = describe_node(node)
         for child in below:
             if id(child) not in numbers:
                 numbers[id(child)] = len(nodes)
@@ -124,12 +121,13 @@ def _graph(root: inspect.Type) -> tuple[list[str], list[list[int]]]:
     return labels, children
 
 
-def _node(part: inspect.Type) -> _Node:
+def describe_node(part: inspect.Type) -> _Node:
+    """Return the label of a part, and the types directly below it."""
     if isinstance(
         part, inspect.Metadata | inspect.UnionType | inspect.LiteralType | inspect.EnumType
     ):
         return _choice(part)
-    if isinstance(part, _Record):
+    if isinstance(part, Record):
         return _record(part)
     if isinstance(part, inspect.TupleType):
         return _label("tuple", fields=[True] * len(part.item_types)), part.item_types
@@ -150,7 +148,7 @@ def _choice(part: inspect.Type) -> _Node:
     """Describe a union, enum or literal. All constants, including None, go into the label."""
     constants: set[str] = set()
     others: list[inspect.Type] = []
-    for member in _members(part):
+    for member in members_of(part):
         if isinstance(member, inspect.AnyType) or getattr(member, "cls", None) is object:
             return "any", ()
         if isinstance(member, inspect.NoneType):
@@ -164,27 +162,18 @@ def _choice(part: inspect.Type) -> _Node:
         else:
             others.append(member)
     if not constants and len(others) == 1:
-        return _node(others[0])
+        return describe_node(others[0])
     # msgspec accepts only unions whose members differ in kind or tag, so their labels differ.
-    others.sort(key=lambda member: _node(member)[0])
+    others.sort(key=lambda member: describe_node(member)[0])
     return "|".join(sorted(constants) + ["*"] * len(others)), others
 
 
-def _members(part: inspect.Type) -> Iterator[inspect.Type]:
-    if isinstance(part, inspect.Metadata):
-        yield from _members(part.type)
-    elif isinstance(part, inspect.UnionType):
-        for member in part.types:
-            yield from _members(member)
-    else:
-        yield part
-
-
-def _record(part: _Record) -> _Node:
+def _record(part: Record) -> _Node:
     struct = part if isinstance(part, inspect.StructType) else None
     positional = struct.array_like if struct else isinstance(part, inspect.NamedTupleType)
     fields = part.fields if positional else sorted(part.fields, key=lambda f: f.encode_name)
-    omits = struct is not None and class_of(struct).__struct_config__.omit_defaults
+    config = getattr(class_of(part), "__struct_config__", None)
+    omits = config is not None and config.omit_defaults
     label = _label(
         "tuple" if positional else "record",
         fields=[field.required for field in fields],
@@ -192,17 +181,17 @@ def _record(part: _Record) -> _Node:
         tag=struct.tag if struct else None,
         tag_field=struct.tag_field if struct and not positional else None,
         closed=True if struct and struct.forbid_unknown_fields else None,
-        omitted=[_default(field) for field in fields] if omits else None,
+        omitted=[encoded_default(field.default) for field in fields] if omits else None,
     )
     return label, [field.type for field in fields]
 
 
-def _default(field: inspect.Field) -> str | None:
+def encoded_default(default: Any) -> str | None:
     """Return the encoded default of a field in hexadecimal, or None if it has none."""
-    if field.default is msgspec.NODEFAULT:
+    if default is msgspec.NODEFAULT:
         return None
     try:
-        return Codec[Any](Any).encode_canonical(field.default).hex()
+        return Codec[Any](Any).encode_canonical(default).hex()
     except (CodecError, NotImplementedError):  # a sentinel, which is encoded by omitting the field
         return None
 

@@ -3,21 +3,31 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final, get_origin
 
+import msgspec
 from msgspec import inspect
 
+from mosaik.primitives.encoding.records import fields_of, is_model
+from mosaik.primitives.encoding.wire_type import original_of, wire_type
 from mosaik.primitives.ids import Digest
 
-__all__ = ["class_of", "has_bounded_depth", "walk_type", "find_unhashable"]
+__all__ = [
+    "Record",
+    "added_fields",
+    "children_of",
+    "class_of",
+    "find_unhashable",
+    "has_bounded_depth",
+    "is_positional",
+    "members_of",
+    "parts_leading_to",
+    "type_info",
+    "walk_type",
+]
 
-_FIELDS: Final = (
-    inspect.StructType,
-    inspect.DataclassType,
-    inspect.NamedTupleType,
-    inspect.TypedDictType,
-)
+Record = inspect.StructType | inspect.DataclassType | inspect.NamedTupleType | inspect.TypedDictType
 #: Types that can hold any value.
 _UNTYPED: Final = (inspect.AnyType, inspect.RawType, inspect.CustomType, inspect.ExtType)
 #: Types whose values are unhashable, or hashable only in some cases.
@@ -35,20 +45,77 @@ _UNHASHABLE: Final = (
 )
 
 
+def type_info(of: Any) -> inspect.Type:
+    """Describe how a type is encoded. A class that has a stand-in appears as a struct; see `class_of`.
+
+    Raises:
+        TypeError: The type is not supported.
+    """
+    return inspect.type_info(wire_type(of))
+
+
 def walk_type(of: Any) -> Iterator[inspect.Type]:
     """Yield a type and every type within it, each once.
 
     Raises:
         TypeError: msgspec does not support the type.
     """
+    return _walk(type_info(of))
+
+
+def _walk(root: inspect.Type) -> Iterator[inspect.Type]:
     seen: set[int] = set()
-    waiting = [inspect.type_info(of)]
+    waiting = [root]
     while waiting:
         part = waiting.pop()
         if id(part) not in seen:  # types can be recursive
             seen.add(id(part))
             yield part
-            waiting += _children(part)
+            waiting += children_of(part)
+
+
+def parts_leading_to(root: inspect.Type, wanted: Callable[[inspect.Type], bool]) -> set[int]:
+    """Return the `id` of each part of a type that is wanted, or contains a part that is."""
+    parts = list(_walk(root))
+    found = {id(part) for part in parts if wanted(part)}
+    while (
+        more := {id(it) for it in parts if not found.isdisjoint(map(id, children_of(it)))} - found
+    ):
+        found |= more
+    return found
+
+
+def members_of(part: inspect.Type) -> Iterator[inspect.Type]:
+    """Yield the members of a union, or any other type itself, without metadata."""
+    if isinstance(part, inspect.Metadata | inspect.UnionType):
+        for member in children_of(part):
+            yield from members_of(member)
+    else:
+        yield part
+
+
+def is_positional(part: Record) -> bool:
+    """Return True if a record is encoded as an array."""
+    return isinstance(part, inspect.NamedTupleType) or getattr(part, "array_like", False)
+
+
+def added_fields(part: Record) -> dict[str, tuple[int, Any]]:
+    """Return the version and the default of each field that is marked with `Since`, by name.
+
+    Raises:
+        TypeError: Such a field has no fixed default, or an older field follows it in an array.
+    """
+    cls = class_of(part)
+    fields = fields_of(cls)
+    versions = [field.since for field in fields]
+    if is_positional(part) and versions != sorted(versions):
+        raise TypeError(
+            f"{cls.__name__} is encoded by position; put the fields with Since last, oldest first"
+        )
+    try:
+        return {it.name: (it.since, it.fixed_default()) for it in fields if it.since > 1}
+    except TypeError as error:
+        raise TypeError(f"Since in {cls.__name__} needs a default, but {error}") from None
 
 
 def has_bounded_depth(of: Any) -> bool:
@@ -58,17 +125,18 @@ def has_bounded_depth(of: Any) -> bool:
     Raises:
         TypeError: msgspec does not support the type.
     """
-    return _is_bounded(inspect.type_info(of), ())
+    return _is_bounded(type_info(of), ())
 
 
 def _is_bounded(part: inspect.Type, ancestors: tuple[int, ...]) -> bool:
     if isinstance(part, _UNTYPED) or id(part) in ancestors:
         return False
-    return all(_is_bounded(each, (*ancestors, id(part))) for each in _children(part))
+    return all(_is_bounded(each, (*ancestors, id(part))) for each in children_of(part))
 
 
-def _children(part: inspect.Type) -> list[inspect.Type]:
-    if isinstance(part, _FIELDS):
+def children_of(part: inspect.Type) -> list[inspect.Type]:
+    """Return the types directly within a type."""
+    if isinstance(part, Record):
         return [field.type for field in part.fields]
     if isinstance(part, inspect.CollectionType):
         return [part.item_type]
@@ -88,7 +156,7 @@ def find_unhashable(of: Any) -> str:
         TypeError: msgspec does not support the type.
     """
     for part in walk_type(of):
-        cls: type[Any] | None = getattr(part, "cls", None)
+        cls: type[Any] | None = original_of(getattr(part, "cls", None))
         if isinstance(part, inspect.CustomType) and issubclass(cls or object, Digest):
             continue
         if isinstance(part, _UNHASHABLE) or not _is_hashed_by_value(part):
@@ -96,21 +164,20 @@ def find_unhashable(of: Any) -> str:
     return ""
 
 
-def class_of(part: inspect.StructType | inspect.DataclassType | inspect.NamedTupleType) -> Any:
-    """Return the class of a record type, without its type arguments."""
-    return get_origin(part.cls) or part.cls
+def class_of(part: Record) -> Any:
+    """Return the declared class of a record type, without its type arguments."""
+    return original_of(get_origin(part.cls) or part.cls)
 
 
 def _is_hashed_by_value(part: inspect.Type) -> bool:
     """Return True if a record type is frozen and hashed by its fields."""
-    if isinstance(part, inspect.StructType):
-        config = class_of(part).__struct_config__
-        return bool(config.frozen and config.eq)
-    if isinstance(part, inspect.DataclassType):
-        cls = class_of(part)
-        if dataclasses.is_dataclass(cls):
-            made: Any = getattr(cls, "__dataclass_params__")  # noqa: B009 - unknown to type checkers
-            return bool(made.frozen and made.eq)
-        # attrs generates `__hash__` only for classes that are frozen and compared by value.
-        return cls.__hash__ not in (None, object.__hash__)
-    return True
+    cls = class_of(part) if isinstance(part, Record) else tuple
+    if issubclass(cls, msgspec.Struct):
+        return cls.__struct_config__.frozen and cls.__struct_config__.eq
+    if is_model(cls):
+        return bool(cls.model_config.get("frozen"))
+    if dataclasses.is_dataclass(cls):
+        made: Any = getattr(cls, "__dataclass_params__")  # noqa: B009 - unknown to type checkers
+        return bool(made.frozen and made.eq)
+    # attrs generates `__hash__` only for classes that are frozen and compared by value.
+    return cls.__hash__ not in (None, object.__hash__)

@@ -1,0 +1,124 @@
+"""A walk through the annotations within a type, as they were written.
+
+`msgspec.inspect` cannot serve here. It drops foreign metadata such as `Since`, reports ``Sequence`` as
+``list``, and fails without a location on a type that msgspec does not support.
+"""
+
+from __future__ import annotations
+
+import typing
+from collections import abc
+from collections.abc import Iterator, Mapping
+from types import UnionType
+from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
+
+import msgspec
+
+from mosaik.primitives.encoding.records import RecordField, fields_of, is_record
+
+__all__ = ["annotations_within", "bound_fields", "is_union", "unaliased", "union_members"]
+
+#: The type arguments of a generic class or alias, by type variable.
+_Bindings = Mapping[Any, Any]
+#: Annotations nest no deeper, unless a generic class contains itself with ever larger arguments.
+_MAX_DEPTH: Final = 200
+
+
+def is_union(part: Any) -> bool:
+    """Return True for ``A | B`` and ``Union[A, B]``."""
+    return get_origin(part) in (typing.Union, UnionType)
+
+
+def unaliased(part: Any) -> Any:
+    """Return what a type alias, a `NewType` or an unbound type variable stands for."""
+    origin = get_origin(part) or part
+    if isinstance(part, TypeVar):
+        return unaliased(part.__bound__ or Any)
+    if hasattr(origin, "__value__"):
+        return unaliased(_substituted(origin.__value__, _bind(part)))
+    return unaliased(part.__supertype__) if hasattr(part, "__supertype__") else part
+
+
+def union_members(part: Any) -> Iterator[Any]:
+    """Yield the members of a union and of the unions in it, or any other annotation itself."""
+    part = unaliased(part)
+    inner = get_args(part)[0] if get_origin(part) is Annotated else part
+    if is_union(unaliased(inner)):
+        for member in get_args(unaliased(inner)):
+            yield from union_members(member)
+    else:
+        yield part
+
+
+def bound_fields(record: Any) -> list[RecordField]:
+    """Return the fields of a record class, such as ``Box[int]``, with its type arguments in place."""
+    bindings = _bind(record)
+    return [
+        field._replace(annotation=_substituted(field.annotation, bindings))
+        for field in fields_of(get_origin(record) or record)
+    ]
+
+
+def annotations_within(of: Any) -> Iterator[tuple[str, Any]]:
+    """Yield every annotation within a type with its path, innermost first."""
+    seen: set[object] = set()
+
+    def visit(part: Any, path: str, depth: int) -> Iterator[tuple[str, Any]]:
+        origin = get_origin(part) or part
+        if depth > _MAX_DEPTH or part is msgspec.UnsetType:
+            return
+        if is_record(origin) or hasattr(origin, "__value__"):  # only these can be recursive
+            key = (origin, repr(get_args(part)))
+            if key in seen:
+                return
+            seen.add(key)
+        for inner_path, inner in _children(part, path):
+            yield from visit(inner, inner_path, depth + 1)
+        yield path, part
+
+    return visit(of, "", 0)
+
+
+def _children(part: Any, path: str) -> Iterator[tuple[str, Any]]:
+    origin, args = get_origin(part) or part, get_args(part)
+    if is_record(origin):
+        try:
+            fields = bound_fields(part)
+        except (NameError, TypeError, KeyError):  # reported when a decoder is made
+            return
+        for field in fields:
+            yield f"{path or origin.__name__.lstrip('_')}.{field.name}", field.annotation
+    elif (meaning := unaliased(part)) is not part:
+        yield path, meaning
+    elif origin is Annotated:
+        yield path, args[0]
+    elif is_union(part) or not isinstance(origin, type):
+        if origin is not Literal:
+            yield from ((path, arg) for arg in args)
+    elif issubclass(origin, abc.Mapping):
+        yield from zip((f"{path}[key]", f"{path}[value]"), args, strict=False)
+    elif origin is tuple and ... not in args:
+        yield from ((f"{path}[{number}]", arg) for number, arg in enumerate(args))
+    elif issubclass(origin, abc.Iterable) and args:
+        yield f"{path}[item]", args[0]
+
+
+def _substituted(part: Any, bindings: _Bindings) -> Any:
+    """Replace the type variables in an annotation."""
+    if isinstance(part, TypeVar):
+        return bindings.get(part, part)
+    # Pydantic makes `Model[T]` a class, and `Model[T]` with the model's own variable the model itself.
+    is_generic = get_origin(part) or hasattr(part, "__pydantic_generic_metadata__")
+    variables = getattr(part, "__parameters__", ()) if is_generic and bindings else ()
+    return part[tuple(bindings.get(each, each) for each in variables)] if variables else part
+
+
+def _bind(part: Any) -> _Bindings:
+    """Bind the type variables of a generic class or alias, and those of its base classes."""
+    generic = get_origin(part) or part
+    own = dict(zip(getattr(generic, "__parameters__", ()), get_args(part), strict=False))
+    bound = own
+    for base in getattr(generic, "__orig_bases__", ()):
+        if is_record(get_origin(base) or base):
+            bound = {**_bind(_substituted(base, own)), **bound}
+    return bound

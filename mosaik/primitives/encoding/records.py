@@ -1,0 +1,200 @@
+"""One view of the classes that have fields: structs, dataclasses, attrs classes, Pydantic models,
+named tuples and typed dicts.
+
+Pydantic and attrs are optional. Their classes are recognized by their attributes, without an import.
+"""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import sys
+import typing
+from collections.abc import Callable, Iterator
+from datetime import date, time
+from functools import lru_cache, partial
+from typing import Annotated, Any, ClassVar, Final, NamedTuple, get_args, get_origin
+
+import msgspec
+from msgspec import NODEFAULT
+
+from mosaik.primitives.encoding.since import Since
+
+__all__ = [
+    "RecordField",
+    "build_model",
+    "build_object",
+    "fields_of",
+    "is_default",
+    "is_model",
+    "is_object_class",
+    "is_record",
+    "since_of",
+]
+
+_MARKS: Final = ("__struct_fields__", "__total__", "_fields")
+
+
+class RecordField(NamedTuple):
+    """A field of a record class."""
+
+    name: str
+    annotation: Any
+    default: Any = NODEFAULT
+    factory: Any = NODEFAULT
+
+    @property
+    def since(self) -> int:
+        """The machine version that added the field."""
+        return since_of(self.annotation)
+
+    @property
+    def has_default(self) -> bool:
+        """True if the field has a default or a default factory."""
+        return self.default is not NODEFAULT or self.factory is not NODEFAULT
+
+    def fixed_default(self) -> Any:
+        """Return the default, which must be the same on every node.
+
+        Raises:
+            TypeError: There is none, or the factory returns changing values, as `uuid4` does.
+        """
+        if not self.has_default:
+            raise TypeError(f"the field `{self.name}` has no default; give it one")
+        if self.factory is NODEFAULT:
+            return self.default
+        value = self.factory()
+        # Two readings of a clock can be equal.
+        if isinstance(value, date | time) or value != self.factory():
+            raise TypeError(
+                f"the default of the field `{self.name}` would differ between nodes; give it a "
+                "constant default, such as None"
+            )
+        return value
+
+
+def is_default(value: Any, default: Any) -> bool:
+    """Return True if a field may be left out because its value is the default."""
+    if value is default:
+        return True
+    # False equals 0, but is another value. An int that is passed for a float arrives as a float.
+    is_alike = type(value) is type(default) or {type(value), type(default)} == {int, float}
+    return is_alike and bool(value == default)
+
+
+def since_of(annotation: Any) -> int:
+    """Return the version in the outermost `Annotated` of an annotation, or 1 if there is none."""
+    marks = get_args(annotation)[1:] if get_origin(annotation) is Annotated else ()
+    return max((mark.version for mark in marks if isinstance(mark, Since)), default=1)
+
+
+def is_model(cls: Any) -> bool:
+    """Return True for a Pydantic v2 model class."""
+    return isinstance(cls, type) and hasattr(cls, "__pydantic_fields_set__")
+
+
+def is_object_class(cls: Any) -> bool:
+    """Return True for a dataclass, an attrs class or a Pydantic model."""
+    if not isinstance(cls, type):
+        return False
+    return dataclasses.is_dataclass(cls) or hasattr(cls, "__attrs_attrs__") or is_model(cls)
+
+
+def is_record(cls: Any) -> bool:
+    """Return True for any class that is encoded field by field."""
+    return isinstance(cls, type) and (
+        any(hasattr(cls, mark) for mark in _MARKS) or is_object_class(cls)
+    )
+
+
+@lru_cache(maxsize=1024)
+def fields_of(cls: Any) -> tuple[RecordField, ...]:
+    """Return the fields of a record class in order. Type variables are not substituted.
+
+    Raises:
+        NameError: An annotation uses a name that is not defined.
+    """
+    if is_model(cls):
+        return tuple(_model_fields(cls))
+    if issubclass(cls, msgspec.Struct):
+        return tuple(
+            RecordField(each.name, each.type, each.default, each.default_factory)
+            for each in msgspec.structs.fields(cls)
+        )
+    variables = {each.__name__: each for each in getattr(cls, "__type_params__", ())}
+    hints = typing.get_type_hints(cls, localns=variables or None, include_extras=True)
+    if dataclasses.is_dataclass(cls):
+        return tuple(
+            RecordField(
+                each.name, hints[each.name], _given(each.default), _given(each.default_factory)
+            )
+            for each in dataclasses.fields(cls)
+        )
+    if hasattr(cls, "__attrs_attrs__"):
+        return tuple(_attrs_field(each, hints[each.name]) for each in cls.__attrs_attrs__)
+    defaults = getattr(cls, "_field_defaults", {})
+    return tuple(
+        RecordField(name, hints.get(name, Any), defaults.get(name, NODEFAULT))
+        for name in getattr(cls, "_fields", hints)
+        if get_origin(hints.get(name)) is not ClassVar
+    )
+
+
+def _given(default: Any) -> Any:
+    return NODEFAULT if default is dataclasses.MISSING else default
+
+
+def _attrs_field(attribute: Any, annotation: Any) -> RecordField:
+    attr, default = sys.modules["attr"], attribute.default
+    if isinstance(default, attr.Factory):
+        # A default that is computed from other fields is always encoded, so it counts as none.
+        factory = NODEFAULT if default.takes_self else default.factory
+        return RecordField(attribute.name, annotation, factory=factory)
+    return RecordField(
+        attribute.name, annotation, NODEFAULT if default is attr.NOTHING else default
+    )
+
+
+def _model_fields(cls: Any) -> Iterator[RecordField]:
+    cls.model_rebuild()  # resolves forward references; its error is a NameError
+    for name, info in cls.model_fields.items():
+        marks = [mark for mark in info.metadata if isinstance(mark, Since)]
+        annotation = Annotated[info.annotation, *marks] if marks else info.annotation
+        if info.is_required() or getattr(info, "default_factory_takes_validated_data", False):
+            yield RecordField(name, annotation)
+        else:
+            # Pydantic gives each instance its own copy of a mutable default.
+            factory: Callable[[], Any] | None = info.default_factory
+            if factory is None and info.default.__hash__ is None:
+                factory = partial(copy.deepcopy, info.default)
+            if factory is None:
+                yield RecordField(name, annotation, info.default)
+            else:
+                yield RecordField(name, annotation, factory=factory)
+
+
+def build_model(cls: Any, values: dict[str, Any], fields_set: set[str]) -> Any:
+    """Create a Pydantic model from all its fields, as `pickle` does. No validator runs."""
+    model = cls.__new__(cls)
+    model.__setstate__(
+        {
+            "__dict__": values,
+            "__pydantic_fields_set__": fields_set,
+            "__pydantic_extra__": None,
+            "__pydantic_private__": None,
+        }
+    )
+    return model
+
+
+def build_object(cls: Any, values: dict[str, Any]) -> Any:
+    """Create an instance of a dataclass or attrs class from all its fields, as msgspec does."""
+    instance = object.__new__(cls)
+    for name, value in values.items():
+        object.__setattr__(instance, name, value)
+    if hasattr(cls, "__attrs_attrs__"):
+        sys.modules["attr"].validate(instance)
+    for hook in ("__post_init__", "__attrs_post_init__"):
+        if hasattr(instance, hook):
+            getattr(instance, hook)()
+    return instance

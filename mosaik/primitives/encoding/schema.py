@@ -1,0 +1,242 @@
+"""What a type looks like in each version of a state machine, and which version a value needs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
+
+from msgspec import inspect
+
+from mosaik.primitives.encoding.annotations import annotations_within, is_union, union_members
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.fingerprint import describe_node, encoded_default
+from mosaik.primitives.encoding.records import is_default, is_model, since_of
+from mosaik.primitives.encoding.type_info import (
+    Record,
+    added_fields,
+    children_of,
+    class_of,
+    is_positional,
+    members_of,
+    parts_leading_to,
+    type_info,
+)
+from mosaik.primitives.encoding.wire_type import UNSET_FIELDS, class_in
+
+__all__ = ["describe_schema", "required_version_of"]
+
+#: The path of the described type itself.
+_ROOT: Final = "(root)"
+_CONSTANTS: Final = (inspect.LiteralType, inspect.EnumType)
+_Measure = Callable[[Any], int]
+
+
+def describe_schema(of: Any, version: int) -> dict[str, str]:
+    """Describe the encoding of a type as one version of a machine has it.
+
+    Two types have equal descriptions if each version of the code reads the other's values alike. The
+    order of union members and of named fields, docstrings, and class names that are not tags do not
+    matter.
+
+    Args:
+        of: The type.
+        version: Fields and union members that are marked with a later `Since` are left out.
+
+    Returns:
+        The shape of each part by its path, sorted by path. A path consists of tags and field names,
+        such as ``reserve.who`` or ``reserve.seats[item].row``.
+
+    Raises:
+        CodecError: The type cannot be encoded.
+    """
+    Codec[Any](of)
+    return dict(sorted(_Describer(_added_classes(of), version).describe(type_info(of), "", {})))
+
+
+def required_version_of(of: Any) -> _Measure | None:
+    """Return a function that gives the lowest machine version that can decode a value of the type.
+
+    That is the highest `Since` among the value's union members, and its fields that differ from their
+    defaults, at any depth. It is 1 if there is none. A part of the wrong type counts as 1.
+
+    Returns:
+        The function, or None if the type contains no `Since`.
+
+    Raises:
+        CodecError: The type cannot be encoded.
+    """
+    Codec[Any](of)
+    root, classes = type_info(of), _added_classes(of)
+    relevant = parts_leading_to(
+        root,
+        lambda part: (
+            isinstance(part, Record) and bool(added_fields(part) or class_of(part) in classes)
+        ),
+    )
+    return _Measurer(classes, relevant).of(root) if relevant else None
+
+
+def _added_classes(of: Any) -> dict[Any, int]:
+    """Return the classes that are marked with `Since` as members of a union, with their versions."""
+    return {
+        class_in(member): since_of(member)
+        for _, part in annotations_within(of)
+        if is_union(part)
+        for member in union_members(part)
+        if since_of(member) > 1
+    }
+
+
+def _join(path: str, step: object) -> str:
+    return f"{path}.{step}" if path else str(step)
+
+
+class _Describer:
+    def __init__(self, added_classes: dict[Any, int], version: int) -> None:
+        self._version = version
+        self._later = {cls for cls, since in added_classes.items() if since > version}
+
+    def describe(
+        self, part: inspect.Type, path: str, outer: dict[int, str], note: str = ""
+    ) -> Iterator[tuple[str, str]]:
+        """Yield the entries of a part. `outer` has the paths of the records that enclose it."""
+        shapes: list[str] = []
+        members = list(members_of(part))
+        for member in members:
+            if not isinstance(member, Record):
+                label, below = describe_node(member)
+                shapes += label.split("|") if isinstance(member, _CONSTANTS) else [label]
+                for step, child in zip(_steps(member), below, strict=False):
+                    yield from self.describe(child, f"{path}[{step}]", outer)
+            elif len(members) > 1 and class_of(member) in self._later:
+                continue
+            elif (tag := getattr(member, "tag", None)) is None:
+                shapes.append(_record_shape(member, outer))
+                yield from self._fields(member, path, outer)
+            else:
+                yield _join(path, tag), _record_shape(member, outer)
+                yield from self._fields(member, _join(path, tag), outer)
+        if shapes or path:
+            yield path or _ROOT, (" | ".join(sorted(shapes)) or "tagged") + note
+
+    def _fields(self, part: Record, path: str, outer: dict[int, str]) -> Iterator[tuple[str, str]]:
+        if id(part) in outer:
+            return
+        outer = {**outer, id(part): path or _ROOT}
+        added = added_fields(part)
+        config = getattr(class_of(part), "__struct_config__", None)
+        for position, field in enumerate(part.fields):
+            note = f", at position {position}" if is_positional(part) else ""
+            # A default gives the meaning of a value only if the encoding can leave the field out.
+            if field.name in added:
+                since, default = added[field.name]
+                if since > self._version:
+                    continue
+                note += f", since {since}, default {encoded_default(default)}"
+            elif config and config.omit_defaults and not field.required:
+                note += f", default {encoded_default(field.default)}"
+            if field.name != UNSET_FIELDS:
+                yield from self.describe(field.type, _join(path, field.encode_name), outer, note)
+
+
+def _steps(part: inspect.Type) -> Iterable[object]:
+    if isinstance(part, inspect.TupleType):
+        return range(len(part.item_types))
+    return ("item",) if isinstance(part, inspect.CollectionType) else ("key", "value")
+
+
+def _record_shape(part: Record, outer: dict[int, str]) -> str:
+    if id(part) in outer:
+        return f"same as {outer[id(part)]}"
+    shape = "tuple" if is_positional(part) else "model" if is_model(class_of(part)) else "record"
+    if isinstance(part, inspect.StructType) and part.tag is not None:
+        return f"{shape} with {'tag' if part.array_like else part.tag_field}={part.tag!r}"
+    return shape
+
+
+def _first_version(_: Any) -> int:
+    return 1
+
+
+class _Measurer:
+    """Builds the functions of `required_version_of`. They visit only the parts that lead to a `Since`."""
+
+    def __init__(self, added_classes: dict[Any, int], relevant: set[int]) -> None:
+        self._classes = added_classes
+        self._relevant = relevant
+        self._records: dict[object, _Measure] = {}
+
+    def of(self, part: inspect.Type) -> _Measure:
+        members = list(members_of(part))
+        by_class: dict[Any, _Measure] = {}
+        for member in members:
+            if id(member) not in self._relevant:
+                continue
+            if isinstance(member, inspect.TypedDictType):
+                by_class[dict] = self._typed_dict(member)
+            elif isinstance(member, Record):
+                floor = self._classes.get(class_of(member), 1) if len(members) > 1 else 1
+                by_class[class_of(member)] = self._record(member, floor)
+            else:
+                by_class.update(self._container(member))
+
+        def measure(value: Any) -> int:
+            for cls in value.__class__.__mro__:
+                if cls in by_class:
+                    return by_class[cls](value)
+            return 1
+
+        return measure if by_class else _first_version
+
+    def _container(self, part: inspect.Type) -> dict[Any, _Measure]:
+        inner = [self.of(child) for child in children_of(part)]
+
+        def of_dict(value: Any) -> int:
+            return max([1, *map(inner[0], value), *map(inner[1], value.values())])
+
+        def of_tuple(value: Any) -> int:
+            return max([1, *(each(item) for each, item in zip(inner, value, strict=False))])
+
+        def of_items(value: Any) -> int:
+            return max(map(inner[0], value), default=1)
+
+        if isinstance(part, inspect.DictType | inspect.FrozenDictType):
+            return {dict: of_dict}
+        measure = of_tuple if isinstance(part, inspect.TupleType) else of_items
+        return dict.fromkeys((list, tuple, set, frozenset), measure)
+
+    def _typed_dict(self, part: inspect.TypedDictType) -> _Measure:
+        if id(part) not in self._records:
+            inner: dict[str, _Measure] = {}
+            self._records[id(part)] = lambda value: max(
+                [1, *(each(value.get(name)) for name, each in inner.items())]
+            )
+            inner.update({field.name: self.of(field.type) for field in part.fields})
+        return self._records[id(part)]
+
+    def _record(self, part: Record, floor: int) -> _Measure:
+        key = (id(part), floor)
+        if key in self._records:  # types can be recursive
+            return self._records[key]
+        added = added_fields(part)
+        own = [(name, since, default) for name, (since, default) in added.items()]
+        inner: list[tuple[str, _Measure, Any]] = []
+
+        def measure(value: Any) -> int:
+            version = floor
+            for name, since, default in own:
+                if since > version and not is_default(getattr(value, name), default):
+                    version = since
+            for name, each, omitted in inner:
+                item = getattr(value, name)
+                if omitted is None or not is_default(item, omitted[1]):
+                    version = max(version, each(item))
+            return version
+
+        self._records[key] = measure
+        inner += [
+            (field.name, self.of(field.type), added.get(field.name))
+            for field in part.fields
+            if id(field.type) in self._relevant
+        ]
+        return measure
