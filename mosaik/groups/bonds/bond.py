@@ -133,6 +133,7 @@ class Bond:
     Attributes:
         remote: The peer's id.
         formed_at: The event loop's time at which the bond was established.
+        protocol_version: The version of mosaik's wire protocol that the two ends negotiated.
     """
 
     __slots__ = (
@@ -146,6 +147,7 @@ class Bond:
         "_termination",
         "_waiters",
         "formed_at",
+        "protocol_version",
         "remote",
     )
 
@@ -153,6 +155,7 @@ class Bond:
         self,
         link: Link,
         entry: SignedPeerEntry,
+        protocol_version: int,
         config: ConsensusConfig,
         on_message: Callable[[Bond, BondEvent], None],
         on_end: Callable[[Bond, BondTermination], None],
@@ -165,6 +168,7 @@ class Bond:
         self._loop = asyncio.get_running_loop()
         self.remote: PeerId = link.remote
         self.formed_at = self._loop.time()
+        self.protocol_version = protocol_version
         self._awaited = 0
         self._heartbeat = Heartbeat(config, self._tick, self._ping, self._on_timeout)
 

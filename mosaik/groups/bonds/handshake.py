@@ -9,6 +9,7 @@ never crosses the wire. A proof is useless on another link, to another peer, in 
 another group.
 
 The initiator sends its proof first, so an acceptor never reveals a proof to a peer without the key.
+The same two frames negotiate the protocol version; see `versions`.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from __future__ import annotations
 import hmac
 
 from mosaik.errors import CodecError, GroupError
+from mosaik.groups.bonds.versions import SUPPORTED, VersionRange
 from mosaik.groups.bonds.wire import (
     MAX_HANDSHAKE,
     HandshakeEnd,
@@ -50,7 +52,7 @@ class Handshake:
         other: The peer's group id, if the link is for a comparison and not for a bond.
     """
 
-    __slots__ = ("_config", "_me", "_network", "_other")
+    __slots__ = ("_config", "_me", "_network", "_other", "_versions")
 
     def __init__(
         self, config: GroupConfig, me: PeerId, network: Digest, other: Digest | None = None
@@ -59,6 +61,7 @@ class Handshake:
         self._config = config
         self._me = me
         self._network = network
+        self._versions = SUPPORTED
 
     def proof(self, link: Link, *, by_initiator: bool) -> bytes:
         """Compute the proof that the initiator or the acceptor of this link must present."""
@@ -79,19 +82,21 @@ class Handshake:
         """Send the initiator's first frame."""
         own, proof = self._config.group_id, self.proof(link, by_initiator=True)
         if self._other is None:
-            start = HandshakeStart(self._network, own, proof, entry.raw)
+            start = HandshakeStart(self._network, own, proof, entry.raw, None, self._versions)
         else:
-            start = HandshakeStart(self._network, self._other, proof, entry.raw, own)
+            start = HandshakeStart(
+                self._network, self._other, proof, entry.raw, own, self._versions
+            )
         link.send(start_codec.encode(start))
 
     async def initiate(
         self, link: Link, entry: SignedPeerEntry, timeout: float
-    ) -> tuple[SignedPeerEntry, tuple[bytes, ...]]:
+    ) -> tuple[SignedPeerEntry, HandshakeEnd]:
         """Send this node's proof to a dialled peer, and verify the reply.
 
         Returns:
-            The acceptor's entry, and the raw entries of the peers that it is bonded with. The
-            caller verifies those a few at a time, because checking many signatures is slow.
+            The acceptor's entry, and its reply. The caller verifies the reply's entries of bonded
+            peers a few at a time, because checking many signatures is slow.
 
         Raises:
             HandshakeFailed: The acceptor does not know the key, or sent an invalid frame.
@@ -105,7 +110,7 @@ class Handshake:
         except CodecError as error:
             raise HandshakeFailed(CloseReason.INVALID_HANDSHAKE, str(error)) from error
         self.check(link, end.proof, by_initiator=False)
-        return self._entry_of(link, end.entry), end.bonds
+        return self._entry_of(link, end.entry), end
 
     def verify(self, link: Link, start: HandshakeStart) -> SignedPeerEntry:
         """Verify an initiator's first frame, and return its entry.
@@ -125,7 +130,25 @@ class Handshake:
         The reply includes as many entries of bonded peers as fit. Discovery supplies the others.
         """
         proof = self.proof(link, by_initiator=False)
-        link.send(end_codec.encode(HandshakeEnd(proof, entry.raw, _fitting(entry, bonds))))
+        end = HandshakeEnd(proof, entry.raw, _fitting(entry, bonds), self._versions)
+        link.send(end_codec.encode(end))
+
+    def negotiate(self, link: Link, theirs: VersionRange) -> int:
+        """Return the protocol version to use with a peer that has proved the key.
+
+        Raises:
+            HandshakeFailed: The two have no version in common. Both log the message, so it names both.
+        """
+        version = self._versions.highest_common(theirs)
+        if version is None:
+            ours = self._versions
+            older = self._me if ours.highest < theirs.highest else link.remote
+            raise HandshakeFailed(
+                CloseReason.INCOMPATIBLE_VERSION,
+                f"no common protocol version: {self._me.short} speaks {ours} and "
+                f"{link.remote.short} speaks {theirs}; upgrade mosaik on {older.short}",
+            )
+        return version
 
     def check(self, link: Link, proof: bytes, *, by_initiator: bool) -> None:
         """Verify the peer's proof. Call this before any expensive work, such as checking a signature."""

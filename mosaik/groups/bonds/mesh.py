@@ -76,6 +76,12 @@ _NOT_A_MEMBER: Final = (
 )
 
 
+def _log_failure(code: int | None, message: str, *arguments: object) -> None:
+    """Log a failed handshake. Most are routine, but incompatible versions need the operator."""
+    emit = _limited_log.warning if code == CloseReason.INCOMPATIBLE_VERSION else log.debug
+    emit(message, *arguments)
+
+
 class BondListener(Protocol):
     """The consumer of a mesh's events: the group's driver."""
 
@@ -316,18 +322,21 @@ class Mesh:
                 link.close(CloseReason.ALREADY_BONDED, "another link is already bonded")
                 return True
             self._handshaking.add(peer)
-            entry, others = await self._handshake.initiate(
-                link, self._node.entry(), HANDSHAKE_TIMEOUT
-            )
+            entry, end = await self._handshake.initiate(link, self._node.entry(), HANDSHAKE_TIMEOUT)
+            version = self._handshake.negotiate(link, end.versions)
         except HandshakeFailed as error:
             _limited_log.warning("%s: %s at %r: %s", self._config, peer.short, address, error)
             self.bonds.refused[error.code.name] += 1
-            self._disproved[peer] = listed
+            if error.code is not CloseReason.INCOMPATIBLE_VERSION:  # That peer does run the group.
+                self._disproved[peer] = listed
             if link is not None:
                 link.close(error.code, str(error))
         except (NetworkError, TimeoutError) as error:
-            log.debug("%s: no bond with %s at %r: %s", self._config, peer.short, address, error)
-            if isinstance(error, LinkClosed) and error.code in _NOT_A_MEMBER:
+            code = error.code if isinstance(error, LinkClosed) else None
+            _log_failure(
+                code, "%s: no bond with %s at %r: %s", self._config, peer.short, address, error
+            )
+            if code in _NOT_A_MEMBER:
                 self._disproved[peer] = listed
             if link is not None:
                 link.close(CloseReason.TIMEOUT, "the handshake timed out")
@@ -351,8 +360,8 @@ class Mesh:
                 self.bonds.refused[CloseReason.NOT_ALLOWED.name] += 1
                 link.close(CloseReason.NOT_ALLOWED, NO_TICKET)
             else:
-                self._form_bond(link, entry)
-                await self._learn_peers(link, others)
+                self._form_bond(link, entry, version)
+                await self._learn_peers(link, end.bonds)
         finally:
             self._handshaking.discard(peer)
         return self.bonds.contains_peer(peer)
@@ -383,17 +392,18 @@ class Mesh:
             if other is not None:
                 await self.comparisons.answer(link, other, admitted=self._admission.allows(entry))
                 return
+            version = handshake.negotiate(link, start.versions)
             self._resolve_duplicate(link)
             if not self._admission.allows(entry):
                 raise HandshakeFailed(CloseReason.NOT_ALLOWED, NO_TICKET)
         except HandshakeFailed as error:
             self.bonds.refused[error.code.name] += 1
-            log.debug("%s: refused %s: %s", self._config, link.remote.short, error)
+            _log_failure(error.code, "%s: refused %s: %s", self._config, link.remote.short, error)
             link.close(error.code, str(error))
             return
         bonded = [bond.peer() for bond in self.bonds]
         self._handshake.answer(link, self._node.entry(), bonded)
-        self._form_bond(link, entry)
+        self._form_bond(link, entry, version)
 
     def _admit_initiator(self, entry: SignedPeerEntry) -> None:
         """Check an incoming peer's tickets, and delay the next check in proportion to the time taken.
@@ -431,11 +441,13 @@ class Mesh:
 
     # -- established bonds --------------------------------------------------------------------------
 
-    def _form_bond(self, link: Link, entry: SignedPeerEntry) -> None:
+    def _form_bond(self, link: Link, entry: SignedPeerEntry, version: int) -> None:
         if self._stopped:  # The mesh stopped in the turn in which the handshake completed.
             link.close(CloseReason.CANCELLED, "the group was closed")
             return
-        bond = Bond(link, entry, self._config.consensus, self._on_message, self._on_bond_ended)
+        bond = Bond(
+            link, entry, version, self._config.consensus, self._on_message, self._on_bond_ended
+        )
         formed = BondFormed(entry.raw)
         for other in self.bonds:
             other.send(formed)

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from mosaik.consensus import Envelope
+from mosaik.groups.bonds.versions import FIRST, VersionRange
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.position import MAX_COUNT, Count
@@ -47,7 +48,7 @@ __all__ = [
     "start_codec",
 ]
 
-#: The protocol name with which bonds are dialled.
+#: The protocol name with which bonds are dialled. It stays the same across `versions`.
 PROTOCOL: Final = "mosaik/groups/1"
 
 #: Enough for the largest consensus message and its envelope.
@@ -75,6 +76,7 @@ class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
         entry: The initiator's signed entry.
         own_group: The initiator's group id, if it runs another group of the same family and
             requests a `Comparison` instead of a bond.
+        versions: The protocol versions that the initiator speaks.
     """
 
     network: _Id
@@ -82,14 +84,16 @@ class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
     proof: _Id
     entry: _Entry
     own_group: _Id | None = None
+    versions: VersionRange = FIRST
 
 
 class HandshakeEnd(msgspec.Struct, frozen=True, array_like=True):
-    """The acceptor's reply: its proof, its entry, and the entries of peers that it is bonded with."""
+    """The acceptor's reply: its proof, its entry, the entries of its bonded peers, and its versions."""
 
     proof: _Id
     entry: _Entry
     bonds: _Entries = ()
+    versions: VersionRange = FIRST
 
 
 class Comparison(msgspec.Struct, frozen=True, array_like=True):

@@ -1,0 +1,43 @@
+"""The versions of the bond protocol, and their negotiation.
+
+Each end of a handshake states the range of versions that it speaks, and both use the highest one in
+common. Handshake frames only ever gain fields at their end, which older nodes skip, so any two nodes
+can read each other's range. A frame without a range comes from a node that speaks version 1 only.
+
+* Version 1: the first version.
+* Version 2: changes of the group's settings, and state digests.
+
+A new message needs a new version, because an unknown message ends the bond. See
+``docs/reference/compatibility.md``.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, NamedTuple
+
+from msgspec import Meta
+
+__all__ = ["FIRST", "SUPPORTED", "VersionRange"]
+
+_Version = Annotated[int, Meta(ge=1, le=65535)]
+
+
+class VersionRange(NamedTuple):
+    """The versions that a node speaks, from ``lowest`` to ``highest`` inclusive."""
+
+    lowest: _Version
+    highest: _Version
+
+    def highest_common(self, other: VersionRange) -> int | None:
+        """Return the version to use with a peer that speaks ``other``, or None if there is none."""
+        version = min(self.highest, other.highest)
+        return version if version >= max(self.lowest, other.lowest) else None
+
+    def __str__(self) -> str:
+        return f"{self.lowest} to {self.highest}"
+
+
+#: The range of a peer that states none.
+FIRST: Final = VersionRange(1, 1)
+#: The range of this release.
+SUPPORTED: Final = VersionRange(1, 2)

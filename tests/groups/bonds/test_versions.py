@@ -1,0 +1,65 @@
+"""Two members use the highest protocol version that both speak, or say why they cannot bond."""
+
+from __future__ import annotations
+
+import logging
+
+import msgspec
+import pytest
+
+from mosaik._util.logging import RateLimitedLog
+from mosaik.groups.bonds import handshake, mesh
+from mosaik.groups.bonds.versions import FIRST, SUPPORTED, VersionRange
+from mosaik.groups.bonds.wire import HandshakeEnd, HandshakeStart, end_codec, start_codec
+from tests.groups.bonds.test_bond import AnyGroup, join
+from tests.groups.fakes import FakeNode, World
+from tests.waiting import until
+
+ID = bytes(32)
+
+
+def join_speaking(node: FakeNode, versions: VersionRange) -> AnyGroup:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(handshake, "SUPPORTED", versions)
+        return join(node)
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "expected"), [((1, 2), (1, 1), 1), ((1, 2), (1, 2), 2), ((1, 3), (2, 9), 3)]
+)
+async def test_bond_uses_highest_common_version(
+    world: World, one: tuple[int, int], other: tuple[int, int], expected: int
+) -> None:
+    groups = [join_speaking(await world.node(), VersionRange(*each)) for each in (one, other)]
+    await until(lambda: all(group.bonds() for group in groups))
+    assert [bond.protocol_version for group in groups for bond in group.bonds()] == [expected] * 2
+    for group in groups:
+        await group.close()
+
+
+async def test_peers_without_common_version_log_both_ranges_and_stay_claimants(
+    world: World, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mesh, "_limited_log", RateLimitedLog(logging.getLogger("mosaik.groups")))
+    old, new = await world.node(), await world.node()
+    groups = [join_speaking(old, VersionRange(1, 2)), join_speaking(new, VersionRange(3, 4))]
+    await until(lambda: all(each.bonds().refused["INCOMPATIBLE_VERSION"] > 1 for each in groups))
+    assert f"{old.peer.short} speaks 1 to 2" in caplog.text
+    assert f"{new.peer.short} speaks 3 to 4" in caplog.text
+    assert f"upgrade mosaik on {old.peer.short}" in caplog.text
+    for group in groups:
+        assert group.bonds().is_empty
+        assert group._running.mesh.claimants(), "the node would bootstrap a second cluster"
+    for group in groups:
+        await group.close()
+
+
+def test_handshake_without_versions_counts_as_version_1() -> None:
+    assert start_codec.decode(msgspec.msgpack.encode([ID, ID, ID, b"", None])).versions == FIRST
+    assert end_codec.decode(msgspec.msgpack.encode([ID, b"", []])).versions == FIRST
+
+
+def test_handshake_with_fields_of_later_version_is_decoded() -> None:
+    start, end = HandshakeStart(ID, ID, ID, b"", None, SUPPORTED), HandshakeEnd(ID, b"")
+    assert start_codec.decode(msgspec.msgpack.encode([*msgspec.structs.astuple(start), 7])) == start
+    assert end_codec.decode(msgspec.msgpack.encode([*msgspec.structs.astuple(end), 7])) == end
