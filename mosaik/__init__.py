@@ -12,6 +12,7 @@ from mosaik._version import __version__
 
 if TYPE_CHECKING:
     from mosaik.errors import ApplyError as ApplyError
+    from mosaik.errors import BatchRejected as BatchRejected
     from mosaik.errors import ConfigError as ConfigError
     from mosaik.errors import GroupMismatch as GroupMismatch
     from mosaik.errors import GroupTerminated as GroupTerminated
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from mosaik.errors import Offline as Offline
     from mosaik.errors import OutcomeUnknown as OutcomeUnknown
     from mosaik.errors import QueryOffline as QueryOffline
+    from mosaik.errors import Rejected as Rejected
     from mosaik.errors import SequenceConflict as SequenceConflict
     from mosaik.errors import SessionExpired as SessionExpired
     from mosaik.errors import SessionFull as SessionFull
@@ -30,6 +32,9 @@ if TYPE_CHECKING:
     from mosaik.groups import Group as Group
     from mosaik.groups import GroupKey as GroupKey
     from mosaik.groups import SnapshotPolicy as SnapshotPolicy
+    from mosaik.machines import Machine as Machine
+    from mosaik.machines import command as command
+    from mosaik.machines import query as query
     from mosaik.network import Network as Network
     from mosaik.primitives.encoding.since import Since as Since
     from mosaik.primitives.ids import Digest as Digest
@@ -43,6 +48,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Applied",
     "ApplyError",
+    "BatchRejected",
     "ConfigError",
     "ConsensusConfig",
     "Consistency",
@@ -54,6 +60,7 @@ __all__ = [
     "GroupTerminated",
     "Index",
     "IndexRange",
+    "Machine",
     "MosaikError",
     "Network",
     "NetworkError",
@@ -61,6 +68,7 @@ __all__ = [
     "OutcomeUnknown",
     "PeerId",
     "QueryOffline",
+    "Rejected",
     "SequenceConflict",
     "SessionExpired",
     "SessionFull",
@@ -70,6 +78,8 @@ __all__ = [
     "Term",
     "UnexpectedStore",
     "__version__",
+    "command",
+    "query",
 ]
 
 
@@ -77,9 +87,11 @@ _CURSOR = "mosaik.primitives.position"
 _DIGEST = "mosaik.primitives.ids"
 _ERRORS = "mosaik.errors"
 _GROUPS = "mosaik.groups"
+_MACHINES = "mosaik.machines"
 _HOMES = {
     "Applied": _CURSOR,
     "ApplyError": _ERRORS,
+    "BatchRejected": _ERRORS,
     "ConfigError": _ERRORS,
     "ConsensusConfig": _GROUPS,
     "Consistency": _GROUPS,
@@ -91,6 +103,7 @@ _HOMES = {
     "GroupTerminated": _ERRORS,
     "Index": _CURSOR,
     "IndexRange": _CURSOR,
+    "Machine": _MACHINES,
     "MosaikError": _ERRORS,
     "Network": "mosaik.network",
     "NetworkError": _ERRORS,
@@ -99,6 +112,7 @@ _HOMES = {
     "OutcomeUnknown": _ERRORS,
     "PeerId": _DIGEST,
     "QueryOffline": _ERRORS,
+    "Rejected": _ERRORS,
     "SessionExpired": _ERRORS,
     "SessionFull": _ERRORS,
     "Since": "mosaik.primitives.encoding.since",
@@ -106,6 +120,8 @@ _HOMES = {
     "StorageError": _ERRORS,
     "Term": _CURSOR,
     "UnexpectedStore": _ERRORS,
+    "command": _MACHINES,
+    "query": _MACHINES,
 }
 
 

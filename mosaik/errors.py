@@ -32,6 +32,7 @@ MosaikError
 │   │   ├── NoCommands            the batch of commands is empty
 │   │   ├── Offline               the commands were not applied; retrying is safe
 │   │   └── OutcomeUnknown        the commands may have been applied
+│   ├── BatchRejected             a batch was applied, and the machine rejected some of it
 │   ├── SequenceConflict          the sequence number was used for another command
 │   ├── SessionExpired            the group no longer knows the session
 │   ├── SessionFull               the session has too many unanswered commands
@@ -59,6 +60,7 @@ from typing import Any
 
 __all__ = [
     "ApplyError",
+    "BatchRejected",
     "BindError",
     "ClusterLost",
     "CodecError",
@@ -342,6 +344,21 @@ class OutcomeUnknown(CommandError):
     """
 
 
+class BatchRejected(GroupError):
+    """The state machine rejected some commands of a batch. All the others took effect.
+
+    It is not a `Rejected`, which would say that nothing has changed. Its `__cause__` is the first
+    rejection.
+
+    Attributes:
+        results: For each command in order, its result or its `Rejected`.
+    """
+
+    def __init__(self, message: str, *, results: Sequence[Any]) -> None:
+        super().__init__(message)
+        self.results = list(results)
+
+
 class SequenceConflict(GroupError):
     """The session already used this sequence number for another command. This command was not applied."""
 
@@ -442,7 +459,9 @@ class GroupTerminated(GroupError):
 class Rejected(MosaikError):
     """A state machine refused a command or query. The caller receives the error; the group continues.
 
-    Raise it, or a subclass, before the command changes any state.
+    Raise it, or a subclass, before the command changes any state. The caller receives a copy with the
+    same class, arguments and attributes. A client in another process must have imported the subclass;
+    otherwise it receives the nearest base class that it knows.
     """
 
 

@@ -51,7 +51,7 @@ class Group(Generic[C, Q, R]):
 
     A command has one of three outcomes:
 
-    * The call returns: the command was applied.
+    * The call returns or raises `Rejected`: the state machine has processed the command.
     * `Offline`: the command was not applied and never will be. Retrying is safe.
     * `OutcomeUnknown`: the command may have been applied. Use a `session` to retry safely.
 
@@ -150,6 +150,7 @@ class Group(Generic[C, Q, R]):
             The command's log index, with the state machine's result as ``.result``.
 
         Raises:
+            Rejected: The state machine refused the command.
             CodecError: The command is not of the machine's command type, is too large, or is nested
                 too deeply.
             Offline: The command was not applied. Retrying is safe. The call itself raises it if
@@ -176,6 +177,7 @@ class Group(Generic[C, Q, R]):
             ``.results``.
 
         Raises:
+            BatchRejected: The state machine refused some commands. The others took effect.
             NoCommands: ``commands`` is empty. The other errors are those of `execute`.
         """
         return self._propose(commands, many=True, feed=False)
@@ -184,7 +186,7 @@ class Group(Generic[C, Q, R]):
         """Submit a command and wait only until the leader has appended it to its log.
 
         The command is not committed at that point and can be lost if the leader fails first. Use
-        `execute` when you need to know that it was applied.
+        `execute` when you need to know that it was applied, or that the machine rejected it.
 
         Args:
             command: A value of the state machine's command type.

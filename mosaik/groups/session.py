@@ -18,6 +18,7 @@ from mosaik.errors import (
     GroupError,
     Offline,
     OutcomeUnknown,
+    Rejected,
     ResultUnavailable,
     SequenceConflict,
     SessionExpired,
@@ -146,6 +147,7 @@ class Session(Generic[C, Q, R]):
             ``.result``. A retry returns the original index and result.
 
         Raises:
+            Rejected: The state machine refused the command. A retry raises it again.
             OutcomeUnknown: The timeout expired; retry with the same ``sequence`` to learn the
                 outcome. Or the result for ``sequence`` is no longer cached.
             Offline: The timeout expired while 512 other commands were in progress. The command was
@@ -234,6 +236,8 @@ class Session(Generic[C, Q, R]):
         finally:
             self._awaited.discard(sequence)
         self._unanswered.discard(sequence)
+        if isinstance(applied.result, Rejected):
+            raise applied.result
         return applied
 
     def _first_unanswered(self, sequence: int) -> int:

@@ -1,9 +1,24 @@
-"""The `StateMachine` base class and the built-in state machines."""
+"""The base classes of state machines, and the built-in state machines."""
 
+from mosaik.machines.calls import Command, Query
 from mosaik.machines.counter import Counter
+from mosaik.machines.declarations.methods import command, query
+from mosaik.machines.machine import Machine
 from mosaik.machines.map import Map
 from mosaik.machines.noop import NoOp
 from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.primitives.hard_state import LogId
 
-__all__ = ["ApplyContext", "Counter", "LogId", "Map", "NoOp", "StateMachine"]
+__all__ = [
+    "ApplyContext",
+    "Command",
+    "Counter",
+    "LogId",
+    "Machine",
+    "Map",
+    "NoOp",
+    "Query",
+    "StateMachine",
+    "command",
+    "query",
+]

@@ -6,6 +6,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
+from mosaik.errors import Rejected
+from mosaik.machines.rejections import detach
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
@@ -101,19 +103,28 @@ class StateMachine(ABC, Generic[C, Q, R]):
             copy rather than a list or dict that belongs to the machine.
 
         Raises:
-            Exception: Any exception stops the group on this node with an `ApplyError`.
+            Rejected: To refuse the command. Raise it before changing any state. The caller receives
+                it, and the group continues.
+            Exception: Any other exception stops the group on this node with an `ApplyError`.
         """
 
-    def apply_batch(self, commands: Sequence[tuple[C, ApplyContext]]) -> list[R]:
+    def apply_batch(self, commands: Sequence[tuple[C, ApplyContext]]) -> Sequence[R | Rejected]:
         """Apply committed commands in order. Override this if a batch is cheaper than single commands.
 
         Args:
             commands: Each command with its context, in log order.
 
         Returns:
-            One result per command, in the same order.
+            One result per command, in the same order. The result of a refused command is its
+            `Rejected`. Raising it would leave the rest of the batch unapplied, and stops the node.
         """
-        return [self.apply(command, context) for command, context in commands]
+        results: list[R | Rejected] = []
+        for command, context in commands:
+            try:
+                results.append(self.apply(command, context))
+            except Rejected as rejection:
+                results.append(detach(rejection))
+        return results
 
     @abstractmethod
     def query(self, query: Q) -> R:

@@ -28,7 +28,8 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from mosaik.consensus import advance_metadata
-from mosaik.errors import ApplyError, CodecError
+from mosaik.errors import ApplyError, CodecError, Rejected
+from mosaik.groups.runtime.command_codec import preview
 from mosaik.groups.runtime.session_table import (
     SEQUENCE_REUSED,
     CachedResult,
@@ -39,6 +40,7 @@ from mosaik.groups.runtime.session_table import (
     UnknownSession,
     fingerprint,
 )
+from mosaik.machines.rejections import detach
 from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
@@ -381,18 +383,19 @@ class Applier:
         results: list[Any] = []
         try:
             for command, context in work:
-                results.append(apply(command, context))
+                try:
+                    results.append(apply(command, context))
+                except Rejected as rejection:
+                    results.append(detach(rejection))
                 if clock() > until:
                     break
         except _INTERRUPTS:
             raise
         except BaseException as error:  # Application code may raise even `pytest.fail`.
-            index = work[len(results)][1].cursor.index
-            raise self._apply_error(index, index, error) from error
+            raise self._apply_error([work[len(results)]], error) from error
         return results
 
     def _apply_many(self, work: list[tuple[Any, ApplyContext]]) -> list[Any]:
-        first, last = work[0][1].cursor.index, work[-1][1].cursor.index
         try:
             results = self._machine.apply_batch(work)
             if len(results) != len(work):
@@ -402,15 +405,23 @@ class Applier:
         except _INTERRUPTS:
             raise
         except BaseException as error:  # As in `_apply_each`.
-            raise self._apply_error(first, last, error) from error
+            raise self._apply_error(work, error) from error
         return results
 
-    def _apply_error(self, first: int, last: int, error: BaseException) -> ApplyError:
+    def _apply_error(
+        self, work: list[tuple[Any, ApplyContext]], error: BaseException
+    ) -> ApplyError:
+        first, last = work[0][1].cursor.index, work[-1][1].cursor.index
         where = f"entry {first}" if first == last else f"one of the entries {first} to {last}"
+        command = f" The command was {preview(work[0][0])}." if first == last else ""
+        remedy = (
+            "apply_batch() must return a Rejected as the command's result, not raise it"
+            if isinstance(error, Rejected)
+            else "To refuse a command, raise mosaik.Rejected"
+        )
         return ApplyError(
-            f"{type(self._machine).__name__} raised {type(error).__name__} while it "
-            f"applied {where}: {error}. A state machine must not raise for a committed "
-            "command; return an error value instead. Fix apply() on every node and "
-            "restart them. The log is intact.",
+            f"{type(self._machine).__name__} raised {type(error).__name__} while it applied "
+            f"{where}: {error}.{command} {remedy}. Fix the machine on every node and restart "
+            "them. The log is intact.",
             index=first,
         )

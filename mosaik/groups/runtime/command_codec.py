@@ -14,7 +14,7 @@ from mosaik.primitives.encoding.type_info import has_bounded_depth
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
 from mosaik.primitives.session_header import SESSION_OVERHEAD, SessionOp, unwrap
 
-__all__ = ["CommandCodec"]
+__all__ = ["CommandCodec", "preview"]
 
 _MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
 #: Above this many bytes, re-encoding a command is faster than scanning it for its nesting depth.
@@ -22,11 +22,11 @@ _REENCODE_THRESHOLD: Final = 4096
 _TOO_DEEP: Final = f"it is nested more than {MAX_NESTING} levels deep"
 
 
-def _brief() -> reprlib.Repr:
+def preview(command: Any) -> str:
     """Return a bounded ``repr``, which is safe for values that are deep, large or cyclic."""
     brief = reprlib.Repr()
     brief.maxstring = brief.maxother = 200
-    return brief
+    return f"{brief.repr(command):.200}"
 
 
 class CommandCodec:
@@ -103,8 +103,7 @@ class CommandCodec:
             raise self._invalid_command(command, str(error.__cause__)) from error
 
     def _invalid_command(self, command: Any, reason: str) -> CodecError:
-        preview = f"{_brief().repr(command):.200}"
-        return CodecError(f"{preview} is not a command of {self._machine}: {reason}")
+        return CodecError(f"{preview(command)} is not a command of {self._machine}: {reason}")
 
     def check(self, payload: bytes) -> None:
         """Raise `CodecError` unless a forwarded payload is a valid command or session entry."""

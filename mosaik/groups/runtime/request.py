@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from mosaik.errors import CodecError, MosaikError, Offline, OutcomeUnknown
+from mosaik.errors import BatchRejected, CodecError, MosaikError, Offline, OutcomeUnknown, Rejected
 from mosaik.groups.results import AppliedRange, Pending
 from mosaik.primitives.position import Applied, Index, IndexRange
 
@@ -108,12 +108,28 @@ class CommandRequest:
         if self.feed or self.pending.done():
             return
         if not self.many:
-            self.pending.set_result(Applied(index, result))
+            if isinstance(result, Rejected):
+                self.pending.set_exception(result)
+            else:
+                self.pending.set_result(Applied(index, result))
             return
         self.first = self.first or index
         self.results.append(result)
         if len(self.results) == len(self.commands):
-            self.pending.set_result(AppliedRange(self.first, index, self.results))
+            self._finish_batch(index)
+
+    def _finish_batch(self, last: int) -> None:
+        rejections = [each for each in self.results if isinstance(each, Rejected)]
+        if not rejections:
+            self.pending.set_result(AppliedRange(self.first, last, self.results))
+            return
+        error = BatchRejected(
+            f"{len(rejections)} of {len(self.results)} commands were rejected, and the others took "
+            f"effect; see `results`. The first rejection: {rejections[0]!r}",
+            results=self.results,
+        )
+        error.__cause__ = rejections[0]
+        self.pending.set_exception(error)
 
     def reject(self, reason: str) -> None:
         """Fail the request because its remaining commands will never be applied."""

@@ -29,6 +29,7 @@ from collections.abc import Iterable
 from copy import deepcopy
 from typing import Any, Final, NamedTuple
 
+from mosaik.machines.result_codec import UnavailableResult
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.session_header import SessionHeader
 
@@ -68,16 +69,6 @@ class CachedResult(NamedTuple):
     applied_at: int
     result: Any
     command: bytes = b""
-
-
-class UnavailableResult(NamedTuple):
-    """The stand-in for a cached result that could not be restored from a snapshot.
-
-    Attributes:
-        encoded: The result as the snapshot held it. Another replica may be able to decode it.
-    """
-
-    encoded: bytes
 
 
 class SessionState(NamedTuple):

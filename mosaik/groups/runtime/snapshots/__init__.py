@@ -3,8 +3,7 @@
 * `policy` holds the settings, and `store_choice` picks the snapshot store that suits the log.
 * `manager` decides when to take or restore a snapshot, and runs one such job at a time.
 * `inventory` tracks the files: which are valid, which may be deleted, and how far to prune.
-* `contents` turns the session table and the state machine into chunks and back. `cached_results`
-  encodes the results in the session table.
+* `contents` turns the session table and the state machine into chunks and back.
 * `transfer` decides when to get a snapshot from a peer. `download` and `upload` move its bytes.
 """
 

@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple
 from mosaik._util.threads import run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.session_table import CachedResult, SessionState
-from mosaik.groups.runtime.snapshots.cached_results import ResultCodec
+from mosaik.machines.result_codec import ResultCodec
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import SnapshotRef

@@ -1,4 +1,4 @@
-"""The encoding of the results that the session table caches.
+"""The encoding of results and rejections, for the session table in snapshots and for clients.
 
 Theory of operation
 -------------------
@@ -12,6 +12,10 @@ the machine's command, query and result types. A snapshot cannot name any other 
 imports nothing. A class is identified by the names of its fields, so it may be renamed or moved. Its
 own name only decides between classes with equal fields.
 
+A `Rejected` is encoded as the names of its classes, its arguments and its attributes. The classes in
+the annotations of its own class may occur in those. A value that cannot be encoded is replaced by its
+`repr`, so that a rejection always arrives as one.
+
 Any other result is *unavailable* after a restore. The command is still deduplicated, but its retry
 raises an error instead of returning the result.
 """
@@ -24,23 +28,25 @@ from collections.abc import Callable, Iterable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from typing import Any, Final, get_origin
+from typing import Any, Final, NamedTuple, get_origin
 from uuid import UUID
 
 import msgspec
 
-from mosaik.groups.runtime.session_table import UnavailableResult
+from mosaik.errors import Rejected
+from mosaik.machines.rejections import declared_types, find_rejection, lineage
 from mosaik.primitives.encoding.depth import MAX_NESTING
 from mosaik.primitives.encoding.type_info import walk_type
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index, Term
 
-__all__ = ["ResultCodec"]
+__all__ = ["ResultCodec", "UnavailableResult"]
 
 #: A larger result is unavailable after a restore. It could exceed the size limit of a chunk.
 _MAX_RESULT: Final = 64 * 1024 * 1024
 _PLAIN: Final = (type(None), bool, float, str, bytes)
 _RECORD: Final = "record"
+_REJECTED: Final = "rejected"
 
 #: The names of the classes below are part of the snapshot format.
 _SEQUENCES: Final[tuple[Any, ...]] = (list, tuple, set, frozenset)
@@ -63,8 +69,18 @@ _SCALARS: Final[dict[type, tuple[Callable[[Any], Any], Callable[[Any], Any]]]] =
 _BY_TAG: Final[dict[str, Any]] = {cls.__name__: cls for cls in (*_SEQUENCES, *_MAPPINGS, *_SCALARS)}
 
 
+class UnavailableResult(NamedTuple):
+    """The stand-in for a cached result that could not be restored from a snapshot.
+
+    Attributes:
+        encoded: The result as the snapshot held it. Another replica may be able to decode it.
+    """
+
+    encoded: bytes
+
+
 class ResultCodec:
-    """The encoder and decoder of one machine's cached results.
+    """The encoder and decoder of one machine's results. A result may be a `Rejected`.
 
     Args:
         declared: The machine's command, query and result types.
@@ -72,14 +88,22 @@ class ResultCodec:
 
     def __init__(self, declared: Iterable[Any]) -> None:
         self._fields: dict[type, tuple[str, ...]] = {}
-        for part in (part for of in (*declared, Cursor) for part in walk_type(of)):
+        self._classes: dict[frozenset[str], list[type]] = {}
+        self._rejections: set[type[Rejected]] = set()
+        self._declare((*declared, Cursor))
+
+    def _declare(self, types: Iterable[Any]) -> None:
+        for part in (part for of in types for part in walk_type(of)):
             cls: Any = getattr(part, "cls", None)
             cls = get_origin(cls) or cls
-            if cls is not None and (names := _field_names(cls)) is not None:
+            if cls and cls not in self._fields and (names := _field_names(cls)) is not None:
                 self._fields[cls] = names
-        self._classes: dict[frozenset[str], list[type]] = {}
-        for cls, names in self._fields.items():
-            self._classes.setdefault(frozenset(names), []).append(cls)
+                self._classes.setdefault(frozenset(names), []).append(cls)
+
+    def _declare_rejection(self, cls: type[Rejected]) -> None:
+        if cls not in self._rejections:
+            self._declare(declared_types(cls))
+            self._rejections.add(cls)
 
     def encode(self, result: Any) -> bytes:
         """Return the encoded result, or no bytes if it would not be restored as it is."""
@@ -88,7 +112,11 @@ class ResultCodec:
         try:
             encoded = self._encode(result)
             # A `__post_init__` may change the value.
-            is_exact = type(result) in _PLAIN or self._encode(self._decode(encoded)) == encoded
+            is_exact = (
+                type(result) in _PLAIN
+                or isinstance(result, Rejected)
+                or self._encode(self._decode(encoded)) == encoded
+            )
         except Exception:  # noqa: BLE001 - an unknown class, or application code that raises
             return b""
         return encoded if is_exact and len(encoded) <= _MAX_RESULT else b""
@@ -101,7 +129,33 @@ class ResultCodec:
             return UnavailableResult(encoded)
 
     def _encode(self, result: Any) -> bytes:
+        if isinstance(result, Rejected):
+            self._declare_rejection(type(result))
+            arguments = [self._encode_part(each) for each in result.args]
+            attributes = {name: self._encode_part(each) for name, each in vars(result).items()}
+            return msgspec.msgpack.encode([_REJECTED, lineage(type(result)), arguments, attributes])
         return msgspec.msgpack.encode(self._flatten(result, 0))
+
+    def _encode_part(self, value: Any) -> tuple[bytes, str]:
+        """Encode a value of a rejection, with the text that stands in if it cannot be decoded."""
+        if type(value) in _PLAIN:
+            return self.encode(value), ""
+        return b"" if isinstance(value, Rejected) else self.encode(value), repr(value)[:1000]
+
+    def _decode_part(self, part: list[Any]) -> Any:
+        encoded, text = part
+        value = self.decode(encoded)
+        return text if isinstance(value, UnavailableResult) else value
+
+    def _build_rejection(
+        self, names: list[list[str]], arguments: list[Any], attributes: dict[str, Any]
+    ) -> Rejected:
+        cls = find_rejection(names)
+        self._declare_rejection(cls)
+        # `__init__` is skipped, because its parameters need not be the exception's `args`.
+        rejection = cls.__new__(cls, *map(self._decode_part, arguments))
+        vars(rejection).update({name: self._decode_part(each) for name, each in attributes.items()})
+        return rejection
 
     def _decode(self, encoded: bytes) -> Any:
         return self._build(msgspec.msgpack.decode(encoded))
@@ -133,6 +187,8 @@ class ResultCodec:
         if node.__class__ is not list:
             return node
         tag, *parts = node
+        if tag == _REJECTED:
+            return self._build_rejection(*parts)
         if tag == _RECORD:
             module, name, names, values = parts
             return _construct(self._find(module, name, names), names, [*map(self._build, values)])

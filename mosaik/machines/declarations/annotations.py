@@ -1,0 +1,105 @@
+"""Evaluate, check and specialize the annotations in the body of a `Machine`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from copy import deepcopy
+from types import SimpleNamespace
+from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
+
+from msgspec import inspect
+
+from mosaik.errors import CodecError, ConfigError
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.declared_types import require_round_trip
+from mosaik.primitives.encoding.type_info import find_unhashable, walk_type
+
+__all__ = [
+    "Bindings",
+    "bare",
+    "bind_variables",
+    "copier",
+    "evaluate",
+    "require_supported",
+    "substitute",
+    "variables_of",
+]
+
+#: The types that a generic machine's type variables stand for.
+Bindings = Mapping[Any, Any]
+
+
+def evaluate(annotation: Any, owner: type, where: str) -> Any:
+    """Resolve the names in an annotation from the body of `owner`. `where` locates it in errors."""
+    # Methods are left out of the scope, so that one named `list` or `set` hides no type.
+    scope = {name: each for name, each in vars(owner).items() if isinstance(each, type)}
+    scope |= {each.__name__: each for each in getattr(owner, "__type_params__", ())}
+    module = getattr(sys.modules.get(owner.__module__), "__dict__", {})
+    holder = SimpleNamespace(__annotations__={"it": annotation})
+    try:
+        return get_type_hints(holder, module, scope, include_extras=True)["it"]
+    except (NameError, TypeError, AttributeError, SyntaxError) as error:
+        raise ConfigError(
+            f"{where}: the annotation {annotation!r} cannot be evaluated: {error}. Define the types "
+            "that it uses at module level, above the machine, and not under TYPE_CHECKING"
+        ) from error
+
+
+def require_supported(
+    of: Any, where: str, check: Callable[[Any], None] = require_round_trip
+) -> None:
+    """Raise `ConfigError` unless the type passes `check`."""
+    try:
+        check(of)
+    except CodecError as error:
+        raise ConfigError(f"{where}: {error}") from error
+
+
+def bare(of: Any) -> Any:
+    """Return the class of an annotation, without type arguments and metadata."""
+    if get_origin(of) is Annotated:
+        return bare(get_args(of)[0])
+    return get_origin(of) or of
+
+
+def variables_of(of: Any) -> tuple[Any, ...]:
+    """Return the type variables in an annotation."""
+    if isinstance(of, TypeVar):
+        return (of,)
+    return getattr(of, "__parameters__", ()) if get_origin(of) else ()
+
+
+def substitute(of: Any, bindings: Bindings) -> Any:
+    """Replace the type variables in an annotation. Those without a binding are kept."""
+    if isinstance(of, TypeVar):
+        return bindings.get(of, of)
+    variables = variables_of(of)
+    return of[tuple(bindings.get(each, each) for each in variables)] if variables else of
+
+
+def bind_variables(cls: type, arguments: tuple[Any, ...]) -> dict[type, Bindings]:
+    """Return the bindings of a generic class with these type arguments, and those of its bases."""
+    own = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
+    found: dict[type, Bindings] = {}
+    for base in reversed(vars(cls).get("__orig_bases__", cls.__bases__)):
+        found |= bind_variables(bare(base), tuple(substitute(a, own) for a in get_args(base)))
+    return found | {cls: own}
+
+
+def copier(of: Any) -> Callable[[Any], Any] | None:
+    """Return a function that copies values of a type deeply, or None if they are immutable."""
+    if not find_unhashable(of):
+        return None
+    if any(isinstance(part, inspect.AnyType | inspect.CustomType) for part in walk_type(of)):
+        return deepcopy
+    codec: Codec[Any] = Codec(of, limit=sys.maxsize)
+
+    def copy(value: Any) -> Any:
+        # The codec is several times faster than `deepcopy`, but needs a value of the declared type.
+        with suppress(CodecError):
+            return codec.decode(codec.encode(value))
+        return deepcopy(value)
+
+    return copy

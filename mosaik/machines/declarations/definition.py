@@ -1,0 +1,187 @@
+"""Collect and check the commands, queries and state that the class of a `Machine` declares."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Callable, Collection, MutableMapping, MutableSequence, MutableSet
+from functools import reduce
+from operator import or_
+from typing import Any, ClassVar, Final, NamedTuple
+
+import msgspec
+
+from mosaik.errors import ConfigError
+from mosaik.machines.declarations.annotations import (
+    bare,
+    bind_variables,
+    copier,
+    evaluate,
+    require_supported,
+    substitute,
+)
+from mosaik.machines.declarations.methods import NAME_FIELD, CommandMethod, Method
+from mosaik.machines.declarations.sets import stable_set_type
+from mosaik.machines.declarations.state import Attribute, DeclaredState
+from mosaik.primitives.encoding.codec import Codec
+
+__all__ = ["MUTABLE", "Definition", "Handler", "declare_methods"]
+
+#: Containers that a command could modify without an assignment.
+MUTABLE: Final = (MutableMapping, MutableSequence, MutableSet)
+_CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
+
+
+class _Nothing(msgspec.Struct, tag="", tag_field=NAME_FIELD):
+    """The command or query type of a machine that declares none."""
+
+
+class Handler(NamedTuple):
+    """What a machine needs to run one command or query.
+
+    Attributes:
+        method: The declaration.
+        call_type: Its struct, with the machine's type arguments.
+        result_type: The type of its result, likewise.
+        run: Calls the method of a machine with the arguments of a call, and copies the result.
+    """
+
+    method: Method
+    call_type: Any
+    result_type: Any
+    run: Callable[[Any, Any], Any]
+
+
+def declare_methods(cls: type, reserved: Collection[str]) -> None:
+    """Check the body of a new class and declare its methods. `reserved` holds the names of `Machine`."""
+    annotations = inspect.get_annotations(cls)
+    for name, value in vars(cls).items():
+        where = f"{cls.__name__}.{name}"
+        inherited = next((vars(each)[name] for each in cls.__mro__[1:] if name in vars(each)), None)
+        overridden = inherited if isinstance(inherited, Method) else None
+        if isinstance(value, Method):
+            if name in reserved:
+                raise ConfigError(
+                    f"{where} would hide Machine.{name}. Rename the method; name={name!r} in its "
+                    "decorator keeps that name in the log"
+                )
+            value.declare(cls, name, overridden)
+        elif overridden is not None:
+            raise ConfigError(f"{where} overrides a command or query; repeat its decorator")
+        elif name in annotations and name in reserved:
+            raise ConfigError(f"{where} would hide Machine.{name}; rename the attribute")
+        elif name not in annotations and isinstance(value, MUTABLE) and not name.startswith("__"):
+            raise ConfigError(
+                f"{where} has no annotation, so snapshots would omit it. Annotate it with its type "
+                "to make it state, or with ClassVar if it is a constant"
+            )
+
+
+class Definition:
+    """Everything that is derived from a machine's class and its type arguments.
+
+    Args:
+        cls: The class.
+        bases: It and those of its bases that may declare something, in resolution order.
+        version: The machine's version.
+        arguments: Its type arguments. Type variables without one stand for any value.
+
+    Attributes:
+        commands: The handler of each command, by the class of its calls.
+        queries: The same for queries.
+        state: The declared state.
+
+    Raises:
+        ConfigError: A declaration is invalid.
+    """
+
+    def __init__(
+        self, cls: type, bases: list[type], version: int, arguments: tuple[Any, ...] = ()
+    ) -> None:
+        self._name = cls.__name__
+        self._version = version
+        self._bindings = bind_variables(cls, arguments)
+        self.commands: Final[dict[type, Handler]] = {}
+        self.queries: Final[dict[type, Handler]] = {}
+        members = {name: each for base in reversed(bases) for name, each in vars(base).items()}
+        names: dict[str, str] = {}
+        for attribute, method in members.items():
+            if not isinstance(method, Method):
+                continue
+            if not hasattr(method, "call"):
+                raise ConfigError(
+                    f"{self._name}.{attribute} is defined in a class that is not a Machine; derive "
+                    "that class from Machine"
+                )
+            if (other := names.setdefault(method.name, attribute)) != attribute:
+                raise ConfigError(
+                    f"{self._name}.{attribute} and {self._name}.{other} are both named "
+                    f"{method.name!r}; give one of them another name="
+                )
+            table = self.commands if isinstance(method, CommandMethod) else self.queries
+            table[method.call] = self._handler(method, f"{self._name}.{attribute}")
+        self.command_type: Final = _union([each.call_type for each in self.commands.values()])
+        self.query_type: Final = _union([each.call_type for each in self.queries.values()])
+        self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
+        self.state: Final = DeclaredState(self._name, self._attributes(bases, members))
+
+    def _handler(self, method: Method, where: str) -> Handler:
+        if method.since > self._version:
+            raise ConfigError(
+                f"{where} has since={method.since}, but the machine's version is {self._version}; "
+                f"declare the class with version={method.since}"
+            )
+        bindings = self._bindings[method.owner]
+        call_type = method.call
+        if method.variables:
+            call_type = call_type[tuple(bindings.get(each, Any) for each in method.variables)]
+        require_supported(call_type, where)
+        result_type = substitute(method.result, bindings)
+        arguments = {name: substitute(of, bindings) for name, of in method.arguments.items()}
+        return Handler(method, call_type, result_type, _runner(method, arguments, result_type))
+
+    def _attributes(self, bases: list[type], members: dict[str, Any]) -> dict[str, Attribute]:
+        attributes: dict[str, Attribute] = {}
+        for base in reversed(bases):
+            for name, annotation in inspect.get_annotations(base).items():
+                where = f"{self._name}.{name}"
+                if _is_constant(annotation):
+                    continue
+                if name not in members:
+                    raise ConfigError(
+                        f"{where} has no default. Give it its value in the empty state, or annotate "
+                        "it as Final if it is a setting that __init__ assigns"
+                    )
+                of = substitute(evaluate(annotation, base, where), self._bindings[base])
+                attributes[name] = Attribute(where, of, members[name])
+        return attributes
+
+
+def _is_constant(annotation: Any) -> bool:
+    if isinstance(annotation, str):
+        return _CONSTANT.match(annotation) is not None
+    return bare(annotation) in (ClassVar, Final)
+
+
+def _union(types: list[Any]) -> Any:
+    return reduce(or_, types) if types else _Nothing
+
+
+def _runner(method: Method, arguments: dict[str, Any], result: Any) -> Callable[[Any, Any], Any]:
+    """Return a function that runs a call on a machine."""
+    function, copy, values_of = method.function, copier(result), msgspec.structs.astuple
+    sets = {name: cls for name, of in arguments.items() if (cls := stable_set_type(of))}
+    keywords = inspect.getfullargspec(inspect.unwrap(function)).kwonlyargs
+
+    def run_positional(machine: Any, call: Any) -> Any:
+        return function(machine, *values_of(call))
+
+    def run_general(machine: Any, call: Any) -> Any:
+        values = msgspec.structs.asdict(call)
+        for name, cls in sets.items():
+            values[name] = cls(values[name])
+        named = {name: values.pop(name) for name in keywords}
+        return function(machine, *values.values(), **named)
+
+    run = run_general if sets or keywords else run_positional
+    return run if copy is None else lambda machine, call: copy(run(machine, call))

@@ -1,0 +1,231 @@
+"""The `command` and `query` decorators.
+
+Theory of operation
+-------------------
+Each decorated method gets a `msgspec.Struct` with one field per argument. Reading the method from the
+class returns that struct, so `Seats.reserve("A1", "ann")` builds a value that can be encoded. Reading
+it from an instance returns the plain method.
+
+A call is encoded as a map: `{"@": "reserve", "seat": "A1", "who": "ann"}`. So only the method's name
+in the log and the names and types of its arguments matter. The struct fills in defaults when the
+caller builds it, so a later change of a default does not change the meaning of stored entries.
+"""
+
+from __future__ import annotations
+
+import inspect
+import types
+from collections.abc import Callable
+from copy import deepcopy
+from functools import partial
+from typing import Any, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
+
+import msgspec
+
+from mosaik.errors import ConfigError
+from mosaik.machines.calls import Command, Query
+from mosaik.machines.declarations.annotations import evaluate, require_supported, variables_of
+from mosaik.primitives.encoding.declared_types import require_encodable
+
+__all__ = ["NAME_FIELD", "CommandMethod", "Method", "QueryMethod", "command", "query"]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+#: The key under which a call holds the method's name. No argument can have this name.
+NAME_FIELD: Final = "@"
+_EMPTY: Final = inspect.Parameter.empty
+
+
+class Method:
+    """A decorated method. `Machine` calls `declare` when the class is defined.
+
+    Attributes:
+        function: The undecorated function.
+        name: The name that identifies the method in the log.
+        since: The machine version that introduced the method.
+        owner: The class that defines it.
+        arguments: The type of each argument.
+        result: The type of the result.
+        call: The struct that holds the arguments of one call.
+    """
+
+    base: type[Any]
+    owner: type
+    arguments: dict[str, Any]
+    result: Any
+    call: Any
+
+    def __init__(self, function: Callable[..., Any], name: str | None, since: int) -> None:
+        if not inspect.isfunction(function):
+            raise ConfigError(
+                f"@command and @query decorate a plain method, not {function!r}; pass a name as "
+                'name="...", and do not combine them with staticmethod, classmethod or property'
+            )
+        self.function: Callable[..., Any] = function
+        self.name = function.__name__ if name is None else name
+        self.since = since
+        self.__doc__ = function.__doc__
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        if instance is None:
+            return getattr(self, "call", self)
+        return types.MethodType(self.function, instance)
+
+    def declare(self, owner: type, attribute: str, overridden: Method | None) -> None:
+        """Check the method and create its struct.
+
+        Raises:
+            ConfigError: The method cannot be replicated.
+        """
+        where = f"{owner.__name__}.{attribute}"
+        self.owner = owner
+        self._check_function(where)
+        signature = inspect.signature(self.function)
+        parameters = list(signature.parameters.values())[1:]
+        self.arguments = {each.name: self._argument_type(each, where) for each in parameters}
+        if signature.return_annotation is _EMPTY:
+            raise ConfigError(f"{where}: annotate the result, with `-> None` if there is none")
+        self.result = evaluate(signature.return_annotation, owner, where)
+        require_supported(self.result, f"{where}, result", require_encodable)
+        self._identity = (
+            self.base,
+            self.name,
+            [each.replace(annotation=self.arguments[each.name]) for each in parameters],
+        )
+        if overridden is not None and overridden._identity == self._identity:
+            # Code that was written for the base class builds calls through the base class.
+            self.call = overridden.call
+        else:
+            self.call = self._define_call(where, parameters)
+            self.call.__qualname__ = f"{owner.__qualname__}.{attribute}"
+
+    def _check_function(self, where: str) -> None:
+        function = inspect.unwrap(self.function)
+        if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+            raise ConfigError(
+                f"{where} is async, but a machine must not wait for anything. Remove `async`, do the "
+                "I/O in the caller, and pass its outcome as an argument"
+            )
+        if inspect.isgeneratorfunction(function):
+            raise ConfigError(f"{where} is a generator; return a list instead")
+        if type(self.name) is not str or not self.name:
+            raise ConfigError(f"{where}: name must be a non-empty string, not {self.name!r}")
+        if type(self.since) is not int or self.since < 1:
+            raise ConfigError(f"{where}: since must be an integer from 1, not {self.since!r}")
+
+    def _argument_type(self, parameter: inspect.Parameter, method: str) -> Any:
+        where = f"{method}, argument {parameter.name!r}"
+        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+            raise ConfigError(f"{where}: *args and **kwargs are unsupported; take a list or a dict")
+        if parameter.annotation is _EMPTY:
+            raise ConfigError(f"{where}: annotate it with its type")
+        of = evaluate(parameter.annotation, self.owner, where)
+        require_supported(of, where)
+        return of
+
+    @property
+    def variables(self) -> tuple[Any, ...]:
+        """The type variables in the arguments. They are the type parameters of `call`."""
+        return tuple(dict.fromkeys(v for of in self.arguments.values() for v in variables_of(of)))
+
+    def _define_call(self, name: str, parameters: list[inspect.Parameter]) -> Any:
+        def define(base: tuple[Any, ...], *, kw_only: bool) -> Any:
+            fields = [each for each in parameters if (each.kind is each.KEYWORD_ONLY) == kw_only]
+            namespace = {
+                "__module__": self.owner.__module__,
+                "__doc__": self.__doc__,
+                "__annotations__": {each.name: self.arguments[each.name] for each in fields},
+                **{each.name: _default(each) for each in fields if each.default is not _EMPTY},
+            }
+            options = {"tag": self.name, "tag_field": NAME_FIELD, "kw_only": kw_only}
+            options |= {"frozen": True, "forbid_unknown_fields": True}
+            return types.new_class(name, base, options, lambda body: body.update(namespace))
+
+        generic: Any = Generic
+        variables = self.variables
+        bases = (msgspec.Struct, self.base, *([generic[variables]] if variables else []))
+        call = define(bases, kw_only=False)
+        if any(each.kind is each.KEYWORD_ONLY for each in parameters):
+            # `kw_only` applies to all the fields that one class adds.
+            call = define((call[variables] if variables else call,), kw_only=True)
+        return call
+
+
+def _default(parameter: inspect.Parameter) -> Any:
+    value = parameter.default
+    if value.__hash__ is None:  # mutable, so calls must not share it
+        return msgspec.field(default_factory=partial(deepcopy, value))
+    return value
+
+
+class CommandMethod(Method, Generic[P, R]):
+    """A method under `@command`. On the class it builds a `Command`; on an instance it runs."""
+
+    base = Command
+
+    @overload
+    def __get__(self, instance: None, owner: type | None = None) -> Callable[P, Command[R]]: ...
+    @overload
+    def __get__(self, instance: object, owner: type | None = None) -> Callable[P, R]: ...
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        return super().__get__(instance, owner)
+
+
+class QueryMethod(Method, Generic[P, R]):
+    """A method under `@query`. On the class it builds a `Query`; on an instance it runs."""
+
+    base = Query
+
+    @overload
+    def __get__(self, instance: None, owner: type | None = None) -> Callable[P, Query[R]]: ...
+    @overload
+    def __get__(self, instance: object, owner: type | None = None) -> Callable[P, R]: ...
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        return super().__get__(instance, owner)
+
+
+class _CommandDecorator(Protocol):
+    def __call__(self, method: Callable[Concatenate[Any, P], R], /) -> CommandMethod[P, R]: ...
+
+
+class _QueryDecorator(Protocol):
+    def __call__(self, method: Callable[Concatenate[Any, P], R], /) -> QueryMethod[P, R]: ...
+
+
+@overload
+def command(method: Callable[Concatenate[Any, P], R], /) -> CommandMethod[P, R]: ...
+@overload
+def command(*, name: str | None = None, since: int = 1) -> _CommandDecorator: ...
+def command(method: Any = None, /, *, name: str | None = None, since: int = 1) -> Any:
+    """Declare a method of a `Machine` as a command, which every member applies in log order.
+
+    The method must be deterministic, and its arguments and result must be annotated. It refuses a
+    command by raising `Rejected` before it changes any state. Any other exception stops the node.
+
+    Args:
+        method: The method, when the decorator is used without arguments.
+        name: The command's name in the log. By default it is the method's name. Pass the old name
+            when you rename the method.
+        since: The machine version that introduced the command.
+    """
+    decorate = partial(CommandMethod[..., Any], name=name, since=since)
+    return decorate if method is None else decorate(method)
+
+
+@overload
+def query(method: Callable[Concatenate[Any, P], R], /) -> QueryMethod[P, R]: ...
+@overload
+def query(*, name: str | None = None, since: int = 1) -> _QueryDecorator: ...
+def query(method: Any = None, /, *, name: str | None = None, since: int = 1) -> Any:
+    """Declare a method of a `Machine` as a query, which runs on one member and changes no state.
+
+    Its arguments and result must be annotated. Any exception reaches the caller.
+
+    Args:
+        method: The method, when the decorator is used without arguments.
+        name: The name under which clients send the query. By default it is the method's name.
+        since: The machine version that introduced the query.
+    """
+    decorate = partial(QueryMethod[..., Any], name=name, since=since)
+    return decorate if method is None else decorate(method)

@@ -1,0 +1,54 @@
+"""Sets that are iterated in the same order on every replica.
+
+The order of a built-in set depends on the process's hash seed and on the set's history. A command
+that loops over one, or pops from it, would make the replicas diverge.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
+
+from mosaik.machines.declarations.annotations import bare
+from mosaik.primitives.encoding.codec import Codec
+
+__all__ = ["stable_set_type"]
+
+_encode: Final = Codec[Any](Any).encode_canonical
+
+
+def _sort_key(items: Iterable[object]) -> Callable[[Any], Any] | None:
+    """Return None if the items have a natural total order, and otherwise a key that gives them one."""
+    classes = set(map(type, items))
+    return None if classes in ({str}, {bytes}, {int}) else _encode
+
+
+class StableSet(set[Any]):
+    """A set whose iteration and `pop` follow the sorted order of its items."""
+
+    __slots__ = ()
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(sorted(super().__iter__(), key=_sort_key(super().__iter__())))
+
+    def pop(self) -> Any:
+        if not self:
+            raise KeyError("pop from an empty set")
+        item = min(super().__iter__(), key=_sort_key(super().__iter__()))
+        self.remove(item)
+        return item
+
+
+class StableFrozenSet(frozenset[Any]):
+    """A frozenset whose iteration follows the sorted order of its items."""
+
+    __slots__ = ()
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(sorted(super().__iter__(), key=_sort_key(super().__iter__())))
+
+
+def stable_set_type(of: Any) -> type[Any] | None:
+    """Return the class that holds values of a declared set type, or None for any other type."""
+    cls = bare(of)
+    return StableSet if cls is set else StableFrozenSet if cls is frozenset else None

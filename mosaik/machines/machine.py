@@ -1,0 +1,220 @@
+"""`Machine`: a state machine that is written as a plain class with typed methods."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
+
+from mosaik.errors import CodecError, ConfigError
+from mosaik.machines.calls import Command, Query
+from mosaik.machines.declarations.definition import MUTABLE, Definition, declare_methods
+from mosaik.machines.declarations.state import StateHasher
+from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
+from mosaik.primitives.ids import Digest
+
+__all__ = ["Machine"]
+
+_SIGNATURE: Final = Digest("mosaik.Machine")
+
+
+class Machine(StateMachine[Command[Any], Query[Any], Any]):
+    """A state machine whose commands and queries are methods, and whose state is attributes.
+
+    ```python
+    class Seats(Machine, name="seats"):
+        taken: dict[str, str] = {}
+
+        @command
+        def reserve(self, seat: str, who: str) -> int:
+            if seat in self.taken:
+                raise Rejected(f"{seat} is taken")
+            self.taken[seat] = who
+            return len(self.taken)
+    ```
+
+    On the class, `Seats.reserve("A1", "ann")` builds a command for `Group.execute`. On an instance, it
+    is the plain method. Callers receive copies of results, never the machine's own objects.
+
+    Every annotated attribute that is not `ClassVar` or `Final` is state. Each instance gets its own
+    copy of the default, and `reset`, `snapshot` and `restore` cover it. For state that cannot be
+    declared, create it in `__init__` and override those three methods.
+
+    The class statement takes two keywords, and a subclass inherits both:
+
+    * `name` identifies the machine and is part of the group id. Only a base class may omit it.
+    * `version` is the newest version that the class implements. It starts at 1.
+
+    Args:
+        types: The type arguments of a generic machine, in the order of its type variables.
+            `Table(str, int)` is the same as `Table[str, int]()`.
+
+    Raises:
+        ConfigError: When the class is defined, if a declaration is invalid. When it is instantiated,
+            if it has no name or a type argument cannot be encoded.
+    """
+
+    __name: ClassVar[str] = ""
+    __version: ClassVar[int] = 1
+    __definition: Definition
+    __context: ApplyContext | None = None
+
+    def __init_subclass__(
+        cls, *, name: str | None = None, version: int | None = None, **options: Any
+    ) -> None:
+        super().__init_subclass__(**options)
+        if name is not None:
+            if type(name) is not str or not name:
+                raise ConfigError(f"{cls.__name__}: name must be a non-empty string, not {name!r}")
+            cls.__name = name
+        if version is not None:
+            if type(version) is not int or version < 1:
+                raise ConfigError(
+                    f"{cls.__name__}: version must be an integer from 1, not {version!r}"
+                )
+            cls.__version = version
+        declare_methods(cls, {each for each in dir(Machine) if not each.startswith("_")})
+        cls.__definition = cls.__define(())
+
+    @classmethod
+    def __define(cls, types: tuple[Any, ...]) -> Definition:
+        bases = [each for each in cls.__mro__ if each not in Machine.__mro__]
+        return Definition(cls, bases, cls.__version, types)
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
+        # The state is created here, so that a subclass need not call `__init__`.
+        if not cls.__name:
+            raise ConfigError(
+                f'{cls.__name__} has no name; declare it as `class {cls.__name__}(Machine, name="...")`'
+            )
+        self = super().__new__(cls)
+        self.__definition.state.reset(vars(self))
+        return self
+
+    def __init__(self, *types: Any) -> None:
+        if not types:
+            return
+        variables = getattr(type(self), "__parameters__", ())
+        if len(types) != len(variables):
+            raise ConfigError(
+                f"{type(self).__name__} takes {len(variables)} type arguments, not {len(types)}"
+            )
+        vars(self)["_Machine__definition"] = self.__define(types)
+        self.__definition.state.reset(vars(self))
+
+    if not TYPE_CHECKING:  # Type checkers would accept assignments to any attribute.
+
+        def __setattr__(self, name: str, value: Any) -> None:
+            attribute = self.__definition.state.attributes.get(name)
+            if attribute is None:
+                self.__set_undeclared(name, value)
+            else:
+                self.__dict__[name] = attribute.stored(value) if attribute.set_type else value
+
+    def __set_undeclared(self, name: str, value: Any) -> None:
+        cls = type(self)
+        if name == "__orig_class__":  # `Table[str, int]()` sets it after `__init__`.
+            if self.__definition is cls.__definition:
+                Machine.__init__(self, *get_args(value))
+            return
+        if cls.restore is not Machine.restore:
+            is_lost = self.__context is not None and not hasattr(self, name)
+        else:
+            is_lost = self.__context is not None or isinstance(value, MUTABLE)
+        if is_lost and not isinstance(getattr(cls, name, None), property):
+            raise ConfigError(
+                f"{cls.__name__}.{name} is not declared, so snapshots would omit it. Declare it in the "
+                f"class body as `{name}: TYPE = DEFAULT`. If it is a setting, assign an immutable "
+                "value in __init__"
+            )
+        object.__setattr__(self, name, value)
+
+    @property
+    def context(self) -> ApplyContext:
+        """The log position, log time and machine version of the command that is being applied.
+
+        Raises:
+            ConfigError: No command is being applied.
+        """
+        if self.__context is None:
+            raise ConfigError(
+                f"{type(self).__name__}.context exists only while a command is applied. In a test, "
+                "run the command through mosaik.testing.MachineHarness"
+            )
+        return self.__context
+
+    # -- the StateMachine interface -----------------------------------------------------------------
+
+    @property
+    def command_type(self) -> Any:
+        return self.__definition.command_type
+
+    @property
+    def query_type(self) -> Any:
+        return self.__definition.query_type
+
+    @property
+    def result_type(self) -> Any:
+        """A tuple of all result types. A union of them might not be decodable."""
+        handlers = (*self.__definition.commands.values(), *self.__definition.queries.values())
+        return Any if not handlers else _tuple_of(*(each.result_type for each in handlers))
+
+    def signature(self) -> Digest:
+        """Return the digest of the machine's name. Override it to add settings that affect commands."""
+        return _SIGNATURE.derive(self.__name)
+
+    @property
+    def version(self) -> int:
+        return self.__version
+
+    def required_version(self, request: Command[Any] | Query[Any]) -> int:
+        definition, cls = self.__definition, type(request)
+        handler = definition.commands.get(cls) or definition.queries.get(cls)
+        return 1 if handler is None else handler.method.since
+
+    def apply(self, command: Command[Any], context: ApplyContext) -> Any:
+        handler = self.__definition.commands.get(type(command))
+        if handler is None:
+            raise CodecError(f"{command!r} is not a command of {type(self).__name__}")
+        values = self.__dict__
+        values["_Machine__context"] = context
+        try:
+            return handler.run(self, command)
+        finally:
+            values["_Machine__context"] = None
+
+    def query(self, query: Query[Any]) -> Any:
+        handler = self.__definition.queries.get(type(query))
+        if handler is None:
+            raise CodecError(f"{query!r} is not a query of {type(self).__name__}")
+        # The round trip checks the arguments, and converts them as it does for a remote client.
+        codec = self.__definition.query_codec
+        try:
+            decoded = codec.decode(codec.encode(query))
+        except CodecError as error:
+            reason = error.__cause__ or error
+            raise CodecError(
+                f"{query!r} is not a query of {type(self).__name__}: {reason}"
+            ) from error
+        return handler.run(self, decoded)
+
+    def reset(self) -> None:
+        """Give every declared attribute its default."""
+        self.__definition.state.reset(vars(self))
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Capture the declared state, and return its chunks. An override may append further chunks."""
+        return self.__definition.state.snapshot(vars(self))
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Replace the declared state. Given an iterator, it leaves any appended chunks in it."""
+        self.__definition.state.restore(vars(self), chunks)
+
+    def state_digest(self) -> Hasher | None:
+        """Return a hasher for the declared state, or None if the class overrides `snapshot`."""
+        if type(self).snapshot is not Machine.snapshot:
+            return None
+        return StateHasher(self.__definition.state)
+
+
+def _tuple_of(*types: Any) -> Any:
+    return tuple.__class_getitem__(types)
