@@ -38,6 +38,9 @@ MosaikError
 │   ├── SessionFull               the session has too many unanswered commands
 │   ├── QueryError
 │   │   └── QueryOffline          the query timed out; retrying is safe
+│   ├── Compacted                 the events after a revision are no longer kept
+│   ├── LockUnavailable           the lock was not acquired in time
+│   ├── LeaseLost                 the lease has ended, or may have
 │   ├── VersionNotInForce         the request needs a newer machine version; it was not applied
 │   ├── ApplyError                the state machine raised an exception
 │   ├── JoinConflict              the group already runs here with another store or machine
@@ -65,6 +68,7 @@ __all__ = [
     "ClusterLost",
     "CodecError",
     "CommandError",
+    "Compacted",
     "ConfigError",
     "CorruptEntry",
     "DialCause",
@@ -80,7 +84,9 @@ __all__ = [
     "InvalidTicket",
     "JoinConflict",
     "LastVoter",
+    "LeaseLost",
     "LinkClosed",
+    "LockUnavailable",
     "MosaikError",
     "NetworkError",
     "NoCommands",
@@ -400,6 +406,21 @@ class QueryError(GroupError):
 
 class QueryOffline(QueryError):
     """The query could not be served with the requested consistency in time. Retrying is safe."""
+
+
+class Compacted(GroupError):
+    """The events after the requested revision are not in the history, so a watch cannot continue.
+
+    Read the current state again, and watch from the revision of that read.
+    """
+
+
+class LockUnavailable(GroupError):
+    """A lock or an election was not won within the timeout. The caller does not hold it."""
+
+
+class LeaseLost(GroupError):
+    """A lease has ended, or may have. Another process may hold the lock that depended on it."""
 
 
 class VersionNotInForce(GroupError):

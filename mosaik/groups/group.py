@@ -23,6 +23,7 @@ from mosaik.groups.runtime.request import VALIDATED_PER_TURN, CommandRequest
 from mosaik.groups.session import Session, open_session, skip_ahead
 from mosaik.groups.status import GroupReport, SnapshotReport, build_report, snapshot_report
 from mosaik.groups.when import When
+from mosaik.machines.events import EventPage, EventRequest
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
 
@@ -344,6 +345,27 @@ class Group(Generic[C, Q, R]):
             if not pending.done():
                 self._driver.wake()  # The turn starts the timer for the query's timeout.
         return pending
+
+    async def read_events(self, request: EventRequest) -> EventPage:
+        """Return the next events of the state machine, waiting for one if necessary.
+
+        This is the long poll on which `mosaik.coordination.watch` is built.
+
+        Args:
+            request: The keys, the revision after which to read, and how long to wait.
+
+        Returns:
+            The matching events, and the revision from which to continue. The page is empty if the
+            wait ended, or if a long run of other events was skipped.
+
+        Raises:
+            Compacted: The events after ``request.since`` are not in the history.
+            QueryOffline: There is no event, and this node cannot confirm that with a quorum.
+            ConfigError: The machine has no events.
+            GroupTerminated: The group has ended on this node, or this handle is closed.
+        """
+        self._require_open()
+        return await self._driver.watchers.read(request)
 
     # -- inspection, snapshots and backup -----------------------------------------------------------
 

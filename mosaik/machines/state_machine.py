@@ -7,7 +7,9 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from mosaik.errors import Rejected
+from mosaik.machines.events import EventHistory
 from mosaik.machines.rejections import detach
+from mosaik.machines.timers import Timers
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
@@ -161,6 +163,23 @@ class StateMachine(ABC, Generic[C, Q, R]):
         Every member calls it at the log position where `version` comes into force, once for each
         version in order. Like `apply`, it must be deterministic.
         """
+
+    @property
+    def event_history(self) -> EventHistory | None:
+        """The events that `Group.read_events` serves, or None if the machine has none. Optional.
+
+        The history is part of the state: only `apply` appends to it, and `reset`, `snapshot` and
+        `restore` include it.
+        """
+        return None
+
+    @property
+    def leader_timers(self) -> Timers | None:
+        """The timers for which the leader proposes commands, or None if there are none. Optional.
+
+        It must be the same object for the life of the machine.
+        """
+        return None
 
     def last_applied(self) -> LogId | None:
         """Return the last command in the machine's own durable state, or None if it has none. Optional.

@@ -86,11 +86,14 @@ from mosaik.groups.runtime.log.io import AsyncLog, LogIO
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
 from mosaik.groups.runtime.reads import ReadQueue
+from mosaik.groups.runtime.request import CommandRequest
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.resume import ResumePoint
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState, StatePublisher
+from mosaik.groups.services.timers import LeaderClock
+from mosaik.groups.services.watchers import Watchers
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
@@ -161,6 +164,10 @@ class Driver:
         self.pipeline = ProposalPipeline(self, config.consensus.forward_timeout)
         self._loop = asyncio.get_running_loop()
         self.reads = ReadQueue(machine.query, config.consensus.query_timeout, self._loop.call_soon)
+        self.watchers: Final = Watchers(machine, self.catch_up)
+        self._machine_timers: Final = machine.leader_timers
+        #: Runs the machine's timers while this node is the leader.
+        self._clock: LeaderClock | None = None
         self._core: Consensus | None = None
         self._log: LogIO | None = None
         self._inbox: list[Input] = []
@@ -230,6 +237,7 @@ class Driver:
         self.applier.detach()
         self.snapshots.detach()
         self.transfers.cancel()
+        self._stop_clock()
         changes, self._pending_changes = self._pending_changes, set()
         for pending in changes:
             if not pending.done():
@@ -257,6 +265,7 @@ class Driver:
             self._timer.cancel()
         self.pipeline.fail_all(error)
         self.reads.fail_all(error)
+        self.watchers.stop(error)
 
     # -- inputs -------------------------------------------------------------------------------------
 
@@ -339,6 +348,13 @@ class Driver:
             self._push(request(self._register(on_reply)))
         return pending
 
+    def catch_up(self) -> Pending[None]:
+        """Return a future that resolves once this node has applied all earlier commits."""
+        pending: Pending[None] = Pending(loop=self._loop)
+        self.reads.catch_up(pending)
+        self.wake()
+        return pending
+
     def pending_results(self) -> list[Pending[Any]]:
         """Return the futures of this node's unfinished commands and strong queries."""
         waiting = [
@@ -411,6 +427,30 @@ class Driver:
         else:
             self._arm(read_at)
         self._arm(min(self._core_due, self.pipeline.deadline, self.reads.deadline))
+        self._poll_clock()
+
+    def _poll_clock(self) -> None:
+        """Run the machine's timers if this node is the leader, from the start in each new term."""
+        view, timers = self.view, self._machine_timers
+        if timers is None or view is None or not view.is_leader or self.applier.is_suspended:
+            self._stop_clock()
+            return
+        if self._clock is None or self._clock.term != view.term:
+            self._clock = LeaderClock(timers, view.term, self._propose)
+        self._arm(self._clock.poll())
+
+    def _stop_clock(self) -> None:
+        if self._clock is not None:
+            self._clock.stop()
+            self._clock = None
+
+    def _propose(self, command: Any) -> Pending[Any]:
+        pending: Pending[Any] = Pending(loop=self._loop)
+        payloads = self.codec.encode([command])
+        self.codec.validate([command], payloads)
+        self.pipeline.submit(CommandRequest([command], payloads, pending, many=False, feed=False))
+        self.wake()
+        return pending
 
     def _leadership(self) -> LeaderTerm | None:
         view = self.view
@@ -586,6 +626,8 @@ class Driver:
 
     def _set_suspended(self, *, is_suspended: bool) -> None:
         self.reads.is_suspended = is_suspended
+        self.watchers.on_state_replaced(is_suspended=is_suspended)
+        self._stop_clock()
         self._publisher.set_suspended(is_suspended=is_suspended)
 
     def resume_machine(self, point: ResumePoint, recorded: SnapshotRef | None) -> None:
@@ -608,8 +650,11 @@ class Driver:
         self.pipeline.on_applied(entries, results)
         index = entries[-1].index
         self.reads.on_applied(index)
+        self.watchers.on_applied()
         self._publisher.on_applied(index)
         self.snapshots.poll()
+        if self._clock is not None:
+            self._arm(self._clock.poll())
         if self.pipeline.has_queued:
             self.wake()
 

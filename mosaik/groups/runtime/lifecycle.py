@@ -61,7 +61,6 @@ from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.bonds.dialer import DialLimits
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.config import GroupConfig
-from mosaik.groups.results import Pending
 from mosaik.groups.runtime.bootstrap_guard import BootstrapGuard
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
@@ -639,11 +638,8 @@ class RunningGroup:
     async def caught_up(self) -> None:
         """Wait until this replica has applied everything that was committed before the call."""
         while not self.has_ended:
-            barrier: Pending[None] = Pending(loop=self._loop)
-            self.driver.reads.catch_up(barrier)
-            self.driver.wake()
             try:
-                return await barrier
+                return await self.driver.catch_up()
             except QueryOffline:
                 # Poll: the leader that this node knows may be dead, and no event announces that.
                 await asyncio.sleep(self.config.consensus.heartbeat_interval)

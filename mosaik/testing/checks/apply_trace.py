@@ -17,7 +17,9 @@ from typing import Any, BinaryIO, Final, cast
 
 import msgspec
 
+from mosaik.machines.events import EventHistory
 from mosaik.machines.state_machine import ApplyContext, StateMachine
+from mosaik.machines.timers import Timers
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of
@@ -129,6 +131,14 @@ class TracingMachine(StateMachine[Any, Any, Any]):
     @property
     def result_type(self) -> Any:
         return self._machine.result_type
+
+    @property
+    def event_history(self) -> EventHistory | None:
+        return self._machine.event_history
+
+    @property
+    def leader_timers(self) -> Timers | None:
+        return self._machine.leader_timers
 
     def signature(self) -> Digest:
         return self._machine.signature()

@@ -1,0 +1,154 @@
+"""The requests that wait on this member for events.
+
+Theory of operation
+-------------------
+A request that finds no event waits in an index by key or prefix. After each chunk of applied
+entries, the new events are looked up in that index. A write therefore costs one lookup per distinct
+prefix length, however many requests wait.
+
+A waiting request is known to have no match up to `Watchers._seen`. It continues from there when it
+wakes, so writes to other keys never leave it behind the history.
+
+Applied events are committed, so any member may return them at once. But the absence of events
+proves nothing on a member that is cut off. A request that ends without events first passes a read
+barrier (thesis §6.4), which fails without a quorum.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from mosaik.errors import Compacted, ConfigError, GroupTerminated
+from mosaik.machines.events import EventHistory, EventPage, EventRequest
+from mosaik.machines.state_machine import StateMachine
+
+__all__ = ["Watchers"]
+
+#: A waiting request. Its result is the revision up to which no event matched.
+_Waiter = asyncio.Future[int]
+#: Waiters by the length of their prefix (None for a whole key), and then by prefix or key.
+_Index = dict[int | None, dict[str, dict[_Waiter, EventRequest]]]
+
+
+class Watchers:
+    """The server of `EventRequest`s for one state machine.
+
+    Args:
+        machine: The state machine.
+        barrier: Returns once this member has applied everything that was committed before the call.
+    """
+
+    def __init__(
+        self, machine: StateMachine[Any, Any, Any], barrier: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._machine: Final = machine
+        self._barrier: Final = barrier
+        self._index: _Index = {}
+        #: The revision up to which the waiters have been compared with the events.
+        self._seen = 0
+        self._is_suspended = False
+        self._make_error: Callable[[], GroupTerminated] | None = None
+
+    async def read(self, request: EventRequest) -> EventPage:
+        """Serve a request; see `Group.read_events`."""
+        history = await self._history()
+        since = request.since
+        if since is None or since > history.revision:
+            history = await self._history(confirm=True)
+            if since is None:
+                return EventPage((), history.revision)
+            if since > history.revision:
+                raise Compacted(
+                    f"revision {since} is not in this group's history, which ends at revision "
+                    f"{history.revision}. Read the current state and watch from its revision"
+                )
+        page = history.read(request, since)
+        if page.events or page.revision < history.revision:
+            return page
+        since = await self._wait(request, history.revision)
+        page = (await self._history()).read(request, since)
+        if page.events:
+            return page
+        return (await self._history(confirm=True)).read(request, page.revision)
+
+    async def _history(self, *, confirm: bool = False) -> EventHistory:
+        """Return the history when it may be read, after a read barrier if ``confirm`` is set."""
+        while self._make_error is None and (confirm or self._is_suspended):
+            await self._barrier()
+            confirm = False
+        if self._make_error is not None:
+            raise self._make_error()
+        history = self._machine.event_history
+        if history is None:
+            raise ConfigError(
+                f"{type(self._machine).__name__} has no events to watch; use KeyValue, or a "
+                "Machine that calls emit()"
+            )
+        return history
+
+    async def _wait(self, request: EventRequest, revision: int) -> int:
+        """Wait for a match or the timeout. Return the revision up to which no event matched."""
+        loop = asyncio.get_running_loop()
+        waiter: _Waiter = loop.create_future()
+        length = len(request.key) if request.prefix else None
+        if not self._index:
+            self._seen = revision
+        by_key = self._index.setdefault(length, {})
+        waiters = by_key.setdefault(request.key, {})
+        waiters[waiter] = request
+        timer = loop.call_later(request.wait, self._wake, waiter)
+        try:
+            return max(revision, await waiter)
+        finally:
+            timer.cancel()
+            del waiters[waiter]
+            if not waiters:
+                del by_key[request.key]
+            if not by_key:
+                del self._index[length]
+
+    def _wake(self, waiter: _Waiter) -> None:
+        if not waiter.done():
+            waiter.set_result(self._seen)
+
+    def _wake_all(self) -> None:
+        for by_key in self._index.values():
+            for waiters in by_key.values():
+                for waiter in waiters:
+                    self._wake(waiter)
+
+    def on_applied(self) -> None:
+        """Wake the requests that match the new events."""
+        history = self._machine.event_history if self._index else None
+        if history is None:
+            return
+        if self._seen < history.compacted:
+            self._wake_all()
+            self._seen = history.revision
+        woken: set[tuple[int | None, str]] = set()
+        for event in history.after(self._seen):
+            for length, by_key in self._index.items():
+                key = event.key[:length]
+                waiters = by_key.get(key)
+                if waiters and (length, key) not in woken:
+                    if not next(iter(waiters.values())).matches(event.key):
+                        continue
+                    woken.add((length, key))
+                    for waiter in waiters:
+                        self._wake(waiter)
+            self._seen = event.revision
+
+    def on_state_replaced(self, *, is_suspended: bool) -> None:
+        """Wake all requests, because the machine is being reset or restored, or has been."""
+        self._is_suspended = is_suspended
+        self._wake_all()
+        history = None if is_suspended else self._machine.event_history
+        if history is not None:
+            self._seen = history.revision
+
+    def stop(self, error: Callable[[], GroupTerminated]) -> None:
+        """Fail all current and future requests with ``error()``."""
+        self._make_error = error
+        self._wake_all()

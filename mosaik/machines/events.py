@@ -1,0 +1,223 @@
+"""Events, the bounded history in which a state machine keeps them, and the requests that read it.
+
+Theory of operation
+-------------------
+Every event has its own revision, one higher than that of the previous event. A command that makes
+several changes takes several consecutive revisions. A revision therefore identifies a position
+between two events, and a watcher can resume after any event without losing the rest of a command.
+
+The history is replicated state. Only commands add to it, every member drops the same old events,
+and snapshots include it. So a watcher can continue on any member. Members keep no position for a
+watcher, which makes a slow watcher free: it either finds its next event or gets `Compacted`.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from typing import Final, Generic, TypeVar
+
+import msgspec
+
+from mosaik.errors import CodecError, Compacted, ConfigError
+from mosaik.primitives.encoding.codec import Codec
+
+__all__ = [
+    "INTERNAL",
+    "MAX_PAGE_BYTES",
+    "MAX_PAGE_EVENTS",
+    "MAX_WAIT",
+    "Event",
+    "EventHistory",
+    "EventPage",
+    "EventRequest",
+    "StoredEvent",
+]
+
+V_co = TypeVar("V_co", covariant=True)
+
+#: The first character of the keys that mosaik itself uses. The empty prefix does not match them.
+INTERNAL: Final = "\0"
+#: The most events in one page.
+MAX_PAGE_EVENTS: Final = 1000
+#: A page ends with the event that takes it to this many bytes.
+MAX_PAGE_BYTES: Final = 256 << 10
+#: The longest time that a request may wait, in seconds.
+MAX_WAIT: Final = 60.0
+#: The most events that one request examines. That takes about a millisecond.
+_MAX_SCANNED: Final = 5000
+
+
+class Event(msgspec.Struct, Generic[V_co], frozen=True, array_like=True, gc=False):
+    """One change of a state machine.
+
+    Attributes:
+        revision: The event's position in the history. Pass it as ``since`` to resume after it.
+        key: The key that changed, or the key under which a `Machine` emitted the event.
+        value: The new value. In a `KeyValue` store, None means that the key was deleted or expired.
+    """
+
+    revision: int
+    key: str
+    value: V_co
+
+
+StoredEvent = Event[bytes | None]
+
+
+class EventRequest(msgspec.Struct, frozen=True, array_like=True):
+    """A request for the events of a key, or of all keys with a prefix.
+
+    Attributes:
+        key: The key or prefix.
+        prefix: Whether ``key`` is a prefix.
+        since: Return events with a higher revision than this. With None, the reply has no events
+            and gives the current revision, as of a linearizable read.
+        limit: The most events to return, from 1 to 1,000.
+        wait: Seconds to wait for a matching event, from 0 to 60.
+
+    Raises:
+        ConfigError: A number is out of range.
+    """
+
+    key: str = ""
+    prefix: bool = True
+    since: int | None = None
+    limit: int = MAX_PAGE_EVENTS
+    wait: float = 5.0
+
+    def __post_init__(self) -> None:
+        if self.since is not None and self.since < 0:
+            raise ConfigError(f"since must be a revision of 0 or more, not {self.since}")
+        if not 1 <= self.limit <= MAX_PAGE_EVENTS:
+            raise ConfigError(f"limit must be from 1 to {MAX_PAGE_EVENTS}, not {self.limit}")
+        if not 0 <= self.wait <= MAX_WAIT:
+            raise ConfigError(f"wait must be from 0 to {MAX_WAIT:g} seconds, not {self.wait}")
+
+    def matches(self, key: str) -> bool:
+        """Return True if the request selects events with this key."""
+        if not self.prefix:
+            return key == self.key
+        return key.startswith(self.key) if self.key else not key.startswith(INTERNAL)
+
+
+class EventPage(msgspec.Struct, frozen=True, array_like=True):
+    """The reply to an `EventRequest`.
+
+    Attributes:
+        events: Every matching event after the request's ``since`` and up to ``revision``, in order.
+        revision: The ``since`` of the next request. It also advances past events that do not match.
+    """
+
+    events: tuple[Event[bytes | None], ...]
+    revision: int
+
+
+_header_codec: Final[Codec[tuple[int, int]]] = Codec(tuple[int, int])
+_chunk_codec: Final[Codec[list[StoredEvent]]] = Codec(list[StoredEvent], limit=sys.maxsize)
+
+
+def _size(event: StoredEvent) -> int:
+    return len(event.key) + len(event.value or b"")
+
+
+class EventHistory:
+    """The most recent events of a state machine. See `StateMachine.event_history`.
+
+    Both limits must be equal on all members. The newest event is always kept.
+
+    Args:
+        max_events: The most events to keep.
+        max_bytes: The most bytes of keys and values to keep.
+
+    Attributes:
+        revision: The revision of the newest event, or 0 before the first.
+    """
+
+    def __init__(self, max_events: int = 100_000, max_bytes: int = 16 << 20) -> None:
+        if max_events < 1 or max_bytes < 1:
+            raise ConfigError(
+                f"the limits of an event history must be positive, not {max_events} events "
+                f"and {max_bytes} bytes"
+            )
+        self.max_events: Final = max_events
+        self.max_bytes: Final = max_bytes
+        self.revision = 0
+        #: By revision. Unlike a deque, a dict finds an event in the middle in constant time.
+        self._events: dict[int, StoredEvent] = {}
+        self._bytes = 0
+
+    @property
+    def compacted(self) -> int:
+        """The revision of the newest event that was dropped. It is the lowest valid ``since``."""
+        return self.revision - len(self._events)
+
+    def append(self, key: str, value: bytes | None) -> int:
+        """Add an event and return its revision. Call this only while applying a command."""
+        events = self._events
+        revision = self.revision = self.revision + 1
+        event = events[revision] = Event(revision, key, value)
+        self._bytes += _size(event)
+        while len(events) > self.max_events or (self._bytes > self.max_bytes and len(events) > 1):
+            self._bytes -= _size(events.pop(self.compacted + 1))
+        return revision
+
+    def after(self, since: int) -> Iterator[StoredEvent]:
+        """Return the events with a higher revision than ``since``, in order.
+
+        Raises:
+            Compacted: Some of them were dropped.
+        """
+        if since < self.compacted:
+            raise Compacted(
+                f"the events after revision {since} are no longer kept; the history starts after "
+                f"revision {self.compacted}. Read the current state and watch from its revision"
+            )
+        return map(self._events.__getitem__, range(since + 1, self.revision + 1))
+
+    def read(self, request: EventRequest, since: int) -> EventPage:
+        """Return one page of the matching events after ``since``. Raise `Compacted` as `after` does."""
+        found: list[StoredEvent] = []
+        size, position = 0, since
+        for event in self.after(since):
+            position = event.revision
+            if request.matches(event.key):
+                found.append(event)
+                size += _size(event)
+                if len(found) == request.limit or size >= MAX_PAGE_BYTES:
+                    break
+            if position - since == _MAX_SCANNED:
+                break
+        return EventPage(tuple(found), position)
+
+    def clear(self) -> None:
+        """Return to the empty state, at revision 0."""
+        self.revision, self._events, self._bytes = 0, {}, 0
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Copy the history now, and return an iterator that encodes the copy in chunks."""
+        return _encode(self.revision, list(self._events.values()))
+
+    def restore(self, chunks: Iterator[bytes]) -> None:
+        """Replace the history. Take only the chunks that `snapshot` produced from the iterator.
+
+        Raises:
+            CodecError: A chunk is invalid or missing.
+        """
+        revision, count = _header_codec.decode(next(chunks, b""))
+        self.clear()
+        self.revision = revision - count
+        while self.revision < revision:
+            for event in _chunk_codec.decode(next(chunks, b"")):
+                if self.append(event.key, event.value) != event.revision:
+                    raise CodecError(f"the snapshot's events lack revision {self.revision}")
+
+
+def _encode(revision: int, events: list[StoredEvent]) -> Iterator[bytes]:
+    yield _header_codec.encode((revision, len(events)))
+    start = size = 0
+    for end, event in enumerate(events, 1):
+        size += _size(event)
+        if size >= MAX_PAGE_BYTES or end - start == MAX_PAGE_EVENTS or end == len(events):
+            yield _chunk_codec.encode(events[start:end])
+            start, size = end, 0

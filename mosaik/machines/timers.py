@@ -1,0 +1,54 @@
+"""Timers that a state machine sets and that only the leader runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+__all__ = ["Timers"]
+
+
+class Timers:
+    """The running timers of a state machine. See `StateMachine.leader_timers`.
+
+    A machine cannot read a clock, but it can ask for a command after a delay. It starts and cancels
+    timers in ``apply``, and rebuilds them in ``reset`` and ``restore``. The leader measures each
+    delay on its monotonic clock, from the moment at which it applied the start. A new leader starts
+    every timer again. So a timer may fire late, but never early.
+
+    When a timer fires, the leader proposes a command, which must cancel or restart the timer. The
+    command is applied later, and possibly twice or under another leader. It must therefore carry
+    enough for ``apply`` to tell whether it is still valid.
+
+    Args:
+        command: Returns the command for a timer that fires, given the timer's id and the leader's
+            term. It must not change the state.
+
+    Attributes:
+        delays: The delay of each running timer in seconds, by id.
+        on_change: Set by the leader, and called with the id of a timer that starts or is cancelled.
+    """
+
+    def __init__(self, command: Callable[[int, int], Any]) -> None:
+        self.command: Final = command
+        self.delays: Final[dict[int, float]] = {}
+        self.on_change: Callable[[int], None] | None = None
+
+    def start(self, id: int, delay: float) -> None:
+        """Start or restart a timer that fires after ``delay`` seconds."""
+        self.delays[id] = delay
+        if self.on_change is not None:
+            self.on_change(id)
+
+    def cancel(self, id: int) -> None:
+        """Stop a timer, if it is running."""
+        if self.delays.pop(id, None) is not None and self.on_change is not None:
+            self.on_change(id)
+
+    def clear(self) -> None:
+        """Stop all timers. Call this only in ``reset`` and ``restore``."""
+        self.delays.clear()
+
+    def __getstate__(self) -> dict[int, float]:
+        """Limit comparisons of replicas to the replicated state."""
+        return self.delays
