@@ -370,7 +370,15 @@ class SequenceConflict(GroupError):
 
 
 class SessionExpired(GroupError):
-    """The group no longer knows the session. It applies no further commands of that session."""
+    """The group no longer knows the session. It applies no further commands of that session.
+
+    Attributes:
+        may_have_applied: False if the command that raised this error was certainly not applied.
+    """
+
+    def __init__(self, message: str, *, may_have_applied: bool = True) -> None:
+        super().__init__(message)
+        self.may_have_applied = may_have_applied
 
 
 class ResultUnavailable(GroupError):
@@ -411,7 +419,7 @@ class QueryOffline(QueryError):
 class Compacted(GroupError):
     """The events after the requested revision are not in the history, so a watch cannot continue.
 
-    Read the current state again, and watch from the revision of that read.
+    Get the current revision, read the state again, and watch from that revision.
     """
 
 

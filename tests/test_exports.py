@@ -26,9 +26,11 @@ HEAVY = (
 )
 PACKAGES = (
     "consensus",
+    "coordination",
     "discovery",
     "groups",
     "machines",
+    "machines.key_value",
     "storage",
     "storage.snapshots",
     "testing",

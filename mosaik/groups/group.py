@@ -10,7 +10,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar, overload
 
 from mosaik.admin.backup import write_backup
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, NoCommands
@@ -20,9 +20,10 @@ from mosaik.groups.results import AppliedRange, Consistency, Pending
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.request import VALIDATED_PER_TURN, CommandRequest
-from mosaik.groups.session import Session, open_session, skip_ahead
+from mosaik.groups.session import Session, SharedSession, open_session, skip_ahead
 from mosaik.groups.status import GroupReport, SnapshotReport, build_report, snapshot_report
 from mosaik.groups.when import When
+from mosaik.machines.calls import Command
 from mosaik.machines.events import EventPage, EventRequest
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
@@ -32,6 +33,7 @@ __all__ = ["Group"]
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -72,6 +74,7 @@ class Group(Generic[C, Q, R]):
         self._codec = running.driver.codec
         self._pid = os.getpid()
         self._open = True
+        self._shared_session = SharedSession()
         running.handles += 1
 
     # -- state --------------------------------------------------------------------------------------
@@ -294,6 +297,30 @@ class Group(Generic[C, Q, R]):
         if id is None or next_sequence is None:
             return await open_session(proposer)
         return Session[C, Q, R](proposer, id, next_sequence=skip_ahead(next_sequence))
+
+    @overload
+    async def execute_once(self, command: Command[T], *, timeout: float = ...) -> Applied[T]: ...
+    @overload
+    async def execute_once(self, command: C, *, timeout: float = ...) -> Applied[R]: ...
+    async def execute_once(self, command: Any, *, timeout: float = 30.0) -> Applied[Any]:
+        """Replicate a command exactly once, retrying it through leader changes.
+
+        All calls on this handle share one `session`, which the first call opens. Unlike with
+        `execute`, concurrent commands may be applied in any order.
+
+        Args:
+            command: A value of the state machine's command type.
+            timeout: Seconds after which to give up.
+
+        Returns:
+            The command's log index, with the state machine's result as ``.result``.
+
+        Raises:
+            Offline: No leader was reached in time. The command was not applied.
+            OutcomeUnknown: The command was not confirmed in time, and may have been applied. The
+                other errors are those of `execute`.
+        """
+        return await self._shared_session.execute(command, timeout, self.session)
 
     def _propose_payload(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
         """Replicate an encoded payload unchanged, with the outcomes of `execute`."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import OrderedDict
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from types import TracebackType
 from typing import Any, Final, Generic, Protocol, Self, TypeVar
@@ -36,7 +36,7 @@ from mosaik.groups.when import When
 from mosaik.primitives.position import MAX_COUNT, Applied
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 
-__all__ = ["Proposer", "Session", "open_session", "skip_ahead"]
+__all__ = ["Proposer", "Session", "SharedSession", "open_session", "skip_ahead"]
 
 C = TypeVar("C")
 Q = TypeVar("Q")
@@ -308,7 +308,8 @@ class Session(Generic[C, Q, R]):
             raise SessionExpired(
                 f"session {self.id} has expired: it was closed, was idle for a day of log "
                 "time, or was evicted by newer sessions. Its last commands may have been "
-                "applied; check before retrying them in a new session"
+                "applied; check before retrying them in a new session",
+                may_have_applied=not is_new,
             )
 
     async def close(self) -> None:
@@ -333,6 +334,55 @@ class Session(Generic[C, Q, R]):
         traceback: TracebackType | None,
     ) -> None:
         await self.close()
+
+
+class SharedSession:
+    """The session behind `Group.execute_once`. It is opened on first use and replaced if it expires."""
+
+    def __init__(self) -> None:
+        self._session: Session[Any, Any, Any] | None = None
+        self._opening: Final = asyncio.Lock()
+
+    async def execute(
+        self,
+        command: Any,
+        timeout: float,
+        open_new: Callable[[], Awaitable[Session[Any, Any, Any]]],
+    ) -> Applied[Any]:
+        """Apply a command exactly once; see `Group.execute_once`."""
+        deadline = asyncio.get_running_loop().time() + timeout
+        while True:
+            session = self._session
+            try:
+                async with asyncio.timeout_at(deadline):
+                    session = session or await self._open(open_new)
+                    return await session.execute(command)
+            except TimeoutError:
+                if session is None:
+                    raise Offline(
+                        f"the command was not applied: no leader was reached within {timeout:g} s. "
+                        "Retrying is safe",
+                        [command],
+                    ) from None
+                reason = f"it was not confirmed within {timeout:g} s"
+            except SessionExpired as error:
+                if self._session is session:
+                    self._session = None
+                if not error.may_have_applied:
+                    continue
+                reason = "its session expired while it was retried"
+            raise OutcomeUnknown(
+                f"outcome unknown: the command may have been applied, but {reason}. Check before "
+                "retrying",
+                [command],
+            )
+
+    async def _open(
+        self, open_new: Callable[[], Awaitable[Session[Any, Any, Any]]]
+    ) -> Session[Any, Any, Any]:
+        async with self._opening:
+            session = self._session = self._session or await open_new()
+            return session
 
 
 def skip_ahead(sequence: int) -> int:

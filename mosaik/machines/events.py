@@ -13,13 +13,14 @@ watcher, which makes a slow watcher free: it either finds its next event or gets
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
+from itertools import chain
 from typing import Final, Generic, TypeVar
 
 import msgspec
 
 from mosaik.errors import CodecError, Compacted, ConfigError
+from mosaik.primitives.encoding.chunks import decode_records, encode_records
 from mosaik.primitives.encoding.codec import Codec
 
 __all__ = [
@@ -114,7 +115,6 @@ class EventPage(msgspec.Struct, frozen=True, array_like=True):
 
 
 _header_codec: Final[Codec[tuple[int, int]]] = Codec(tuple[int, int])
-_chunk_codec: Final[Codec[list[StoredEvent]]] = Codec(list[StoredEvent], limit=sys.maxsize)
 
 
 def _size(event: StoredEvent) -> int:
@@ -171,7 +171,8 @@ class EventHistory:
         if since < self.compacted:
             raise Compacted(
                 f"the events after revision {since} are no longer kept; the history starts after "
-                f"revision {self.compacted}. Read the current state and watch from its revision"
+                f"revision {self.compacted}. Get the current revision, read the state again, "
+                "and watch from that revision"
             )
         return map(self._events.__getitem__, range(since + 1, self.revision + 1))
 
@@ -196,7 +197,8 @@ class EventHistory:
 
     def snapshot(self) -> Iterator[bytes]:
         """Copy the history now, and return an iterator that encodes the copy in chunks."""
-        return _encode(self.revision, list(self._events.values()))
+        header = _header_codec.encode((self.revision, len(self._events)))
+        return chain([header], encode_records(list(self._events.values()), _size))
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Replace the history. Take only the chunks that `snapshot` produced from the iterator.
@@ -207,17 +209,6 @@ class EventHistory:
         revision, count = _header_codec.decode(next(chunks, b""))
         self.clear()
         self.revision = revision - count
-        while self.revision < revision:
-            for event in _chunk_codec.decode(next(chunks, b"")):
-                if self.append(event.key, event.value) != event.revision:
-                    raise CodecError(f"the snapshot's events lack revision {self.revision}")
-
-
-def _encode(revision: int, events: list[StoredEvent]) -> Iterator[bytes]:
-    yield _header_codec.encode((revision, len(events)))
-    start = size = 0
-    for end, event in enumerate(events, 1):
-        size += _size(event)
-        if size >= MAX_PAGE_BYTES or end - start == MAX_PAGE_EVENTS or end == len(events):
-            yield _chunk_codec.encode(events[start:end])
-            start, size = end, 0
+        for event in decode_records(chunks, StoredEvent, count):
+            if self.append(event.key, event.value) != event.revision:
+                raise CodecError(f"the snapshot's events lack revision {self.revision}")

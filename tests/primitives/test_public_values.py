@@ -23,6 +23,7 @@ import pytest
 
 import mosaik
 from mosaik import Applied, ConsensusConfig, Digest, GroupKey, SnapshotPolicy, tickets
+from mosaik.coordination import Put
 from mosaik.discovery import Catalog, DiscoveryConfig
 from mosaik.groups import AppliedRange
 from mosaik.primitives.encoding.since import Since
@@ -59,6 +60,7 @@ SAMPLES: dict[Any, Any] = {
         AppliedRange(5, 6, [1, 2]),
         ConsensusConfig(heartbeat_interval=0.25, bootstrap_expect=3).deprioritize_leadership(),
         DiscoveryConfig(),
+        Put("key", b"value", ttl=3),
         Since(2),
         GroupKey.from_secret("secret"),
         StorageURL.parse("sqlite:///log.db?sync=os"),

@@ -62,7 +62,8 @@ class Watchers:
             if since > history.revision:
                 raise Compacted(
                     f"revision {since} is not in this group's history, which ends at revision "
-                    f"{history.revision}. Read the current state and watch from its revision"
+                    f"{history.revision}. Get the current revision, read the state again, and "
+                    "watch from that revision"
                 )
         page = history.read(request, since)
         if page.events or page.revision < history.revision:

@@ -1,0 +1,160 @@
+"""The holder's side of a lease. The group's side is `mosaik.machines.key_value.leases`.
+
+Theory of operation
+-------------------
+The group keeps a lease for at least its TTL after a confirmed grant or renewal was *sent*. So the
+holder reads its monotonic clock before it sends one, and trusts the lease for `TRUSTED_FRACTION` of
+the TTL from then. The margin covers a leader whose clock runs faster than the holder's.
+
+The deadline is compared with the clock on every access. A process that was paused therefore sees the
+loss before any of its timers has run. A loss is final, even if a late renewal succeeds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from contextlib import suppress
+from types import TracebackType
+from typing import Any, Final, Self
+
+from mosaik.coordination.target import RETRY_DELAY, Target, execute
+from mosaik.errors import LeaseLost, MosaikError, Offline, OutcomeUnknown
+from mosaik.machines.key_value import Renew, Revoke
+
+__all__ = ["Lease", "clean_up"]
+
+#: The part of the TTL for which the holder trusts a grant or renewal.
+TRUSTED_FRACTION: Final = 0.9
+#: The part of the TTL after which the holder renews.
+_RENEW_FRACTION: Final = 0.25
+#: Seconds that a caller waits for a revocation, which then continues in the background.
+_CLEANUP_WAIT: Final = 2.0
+
+#: The event loop holds only weak references to tasks.
+_cleanups: Final[set[asyncio.Task[None]]] = set()
+
+
+async def clean_up(work: Coroutine[Any, Any, object], ttl: float) -> None:
+    """Run a revocation that outlives a cancelled caller. If it fails, the lease expires by itself."""
+
+    async def run() -> None:
+        with suppress(MosaikError, TimeoutError):
+            async with asyncio.timeout(max(ttl, _CLEANUP_WAIT)):
+                await work
+
+    task = asyncio.create_task(run())
+    _cleanups.add(task)
+    task.add_done_callback(_cleanups.discard)
+    await asyncio.wait([task], timeout=_CLEANUP_WAIT)
+
+
+class Lease:
+    """A lease that this process holds and renews in the background. `KV.lease` returns one.
+
+    The lease ends when it is released, or when the group has seen no renewal for its TTL. Its keys
+    are then deleted. The holder considers it lost before the group can end it.
+
+    Leaving an ``async with`` block releases the lease. If it was lost meanwhile, that raises
+    `LeaseLost`, unless the block is already raising another exception.
+
+    Attributes:
+        id: The lease's id in the group.
+        ttl: Its time to live in seconds.
+    """
+
+    def __init__(self, target: Target, id: int, ttl: float, sent_at: float) -> None:
+        self.id: Final = id
+        self.ttl: Final = ttl
+        self._target: Final = target
+        self._loop: Final = asyncio.get_running_loop()
+        #: The loop time before the last confirmed grant or renewal was sent.
+        self._sent_at = sent_at
+        #: Why the lease is no longer held, or empty.
+        self._ending = ""
+        self._is_released = False
+        self._renewer: Final = self._loop.create_task(self._keep_alive())
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the lease is certain to last without a renewal. 0 once it has ended."""
+        left = self._sent_at + self.ttl * TRUSTED_FRACTION - self._loop.time()
+        return 0.0 if self._ending else max(left, 0.0)
+
+    @property
+    def is_held(self) -> bool:
+        """True until the lease is released or may have expired. It never becomes True again."""
+        return self.remaining > 0
+
+    def check(self) -> None:
+        """Raise `LeaseLost` unless the lease is held."""
+        if not self.is_held:
+            reason = self._ending or f"no renewal was confirmed within its TTL of {self.ttl:g} s"
+            raise LeaseLost(
+                f"lease {self.id} is no longer held: {reason}. Stop the work that depends on it"
+            )
+
+    async def lost(self) -> None:
+        """Wait until the lease is no longer held, because it was lost or released."""
+        if self.is_held:
+            await asyncio.wait([self._renewer])
+
+    async def _keep_alive(self) -> None:
+        try:
+            while self.is_held:
+                await asyncio.sleep(self._sent_at + self.ttl * _RENEW_FRACTION - self._loop.time())
+                if self.is_held:
+                    async with asyncio.timeout(self.remaining):
+                        await self._renew()
+        except TimeoutError:
+            pass
+        except MosaikError as error:
+            self._ending = f"it cannot be renewed ({error})"
+        finally:
+            self._sent_at = float("-inf")
+
+    async def _renew(self) -> None:
+        sent_at = self._loop.time()
+        try:
+            is_alive = await execute(self._target, Renew(self.id))
+        except (Offline, OutcomeUnknown):
+            await asyncio.sleep(RETRY_DELAY)
+            return
+        if not is_alive:
+            self._ending = "the group has ended it"
+        elif self.is_held:
+            self._sent_at = sent_at
+
+    async def release(self) -> None:
+        """Stop renewing the lease and end it. Calling this again does nothing.
+
+        It does not raise if the group is unavailable. It then returns after two seconds, and the
+        lease ends after its TTL at the latest, counted while the group has a leader.
+        """
+        if self._is_released:
+            return
+        self._is_released = True
+        if self.is_held:
+            self._ending = "it was released"
+        self._renewer.cancel()
+        await clean_up(execute(self._target, Revoke(self.id)), self.ttl)
+
+    async def __aenter__(self) -> Self:
+        if not self.is_held:
+            await self.release()
+            self.check()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        was_lost = not self._is_released and not self.is_held
+        await self.release()
+        if was_lost and error is None:
+            self.check()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.id} {'held' if self.is_held else 'ended'}>"

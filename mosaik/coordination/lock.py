@@ -1,0 +1,162 @@
+"""`Lock`, a distributed mutex with fencing tokens.
+
+One command creates a lease and queues it, and one command releases the lock and grants it to the
+next waiter. That waiter already has a long poll open for the event of its own grant. So a handoff
+takes one commit, and wakes one process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from types import TracebackType
+from typing import Final
+
+from mosaik.coordination.lease import Lease, clean_up
+from mosaik.coordination.target import RETRY_DELAY, Target, execute, query
+from mosaik.errors import Compacted, ConfigError, LockUnavailable, QueryOffline
+from mosaik.machines.events import MAX_WAIT, EventRequest
+from mosaik.machines.key_value import Acquire, Claim, GetClaim, GetLock, LockState, Revoke
+from mosaik.machines.key_value.leases import grant_key
+
+__all__ = ["Lock", "LockLease"]
+
+
+class LockLease(Lease):
+    """A lease that holds a lock. Releasing it releases the lock.
+
+    Attributes:
+        token: The fencing token. Each holder of the lock has a higher one than all before it. Send
+            it with every write to another system, and let that system refuse a lower token than
+            the highest that it has seen.
+    """
+
+    token: int = 0
+
+
+class Lock:
+    """A lock in a `KeyValue` group. Waiters acquire it in the order in which they asked.
+
+    ``async with lock as lease`` acquires and releases it; see `acquire` and `Lease` for the errors.
+    Several tasks may share one `Lock`, and exclude each other. It is not reentrant.
+
+    Args:
+        target: A `Client` or a `Group`.
+        name: The lock's name. Locks and elections share their names, which are separate from keys.
+        ttl: Seconds after which the group takes the lock from a holder that has stopped renewing.
+            It should be several times the election timeout, so that the lock survives a failover.
+        timeout: Seconds to wait for the lock. None waits without limit, and 0 does not queue.
+        value: What `state` reports about the holder, such as a host name.
+
+    Raises:
+        ConfigError, FrameTooLarge: An argument is invalid or exceeds its limit.
+    """
+
+    def __init__(
+        self,
+        target: Target,
+        name: str,
+        *,
+        ttl: float = 10.0,
+        timeout: float | None = None,
+        value: bytes = b"",
+    ) -> None:
+        if timeout is not None and not timeout >= 0:
+            raise ConfigError(f"timeout must be None or 0 or more seconds, not {timeout}")
+        self.name: Final = name
+        self._target: Final = target
+        self._timeout: Final = timeout
+        self._request: Final = Acquire(name, ttl, value, wait=timeout != 0)
+        #: The leases of the open ``async with`` blocks. All but the last are lost.
+        self._entered: Final[list[tuple[object, LockLease]]] = []
+
+    async def acquire(self) -> LockLease:
+        """Wait for the lock. A call that fails or is cancelled leaves the queue.
+
+        A waiter whose lease is lost during an outage joins the queue again, at its end.
+
+        Returns:
+            The lease, which is renewed in the background until it is released.
+
+        Raises:
+            LockUnavailable: The timeout expired. With a timeout of 0, the lock is held, or the
+                group did not reply within the TTL.
+            Offline, OutcomeUnknown: The group was unavailable for the target's own timeout.
+        """
+        timer = asyncio.timeout(self._request.ttl if self._timeout == 0 else self._timeout)
+        try:
+            async with timer:
+                while (lease := await self._attempt()) is None:
+                    pass
+        except TimeoutError:
+            raise LockUnavailable(
+                f"the lock {self.name!r} was not acquired within "
+                f"{self._timeout or self._request.ttl:g} s: it is held, or the group is unavailable"
+            ) from None
+        return lease
+
+    async def _attempt(self) -> LockLease | None:
+        """Queue once. Return None if the lease is lost before the lock is granted."""
+        sent_at = asyncio.get_running_loop().time()
+        # Only the reply names the lease, so a cancelled caller needs it too.
+        reply = asyncio.ensure_future(execute(self._target, self._request))
+        try:
+            claim = await asyncio.shield(reply)
+        except asyncio.CancelledError:
+            await clean_up(self._withdraw(reply), self._request.ttl)
+            raise
+        if claim is None:
+            raise LockUnavailable(f"the lock {self.name!r} is held; pass a timeout to wait for it")
+        lease = LockLease(self._target, claim.lease, self._request.ttl, sent_at)
+        try:
+            lease.token = claim.token or await self._wait_for_grant(lease, claim.revision)
+        finally:
+            is_acquired = lease.token > 0 and lease.is_held
+            if not is_acquired:
+                await lease.release()
+        return lease if is_acquired else None
+
+    async def _withdraw(self, reply: asyncio.Future[Claim | None]) -> None:
+        claim = await reply
+        if claim is not None:
+            await execute(self._target, Revoke(claim.lease))
+
+    async def _wait_for_grant(self, lease: Lease, since: int | None) -> int:
+        """Return the fencing token, or 0 if the lease is lost first. None for ``since`` queries."""
+        key, wait = grant_key(self.name, lease.id), min(lease.ttl, MAX_WAIT)
+        while lease.is_held:
+            try:
+                if since is None:
+                    claim = await query(self._target, GetClaim(lease.id))
+                    if claim is None or claim.token:
+                        return claim.token if claim else 0
+                    since = claim.revision
+                page = await self._target.read_events(EventRequest(key, False, since, wait=wait))
+                if page.events:
+                    return page.events[0].revision
+                since = page.revision
+            except Compacted:
+                since = None
+            except QueryOffline:
+                await asyncio.sleep(RETRY_DELAY)
+        return 0
+
+    async def state(self) -> LockState:
+        """Return the holder and the number of waiters, as of a linearizable read."""
+        return await query(self._target, GetLock(self.name))
+
+    async def __aenter__(self) -> LockLease:
+        lease = await self.acquire()
+        self._entered.append((asyncio.current_task(), lease))
+        return lease
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        # A block may be left by another task than entered it, as in an `AsyncExitStack`.
+        task = asyncio.current_task()
+        entry = next((each for each in self._entered if each[0] is task), self._entered[0])
+        self._entered.remove(entry)
+        await entry[1].__aexit__(kind, error, traceback)

@@ -1,0 +1,144 @@
+"""`Watch`, an iterator over the events of a state machine."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Any, Final, Generic, Self, TypeVar, overload
+
+from msgspec.structs import replace
+
+from mosaik.coordination.target import RETRY_DELAY, Target
+from mosaik.errors import ConfigError, QueryOffline
+from mosaik.machines.events import MAX_WAIT, Event, EventPage, EventRequest, StoredEvent
+from mosaik.primitives.encoding.codec import Codec
+
+__all__ = ["DEFAULT_TIMEOUT", "Watch", "watch"]
+
+V = TypeVar("V")
+
+#: Seconds without contact with a quorum after which a watch raises. It outlasts an election.
+DEFAULT_TIMEOUT: Final = 10.0
+
+
+class Watch(Generic[V]):
+    """An endless asynchronous iterator over events. `KV.watch` and `watch` create it.
+
+    It yields every matching event in order and exactly once, through leader changes and reconnects.
+    It holds at most one page of events, and nothing on the members, so it needs no closing. Use it
+    from one task at a time.
+
+    A step of the iteration may raise:
+
+    * `QueryOffline`: no quorum could be reached within the timeout. Iterate again to continue.
+    * `Compacted`: the next events are no longer kept. Read the state again and start a new watch.
+
+    Cancelling a step loses no event.
+    """
+
+    def __init__(
+        self,
+        target: Target,
+        key: str,
+        *,
+        exact: bool,
+        since: int | None,
+        timeout: float,
+        decode: Callable[[bytes | None], V],
+    ) -> None:
+        if not timeout > 0:
+            raise ConfigError(f"timeout must be a positive number of seconds, not {timeout}")
+        self._target: Final = target
+        self._timeout: Final = timeout
+        self._decode: Final = decode
+        self._request = EventRequest(key, not exact, since, wait=min(timeout / 3, MAX_WAIT))
+        self._buffer: Final[deque[StoredEvent]] = deque()
+
+    @property
+    def revision(self) -> int | None:
+        """The ``since`` with which a new watch would continue this one. None before it has started.
+
+        It also advances while only other keys change, so it is better to save than the revision of
+        the last event.
+        """
+        return self._buffer[0].revision - 1 if self._buffer else self._request.since
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event[V]:
+        while not self._buffer:
+            page = await self._read()
+            self._buffer.extend(page.events)
+            self._request = replace(self._request, since=page.revision)
+        event = self._buffer.popleft()
+        return Event(event.revision, event.key, self._decode(event.value))
+
+    async def _read(self) -> EventPage:
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._timeout
+        # Yield even if a page is ready, so that catching up on a member does not stall its loop.
+        await asyncio.sleep(0)
+        request = self._request
+        while True:
+            try:
+                return await self._target.read_events(request)
+            except QueryOffline:
+                if loop.time() >= deadline:
+                    raise
+            request = replace(request, wait=0.0)
+            await asyncio.sleep(RETRY_DELAY)
+
+
+@overload
+def watch(
+    target: Target,
+    key: str = "",
+    *,
+    type: type[V],
+    exact: bool = False,
+    since: int | None = None,
+    timeout: float = DEFAULT_TIMEOUT,
+) -> Watch[V]: ...
+@overload
+def watch(
+    target: Target,
+    key: str = "",
+    *,
+    type: Any = Any,
+    exact: bool = False,
+    since: int | None = None,
+    timeout: float = DEFAULT_TIMEOUT,
+) -> Watch[Any]: ...
+def watch(
+    target: Target,
+    key: str = "",
+    *,
+    type: Any = Any,
+    exact: bool = False,
+    since: int | None = None,
+    timeout: float = DEFAULT_TIMEOUT,
+) -> Watch[Any]:
+    """Watch the events that a `Machine` emits. For a `KeyValue` machine, use `KV.watch`.
+
+    Args:
+        target: A `Client` or a `Group`.
+        key: The prefix of the events' keys. By default, all events match.
+        type: The type as which each event's value is decoded. A mismatch raises `CodecError`.
+        exact: Match only ``key`` itself.
+        since: Start after this revision. By default, start when the iteration does.
+        timeout: Seconds without contact with a quorum after which the iteration raises.
+
+    Returns:
+        The iterator. See `Watch` for its guarantees and errors.
+    """
+    codec: Codec[Any] = Codec(type)
+    return Watch(
+        target,
+        key,
+        exact=exact,
+        since=since,
+        timeout=timeout,
+        decode=lambda value: None if value is None else codec.decode(value),
+    )

@@ -1,0 +1,179 @@
+"""The replicated state of leases and of the locks that they hold.
+
+Theory of operation
+-------------------
+A lease ends only when a `Revoke` or a valid `Expire` is applied, so all members agree on the log
+position of its end. Neither a wall clock nor the log time takes part. The rules:
+
+1. A renewal is a command, so a quorum has stored it before the holder learns of it.
+2. The leader starts a lease's timer when it applies the grant or a renewal, which is after the
+   holder sent it. A new leader starts every timer again. See `Timers`.
+3. An `Expire` names the last renewal that the leader had applied. It is void if another renewal
+   precedes it in the log.
+4. An `Expire` names the term in which the TTL was measured. It is void in an entry of another term.
+   That happens if a deposed leader forwards it to its successor.
+
+So a lease lasts at least its TTL, on a leader's clock, from the sending of each confirmed renewal.
+
+A lock is a queue of leases, and the first one holds it. Each grant is an event whose revision is
+the fencing token. The event's key names the lease, so a handoff wakes only the next waiter.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from mosaik.machines.events import INTERNAL, EventHistory
+from mosaik.machines.key_value.requests import Acquire, Expire
+from mosaik.machines.key_value.results import Claim, Holder, LockState
+from mosaik.machines.timers import Timers
+from mosaik.primitives.position import Cursor
+
+__all__ = ["LeaseRecord", "LeaseTable", "grant_key", "lock_prefix"]
+
+
+def lock_prefix(name: str) -> str:
+    """Return the prefix of a lock's events. An event's value is the holder's, or None for no holder."""
+    return f"{INTERNAL}{name}{INTERNAL}"
+
+
+def grant_key(name: str, lease: int) -> str:
+    """Return the key of the event that grants a lock to a lease."""
+    return f"{lock_prefix(name)}{lease}"
+
+
+class LeaseRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A lease.
+
+    Attributes:
+        id: Its id. Ids increase and are never reused.
+        ttl: Its time to live in seconds.
+        renewed: The log index of its grant or last renewal.
+        is_private: True if it implements the TTL of one key, and ends when that key changes.
+        lock: The name of the lock that it holds or waits for, if any.
+        value: What the lock's observers see while it holds the lock.
+        token: Its fencing token, or 0 unless it holds the lock.
+    """
+
+    id: int
+    ttl: float
+    renewed: int
+    is_private: bool = False
+    lock: str = ""
+    value: bytes = b""
+    token: int = 0
+
+
+class LeaseTable:
+    """The leases of a store, and the queues of its locks.
+
+    Args:
+        history: Receives an event for each change of a lock's holder.
+
+    Attributes:
+        records: The leases by id, in the order of their ids.
+        last_id: The id of the newest lease that was ever granted.
+        timers: One timer per lease, with the lease's id.
+    """
+
+    def __init__(self, history: EventHistory) -> None:
+        self._history: Final = history
+        self.records: Final[dict[int, LeaseRecord]] = {}
+        self.last_id = 0
+        self.timers: Final = Timers(self._expiry)
+        self._queues: Final[dict[str, OrderedDict[int, None]]] = {}
+
+    def clear(self) -> None:
+        """Return to the empty state."""
+        self.last_id = 0
+        self.records.clear()
+        self.timers.clear()
+        self._queues.clear()
+
+    def add(self, record: LeaseRecord) -> None:
+        """Add a lease with a higher id than all others, and start its timer."""
+        self.records[record.id] = record
+        self.timers.start(record.id, record.ttl)
+        if record.lock:
+            self._queues.setdefault(record.lock, OrderedDict())[record.id] = None
+
+    def grant(
+        self,
+        ttl: float,
+        at: Cursor,
+        *,
+        is_private: bool = False,
+        lock: str = "",
+        value: bytes = b"",
+    ) -> int:
+        """Create a lease in the entry ``at``, and return its id."""
+        self.last_id += 1
+        self.add(LeaseRecord(self.last_id, ttl, int(at.index), is_private, lock, value))
+        return self.last_id
+
+    def is_alive(self, id: int) -> bool:
+        """Return True if a lease that was granted to a client has not ended."""
+        record = self.records.get(id)
+        return record is not None and not record.is_private
+
+    def renew(self, id: int, at: Cursor) -> bool:
+        """Restart a lease's TTL in the entry ``at``. Return False if the lease has ended."""
+        if not self.is_alive(id):
+            return False
+        record = self.records[id] = replace(self.records[id], renewed=int(at.index))
+        self.timers.start(id, record.ttl)
+        return True
+
+    def _expiry(self, id: int, term: int) -> Expire:
+        return Expire(id, self.records[id].renewed, term)
+
+    def is_valid(self, expire: Expire, at: Cursor) -> bool:
+        """Return True if an expiry in the entry ``at`` ends its lease."""
+        record = self.records.get(expire.lease)
+        return record is not None and expire.renewed == record.renewed and expire.term == at.term
+
+    def remove(self, id: int) -> None:
+        """End a lease. If it holds a lock, grant that to the next waiter."""
+        record = self.records.pop(id)
+        self.timers.cancel(id)
+        if not record.lock:
+            return
+        queue = self._queues[record.lock]
+        del queue[id]
+        if not queue:
+            del self._queues[record.lock]
+            self._history.append(lock_prefix(record.lock), None)
+        elif record.token:
+            self._grant_lock(next(iter(queue)))
+
+    def acquire(self, request: Acquire, at: Cursor) -> Claim | None:
+        """Apply an `Acquire`."""
+        is_free = request.name not in self._queues
+        if not is_free and not request.wait:
+            return None
+        id = self.grant(request.ttl, at, lock=request.name, value=request.value)
+        if is_free:
+            self._grant_lock(id)
+        return self.claim(id)
+
+    def _grant_lock(self, id: int) -> None:
+        record = self.records[id]
+        token = self._history.append(grant_key(record.lock, id), record.value)
+        self.records[id] = replace(record, token=token)
+
+    def claim(self, id: int) -> Claim | None:
+        """Return a lease's claim, or None if the lease has ended."""
+        record = self.records.get(id)
+        return None if record is None else Claim(id, record.token, self._history.revision)
+
+    def lock_state(self, name: str) -> LockState:
+        """Return the state of a lock."""
+        queue = self._queues.get(name)
+        if queue is None:
+            return LockState(None, 0, self._history.revision)
+        first = self.records[next(iter(queue))]
+        return LockState(Holder(first.value, first.token), len(queue) - 1, self._history.revision)

@@ -1,0 +1,178 @@
+"""`KeyValue`, a key-value store with revisions, transactions, leases and locks."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, assert_never
+
+from mosaik.errors import Rejected
+from mosaik.machines.events import EventHistory
+from mosaik.machines.key_value.limits import MAX_KEYS_PER_COMMAND
+from mosaik.machines.key_value.requests import (
+    Acquire,
+    Condition,
+    Delete,
+    DeletePrefix,
+    Expire,
+    Get,
+    GetClaim,
+    GetLock,
+    GetPage,
+    GetRevision,
+    Grant,
+    KeyValueCommand,
+    KeyValueQuery,
+    LeaseIsAlive,
+    Put,
+    Renew,
+    RevisionIs,
+    Revoke,
+    Transaction,
+)
+from mosaik.machines.key_value.results import Claim, Item, LockState, Page
+from mosaik.machines.key_value.snapshot import decode_store, encode_store
+from mosaik.machines.key_value.store import Store
+from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
+from mosaik.machines.subclasses import has_complete_snapshots
+from mosaik.machines.timers import Timers
+from mosaik.primitives.ids import Digest
+from mosaik.primitives.position import Cursor
+
+__all__ = ["KeyValue", "KeyValueResult"]
+
+KeyValueResult = int | bool | Item | Page | Claim | LockState | None
+
+
+class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
+    """A store of ``str`` keys and ``bytes`` values, with revisions, transactions, leases and locks.
+
+    Use it through the handles in `mosaik.coordination`. Every put, every delete and every change of
+    a lock's holder takes the next revision, and is an event that can be watched.
+
+    Args:
+        history_events: The most events to keep for watchers.
+        history_bytes: The most bytes of their keys and values to keep. Both limits are part of the
+            signature, so all members and clients must pass the same values.
+    """
+
+    def __init__(self, *, history_events: int = 100_000, history_bytes: int = 16 << 20) -> None:
+        self._store: Final = Store(EventHistory(history_events, history_bytes))
+
+    @property
+    def command_type(self) -> Any:
+        return KeyValueCommand
+
+    @property
+    def query_type(self) -> Any:
+        return KeyValueQuery
+
+    @property
+    def result_type(self) -> Any:
+        return KeyValueResult
+
+    @property
+    def event_history(self) -> EventHistory:
+        return self._store.history
+
+    @property
+    def leader_timers(self) -> Timers:
+        return self._store.leases.timers
+
+    def signature(self) -> Digest:
+        history = self._store.history
+        return Digest(f"mosaik.machines.KeyValue/{history.max_events}/{history.max_bytes}")
+
+    def apply(self, command: KeyValueCommand, context: ApplyContext) -> KeyValueResult:
+        store, at = self._store, context.cursor
+        match command:
+            case Put():
+                return self._change([command], at)
+            case Delete():
+                return store.delete(command.key)
+            case DeletePrefix():
+                return store.delete_prefix(command.prefix, MAX_KEYS_PER_COMMAND)
+            case Transaction():
+                holds = all(map(self._holds, command.when))
+                return self._change(command.then, at) if holds else None
+            case Grant():
+                return store.leases.grant(command.ttl, at)
+            case Renew():
+                return store.leases.renew(command.lease, at)
+            case Acquire():
+                return store.leases.acquire(command, at)
+            case Revoke():
+                ends = store.leases.is_alive(command.lease)
+            case Expire():
+                ends = store.leases.is_valid(command, at)
+        if ends:
+            store.end_lease(command.lease)
+        return ends
+
+    def _holds(self, condition: Condition) -> bool:
+        if isinstance(condition, LeaseIsAlive):
+            return self._store.leases.is_alive(condition.lease)
+        item = self._store.get(condition.key)
+        if isinstance(condition, RevisionIs):
+            return condition.revision == (0 if item is None else item.revision)
+        return condition.value == (None if item is None else item.value)
+
+    def _change(self, changes: Sequence[Put | Delete], at: Cursor) -> int:
+        """Make all the changes or none, and return the store's revision."""
+        store = self._store
+        self._check_leases(changes)
+        for change in changes:
+            if isinstance(change, Delete):
+                store.delete(change.key)
+            elif change.ttl is None:
+                store.put(change.key, change.value, change.lease)
+            else:
+                lease = store.leases.grant(change.ttl, at, is_private=True)
+                store.put(change.key, change.value, lease)
+        return store.history.revision
+
+    def _check_leases(self, changes: Sequence[Put | Delete]) -> None:
+        """Raise `Rejected` unless every lease is alive and has room for its new keys."""
+        added: dict[int, list[str]] = {}
+        for change in changes:
+            if isinstance(change, Put) and change.lease:
+                added.setdefault(change.lease, []).append(change.key)
+        for lease, keys in added.items():
+            if not self._store.leases.is_alive(lease):
+                raise Rejected(f"lease {lease} has ended, so {keys[0]!r} cannot be attached to it")
+            if len({*self._store.keys_of(lease), *keys}) > MAX_KEYS_PER_COMMAND:
+                raise Rejected(
+                    f"lease {lease} would exceed the limit of {MAX_KEYS_PER_COMMAND:,} keys; "
+                    "use several leases"
+                )
+
+    def query(self, query: KeyValueQuery) -> KeyValueResult:
+        store = self._store
+        match query:
+            case Get():
+                return store.get(query.key)
+            case GetPage():
+                return store.page(query.prefix, query.after, query.limit)
+            case GetRevision():
+                return store.history.revision
+            case GetClaim():
+                return store.leases.claim(query.lease)
+            case GetLock():
+                return store.leases.lock_state(query.name)
+        assert_never(query)
+
+    def reset(self) -> None:
+        self._store.clear()
+
+    def snapshot(self) -> Iterable[bytes]:
+        return encode_store(self._store)
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        decode_store(self._store, chunks)
+
+    def state_digest(self) -> Hasher | None:
+        return hashlib.sha256() if type(self).snapshot is KeyValue.snapshot else None
+
+    @property
+    def supports_snapshots(self) -> bool:
+        return has_complete_snapshots(self, KeyValue, ("_store",))

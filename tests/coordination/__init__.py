@@ -1,0 +1,1 @@
+"""Tests of the handles in `mosaik.coordination`."""
