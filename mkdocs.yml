@@ -65,6 +65,7 @@ nav:
       - Operate:
           - how-to/deploy.md
           - how-to/operate-a-node.md
+          - how-to/change-timeouts.md
           - how-to/manage-snapshots.md
           - how-to/back-up-and-move.md
           - how-to/repair-a-store.md
@@ -79,6 +80,7 @@ nav:
       - reference/storage-backends.md
       - reference/storage-rules.md
       - reference/network.md
+      - reference/compatibility.md
       - reference/simulator.md
       - reference/benchmarks.md
       - Python API:

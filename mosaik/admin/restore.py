@@ -62,6 +62,7 @@ from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.ids import Digest, short
 from mosaik.primitives.membership import (
     Configuration,
+    GroupSettings,
     Member,
     Replica,
     Role,
@@ -82,6 +83,8 @@ __all__ = [
     "force_new_cluster",
     "is_bootstrapped",
     "last_time_ms",
+    "read_config",
+    "reconfigured_settings",
     "restore_log",
     "restore_store",
     "select_new_clusters",
@@ -134,12 +137,15 @@ def as_new_replica(header: LogHeader, peer: bytes, replaces: bytes = b"") -> Log
     return msgspec.structs.replace(header, identity=identity, hard_state=hard_state)
 
 
-def force_new_cluster(header: LogHeader, time_ms: int) -> tuple[LogHeader, Entry[bytes]]:
+def force_new_cluster(
+    header: LogHeader, time_ms: int, settings: GroupSettings | None = None
+) -> tuple[LogHeader, Entry[bytes]]:
     """Start a new cluster that continues a log, with the log's replica as the only voter.
 
     Args:
         header: The header of a log that already has a new store id; see `as_new_replica`.
         time_ms: The timestamp of the log's last entry, in milliseconds since the Unix epoch.
+        settings: The settings to keep; see `reconfigured_settings`.
 
     Returns:
         The log's new header, and the configuration entry to append.
@@ -161,7 +167,9 @@ def force_new_cluster(header: LogHeader, time_ms: int) -> tuple[LogHeader, Entry
         )
     replica = Replica(header.identity.peer, hard_state.store, hard_state.incarnation)
     # The only initial voter is durable, so the new cluster is durable whatever the old one was.
-    configuration = Configuration((Member(replica, Role.VOTER, joined=previous.index + 1),))
+    configuration = Configuration(
+        (Member(replica, Role.VOTER, joined=previous.index + 1),), settings=settings
+    )
     payload = configuration_codec.encode(configuration)
     entry = seal(
         EntryKind.CONFIG, previous.index + 1, previous.term, time_ms, payload, previous.checksum
@@ -184,6 +192,25 @@ def last_time_ms(log: GroupLog[Any], snapshot: SnapshotRef | None) -> int:
     if (last := log.get(log.last_id.index)) is not None:
         return last.time_ms
     return snapshot.metadata.time_ms if snapshot is not None else 0
+
+
+def read_config(
+    log: GroupLog[Any], snapshot: SnapshotRef | None, index: int
+) -> Configuration | None:
+    """Return the configuration at an index, which may be pruned, or None if it is missing."""
+    if index <= log.last_pruned.index:
+        return dict(snapshot.metadata.configs).get(index) if snapshot else None
+    entry = log.get(index)
+    return configuration_codec.decode(entry.payload) if entry is not None else None
+
+
+def reconfigured_settings(
+    log: GroupLog[Any], snapshot: SnapshotRef | None, header: LogHeader
+) -> GroupSettings | None:
+    """Return the log's newest settings if `Group.reconfigure` chose them. A new cluster keeps those."""
+    configuration = read_config(log, snapshot, max(header.hard_state.configs, default=0))
+    settings = configuration.settings if configuration is not None else None
+    return settings if settings is not None and settings.timeouts is not None else None
 
 
 def restore_log(
@@ -223,7 +250,10 @@ def restore_log(
     if restored.count:
         fill_log(log, read_runs(backup, header), report)
     if new_cluster:
-        restored, entry = force_new_cluster(restored, last_time_ms(log, restored.snapshot))
+        settings = reconfigured_settings(log, restored.snapshot, restored)
+        restored, entry = force_new_cluster(
+            restored, last_time_ms(log, restored.snapshot), settings
+        )
         log.append([entry])
     if (ref := restored.snapshot) is not None:
         if new_cluster:

@@ -29,6 +29,7 @@ from mosaik.consensus.effects import (
 from mosaik.consensus.inputs import (
     Bonded,
     BootstrapGate,
+    ChangeSettings,
     Compact,
     Fetched,
     Input,
@@ -80,6 +81,7 @@ __all__ = [
     "WriteRefused",
     "BootstrapProgress",
     "Persist",
+    "ChangeSettings",
     "Compact",
     "DownloadSnapshot",
     "SnapshotReceived",

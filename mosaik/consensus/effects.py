@@ -9,7 +9,7 @@ import msgspec
 
 from mosaik.consensus.messages import Envelope
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
-from mosaik.primitives.membership import Configuration, Replica
+from mosaik.primitives.membership import Configuration, Replica, Timeouts
 
 __all__ = [
     "LAST_VOTER",
@@ -179,6 +179,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
             applied less must be restored from `snapshot`.
         retain_index: At the leader, the lowest index that a bonded member still needs; 0 if there is none.
             A member that was offered a snapshot needs the entries after the first one offered.
+        timeouts: The timeouts in force; None if they are the declared ones.
     """
 
     term: int
@@ -201,6 +202,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     snapshot: SnapshotRef | None = None
     pruned_index: int = 0
     retain_index: int = 0
+    timeouts: Timeouts | None = None
 
 
 class Effects(msgspec.Struct, kw_only=True):

@@ -14,10 +14,11 @@ import msgspec
 from mosaik.consensus.messages import Envelope
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
-from mosaik.primitives.membership import Configuration
+from mosaik.primitives.membership import Configuration, GroupSettings
 
 __all__ = [
     "Bonded",
+    "ChangeSettings",
     "Compact",
     "InTransit",
     "Fetched",
@@ -190,6 +191,18 @@ class Leave(msgspec.Struct, frozen=True):
     end_cluster: bool = False
 
 
+class ChangeSettings(msgspec.Struct, frozen=True):
+    """A request to replace the group's settings. It has no result; a new configuration shows its success.
+
+    Attributes:
+        config_index: The index of the committed configuration against which `settings` were validated.
+            The request is ignored if there is a newer one.
+    """
+
+    config_index: int
+    settings: GroupSettings
+
+
 class BootstrapGate(msgspec.Struct, frozen=True):
     """The driver's restrictions on bootstrapping. They apply until the next `BootstrapGate`.
 
@@ -217,5 +230,6 @@ Input = (
     | ReadRequest
     | TransferLeadership
     | Leave
+    | ChangeSettings
     | BootstrapGate
 )

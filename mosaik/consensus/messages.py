@@ -15,7 +15,7 @@ import msgspec
 
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import LogId, SnapshotRef
-from mosaik.primitives.membership import BootstrapProposal, Member, Replica
+from mosaik.primitives.membership import BootstrapProposal, GroupSettings, Member, Replica, Timeouts
 from mosaik.primitives.position import Count, Cursor
 
 __all__ = [
@@ -39,6 +39,7 @@ __all__ = [
     "ReadIndex",
     "ReadIndexReply",
     "RolledBack",
+    "SettingsRequest",
     "Status",
     "TimeoutNow",
     "Vote",
@@ -192,6 +193,7 @@ class AppendEntries(Body, frozen=True, tag=6):
         acked_positions: The highest position that each member has acknowledged. Sent only without
             entries.
         time_ms: The leader's log time.
+        timeouts: The timeouts in the leader's newest configuration, if the receiver may lack it.
     """
 
     term: Count
@@ -201,6 +203,7 @@ class AppendEntries(Body, frozen=True, tag=6):
     round: Count
     acked_positions: tuple[tuple[Replica, Cursor], ...] = ()
     time_ms: Count = 0
+    timeouts: Timeouts | None = None
 
 
 class AppendEntriesReply(Body, frozen=True, tag=7):
@@ -317,6 +320,13 @@ class AbandonedNotice(Body, frozen=True, tag=19):
     successor: bytes
 
 
+class SettingsRequest(Body, frozen=True, tag=20):
+    """A request that the leader record these settings, if its newest configuration is at `config_index`."""
+
+    config_index: Count
+    settings: GroupSettings
+
+
 AnyBody = (
     Status
     | BootstrapRequest
@@ -336,6 +346,7 @@ AnyBody = (
     | LeaveReply
     | RolledBack
     | AbandonedNotice
+    | SettingsRequest
 )
 
 

@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["Parameters"]
+from mosaik.primitives.membership import Timeouts
+
+__all__ = ["Parameters", "dead_voter_timeout"]
+
+
+def dead_voter_timeout(own: float, timeouts: Timeouts) -> float:
+    """Return a replica's dead-voter timeout. It is a local setting, so another may have outgrown it."""
+    return own if own > timeouts.election_timeout else 2 * timeouts.election_timeout
 
 
 class Parameters(msgspec.Struct, frozen=True, kw_only=True):
@@ -55,6 +62,18 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     write_bytes: int = 256 * 1024
     tail_entries: int = 16_384
     tail_bytes: int = 16 * 1024 * 1024
+
+    def with_timeouts(self, timeouts: Timeouts | None) -> Parameters:
+        """Return these parameters with the timeouts of a reconfigured group, if there are any."""
+        if timeouts is None:
+            return self
+        return msgspec.structs.replace(
+            self,
+            heartbeat_interval=timeouts.heartbeat_interval,
+            election_timeout=timeouts.election_timeout,
+            election_timeout_jitter=timeouts.election_timeout_jitter,
+            dead_voter_timeout=dead_voter_timeout(self.dead_voter_timeout, timeouts),
+        )
 
     @property
     def bootstrap_timeout(self) -> float:

@@ -31,6 +31,7 @@ from mosaik.consensus.faults import corrupt_tail, rollback, volatile
 from mosaik.consensus.inputs import (
     Bonded,
     BootstrapGate,
+    ChangeSettings,
     Compact,
     Fetched,
     Input,
@@ -54,6 +55,7 @@ from mosaik.consensus.membership import (
     leave,
     merge,
     reconfigure,
+    settings,
 )
 from mosaik.consensus.messages import Envelope, Status, Target
 from mosaik.consensus.parameters import Parameters
@@ -85,6 +87,7 @@ _CLUSTER_MESSAGES: Final = (
     messages.ReadIndexReply,
     messages.JoinRequest,
     messages.LeaveRequest,
+    messages.SettingsRequest,
 )
 
 
@@ -107,6 +110,7 @@ class Consensus:
     ) -> None:
         self._core = core = Core(parameters, recovered, rng, now)
         self._view: View | None = None
+        core.set_timeouts(core.recorded_timeouts)
         snapshot.on_start(core, recovered.snapshot)
         corrupt_tail.on_start(core, recovered)
         if core.is_sole_voter:
@@ -185,6 +189,7 @@ def _build_view(core: Core) -> View:
         snapshot=core.log.stable_snapshot,
         pruned_index=core.log.stable_pruned,
         retain_index=leader.retain_index(core),
+        timeouts=core.timeouts,
     )
 
 
@@ -221,6 +226,8 @@ def _handle(core: Core, item: Input) -> None:
             transfer.on_transfer(core, item)
         case Leave():
             leave.on_leave(core, item)
+        case ChangeSettings():
+            settings.on_change(core, item)
         case Compact():
             snapshot.on_compact(core, item)
         case SnapshotReceived():
@@ -389,6 +396,7 @@ _HANDLERS: Final[dict[type, Callable[[Core, Replica, Any], None]]] = {
     messages.JoinReply: join.on_join_reply,
     messages.LeaveRequest: reconfigure.on_leave_request,
     messages.LeaveReply: leave.on_leave_reply,
+    messages.SettingsRequest: settings.on_settings_request,
     messages.ClusterInfo: merge.on_cluster_info,
     messages.AbandonedNotice: merge.on_abandoned_notice,
     messages.RolledBack: rollback.on_rolled_back,
@@ -464,6 +472,7 @@ def _conclude(core: Core) -> None:
         leave.forward_pending_removals(core)
     read_index.refuse_stale_forwarded(core)
     merge.apply_abandon(core)
+    settings.update_timeouts(core)
     readiness.update_catch_up_index(core)
     durability.report_mismatch(core)
     if message := core.clock.check():

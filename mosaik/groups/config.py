@@ -9,10 +9,11 @@ from typing import Any, Final, Literal, Self
 import msgspec
 
 from mosaik._util.validation import Seconds, did_you_mean, seconds
-from mosaik.consensus.parameters import Parameters
+from mosaik.consensus.parameters import Parameters, dead_voter_timeout
 from mosaik.errors import ConfigError
 from mosaik.groups.key import GroupKey
 from mosaik.primitives.ids import Digest
+from mosaik.primitives.membership import GroupSettings, Timeouts
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.validator import TicketValidator, signature_of, valid_until
@@ -49,6 +50,10 @@ def _require_int(name: str, value: object, minimum: int, maximum: int) -> int:
     if not minimum <= value <= maximum:
         raise ConfigError(f"{name} is {value}; it must be from {minimum} to {maximum}")
     return value
+
+
+def _default_jitter(heartbeat_interval: float) -> float:
+    return min(0.15, 0.3 * heartbeat_interval)
 
 
 def _format_component(value: float | str) -> str:
@@ -108,7 +113,8 @@ class ConsensusConfig:
 
     The first eight parameters are part of the group id, so every member must use the same values.
     ``max_voters`` and ``on_state_loss`` are recorded in the log at bootstrap, and every member
-    follows the log. The others may differ between nodes.
+    follows the log. The others may differ between nodes. To change timeouts or ``max_voters`` in an
+    existing group, keep the declared values and call `Group.reconfigure`.
 
     Pass durations as seconds or as a ``timedelta``. The attributes hold seconds.
 
@@ -176,7 +182,7 @@ class ConsensusConfig:
         leadership: LeadershipPreference | None = None,
     ) -> None:
         interval = seconds("heartbeat_interval", heartbeat_interval, least=0.001)
-        jitter = min(0.15, 0.3 * interval) if heartbeat_jitter is None else heartbeat_jitter
+        jitter = _default_jitter(interval) if heartbeat_jitter is None else heartbeat_jitter
         values: dict[str, Any] = {
             "heartbeat_interval": interval,
             "heartbeat_jitter": seconds("heartbeat_jitter", jitter),
@@ -267,9 +273,39 @@ class ConsensusConfig:
 
     def with_leadership(self, preference: LeadershipPreference) -> Self:
         """Return a copy with another leadership preference. The group id does not change."""
-        settings: dict[str, Any] = {f.name: getattr(self, f.name) for f in fields(self)}
-        settings["leadership"] = preference
-        return type(self)(**settings)
+        return self._replace(leadership=preference)
+
+    def _replace(self, **changes: Any) -> Self:
+        return type(self)(**{f.name: getattr(self, f.name) for f in fields(self)} | changes)
+
+    def with_settings(self, settings: GroupSettings | None) -> Self:
+        """Return the values in force in a group whose log records ``settings``."""
+        if settings is None:
+            return self
+        changes: dict[str, Any] = {
+            "max_voters": settings.max_voters,
+            "on_state_loss": "reset" if settings.reset_on_state_loss else "block",
+            "bootstrap_expect": None,  # The bootstrap is over, and `max_voters` may be lower.
+        }
+        if (timeouts := settings.timeouts) is not None:
+            changes |= msgspec.structs.asdict(timeouts)
+            changes["dead_voter_timeout"] = dead_voter_timeout(self.dead_voter_timeout, timeouts)
+        return self._replace(**changes)
+
+    def with_changes(self, changes: Mapping[str, Any]) -> Self:
+        """Return a copy with other values. A default ``heartbeat_jitter`` follows the interval.
+
+        Raises:
+            ConfigError: A value is out of range, or two values contradict each other.
+        """
+        is_default = self.heartbeat_jitter == _default_jitter(self.heartbeat_interval)
+        jitter = None if is_default else self.heartbeat_jitter
+        return self._replace(**{"heartbeat_jitter": jitter, "bootstrap_expect": None, **changes})
+
+    def settings(self) -> GroupSettings:
+        """Return the values that the log of a reconfigured group records."""
+        timeouts = Timeouts(*(getattr(self, name) for name in Timeouts.__struct_fields__))
+        return GroupSettings(self.max_voters, self.on_state_loss == "reset", timeouts)
 
     def deprioritize_leadership(self) -> Self:
         """Return a copy for a node that should lead only if no other node can.
@@ -412,7 +448,7 @@ class GroupConfig:
         group_id: The 32-byte group id.
         family: The last 8 bytes of the id.
         key: The group key.
-        consensus: The consensus parameters.
+        consensus: The declared consensus parameters. `Group.settings` has the values in force.
         auth: The ticket validators, in order.
         components: The inputs of the id other than the key, as text, by name.
 

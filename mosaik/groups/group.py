@@ -15,7 +15,8 @@ from typing import Any, Generic, Self, TypeVar, overload
 from mosaik.admin.backup import write_backup
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, NoCommands
 from mosaik.groups.bonds.bond import Bonds
-from mosaik.groups.config import GroupConfig
+from mosaik.groups.config import ConsensusConfig, GroupConfig, Seconds
+from mosaik.groups.reconfigure import reconfigure
 from mosaik.groups.results import AppliedRange, Consistency, Pending
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
@@ -86,8 +87,13 @@ class Group(Generic[C, Q, R]):
 
     @property
     def config(self) -> GroupConfig:
-        """The group's key, parameters and validators, and the components of its id."""
+        """The group's key, declared parameters and validators, and the components of its id."""
         return self._running.config
+
+    @property
+    def settings(self) -> ConsensusConfig:
+        """The consensus parameters in force on this node, including the changes of `reconfigure`."""
+        return self._driver.consensus
 
     @property
     def leader(self) -> PeerId | None:
@@ -454,6 +460,47 @@ class Group(Generic[C, Q, R]):
             return await write_backup(Path(path), pieces)
 
     # -- membership ---------------------------------------------------------------------------------
+
+    async def reconfigure(
+        self,
+        *,
+        heartbeat_interval: Seconds | None = None,
+        heartbeat_jitter: Seconds | None = None,
+        max_missed_heartbeats: int | None = None,
+        election_timeout: Seconds | None = None,
+        election_timeout_jitter: Seconds | None = None,
+        forward_timeout: Seconds | None = None,
+        query_timeout: Seconds | None = None,
+        max_voters: int | None = None,
+    ) -> ConsensusConfig:
+        """Change timeouts or ``max_voters`` on every member, through the log. Any member may call this.
+
+        The arguments are those of `ConsensusConfig`; one that is omitted keeps its value. The change
+        survives restarts and reaches members that are offline or join later. The group id stays, so
+        every node must keep declaring the original values.
+
+        Returns:
+            The values in force, once the change is committed.
+
+        Raises:
+            ConfigError: The resulting values are invalid as a whole, ``max_voters`` is below the
+                number of voters, or ``election_timeout`` is below 0.1 s and below the declared value.
+            GroupError: A connected member runs a mosaik that is too old.
+            OutcomeUnknown: No leader committed the change in time. Repeating the call is safe.
+        """
+        self._require_writable()
+        values = {
+            "heartbeat_interval": heartbeat_interval,
+            "heartbeat_jitter": heartbeat_jitter,
+            "max_missed_heartbeats": max_missed_heartbeats,
+            "election_timeout": election_timeout,
+            "election_timeout_jitter": election_timeout_jitter,
+            "forward_timeout": forward_timeout,
+            "query_timeout": query_timeout,
+            "max_voters": max_voters,
+        }
+        changes = {name: value for name, value in values.items() if value is not None}
+        return await reconfigure(self._running, changes)
 
     async def transfer_leadership(self, peer: PeerId | None = None) -> None:
         """Transfer leadership to another voter (thesis §3.10). Call this on the leader.

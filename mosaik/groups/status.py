@@ -7,8 +7,10 @@ from typing import Literal
 
 import msgspec
 
+from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.primitives.membership import Timeouts
 
 __all__ = [
     "GroupReport",
@@ -111,6 +113,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         group: The group id, in hex.
         components: The inputs of the group id other than the key; see `GroupConfig`.
+        settings: The values in force of the parameters that `Group.reconfigure` changes. Durations
+            are in seconds.
         cluster_id: The id of the cluster, which is one bootstrap of the group, in hex. Empty until
             this node belongs to one.
         bootstrapped: True once the cluster's bootstrap is complete, so that it accepts commands.
@@ -138,6 +142,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
 
     group: str
     components: Mapping[str, str]
+    settings: Mapping[str, int | float] = {}
     cluster_id: str
     bootstrapped: bool
     online: bool
@@ -189,6 +194,7 @@ async def build_report(running: RunningGroup) -> GroupReport:
     return GroupReport(
         group=running.config.group_id.hex(),
         components=running.config.components,
+        settings=_settings_report(running.driver.consensus),
         cluster_id=view.cluster_id.hex(),
         bootstrapped=view.bootstrapped,
         online=running.state.online.value,
@@ -209,6 +215,10 @@ async def build_report(running: RunningGroup) -> GroupReport:
         restoring=running.driver.applier.is_suspended,
         transfers=_transfer_reports(running),
     )
+
+
+def _settings_report(consensus: ConsensusConfig) -> dict[str, int | float]:
+    return {name: getattr(consensus, name) for name in (*Timeouts.__struct_fields__, "max_voters")}
 
 
 def _transfer_reports(running: RunningGroup) -> tuple[TransferReport, ...]:

@@ -22,6 +22,7 @@ __all__ = [
     "Member",
     "Replica",
     "Role",
+    "Timeouts",
     "configuration_codec",
     "is_successor",
     "next_store_id",
@@ -92,17 +93,35 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     joined: int = 0
 
 
-class GroupSettings(msgspec.Struct, frozen=True, array_like=True):
+_Positive = Annotated[float, msgspec.Meta(ge=0.001, le=10**7)]
+_Jitter = Annotated[float, msgspec.Meta(ge=0, le=10**7)]
+
+
+class Timeouts(msgspec.Struct, frozen=True, array_like=True):
+    """The timing that replaces the declared one after `Group.reconfigure`; see `ConsensusConfig`."""
+
+    heartbeat_interval: _Positive
+    heartbeat_jitter: _Jitter
+    max_missed_heartbeats: Annotated[int, msgspec.Meta(ge=1, le=10**6)]
+    election_timeout: _Positive
+    election_timeout_jitter: _Jitter
+    forward_timeout: _Positive
+    query_timeout: _Positive
+
+
+class GroupSettings(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """The settings that all members must agree on and that are not part of the group id.
 
     Attributes:
         max_voters: The leader promotes no learner beyond this number of voters.
         reset_on_state_loss: If True, a volatile group whose majority lost its log bootstraps again
             instead of blocking.
+        timeouts: None until the group is first reconfigured.
     """
 
     max_voters: Annotated[int, msgspec.Meta(ge=1)]
     reset_on_state_loss: bool
+    timeouts: Timeouts | None = None
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
@@ -112,9 +131,9 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         members: The members, sorted by peer id.
         volatile: True if volatile replicas bootstrapped the group. No configuration change alters
             it.
-        settings: Chosen at bootstrap and copied by every change. None in a log that an earlier
-            version wrote, and after a new cluster was forced; the leader then records its own
-            settings with the next change.
+        settings: Chosen at bootstrap and copied by every change of the members. None in a log that
+            an earlier version wrote, and after a new cluster was forced from one that was never
+            reconfigured; the leader then records its own settings with the next change.
     """
 
     members: tuple[Member, ...] = ()

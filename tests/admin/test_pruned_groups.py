@@ -89,6 +89,24 @@ async def test_new_cluster_from_backup_serves_snapshot(
     await require_serves(new, count)
 
 
+@pytest.mark.parametrize("is_pruned", [False, True])
+async def test_new_cluster_from_backup_keeps_reconfigured_settings(
+    tmp_path: Path, is_pruned: bool
+) -> None:
+    new, file = tmp_path / "new", tmp_path / "app.backup"
+    async with Network("test", data_dir=tmp_path / "old") as network, join(network, 1) as group:
+        await group.when().online()
+        settings = await group.reconfigure(query_timeout=7, max_voters=3)
+        if is_pruned:
+            await fill(group, 0)
+        await group.backup(file)
+    options = ["--data-dir", str(new), "--new-cluster", "--yes"]
+    assert main(["log", "restore", str(file), "sqlite", *options]) == 0
+    async with Network("test", data_dir=new) as network, join(network) as group:
+        await group.when().online()
+        assert group.settings == settings
+
+
 @pytest.mark.slow
 async def test_restored_replica_catches_up_with_its_group(tmp_path: Path) -> None:
     new, file = tmp_path / "new", tmp_path / "app.backup"

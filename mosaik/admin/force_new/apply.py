@@ -33,7 +33,7 @@ from mosaik.admin.force_new.survey import (
     find_snapshot,
 )
 from mosaik.admin.progress import ProgressCallback, ignore_progress, log_warning
-from mosaik.admin.restore import force_new_cluster, last_time_ms
+from mosaik.admin.restore import force_new_cluster, last_time_ms, reconfigured_settings
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
 from mosaik.primitives.hard_state import LogId
@@ -216,7 +216,8 @@ def _start_new_cluster(
         bootstrap_proposal=None,
     )
     replica_header = msgspec.structs.replace(header, hard_state=new_state)
-    new_header, entry = force_new_cluster(replica_header, last_time_ms(log, ref))
+    settings = reconfigured_settings(log, ref, header)
+    new_header, entry = force_new_cluster(replica_header, last_time_ms(log, ref), settings)
     assert new_header.last_id == LogId(entry.term, entry.index, entry.checksum)
     if ref is not None:
         cluster_id = new_header.hard_state.cluster_id

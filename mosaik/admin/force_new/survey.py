@@ -10,11 +10,11 @@ import msgspec
 
 from mosaik.admin.copy import intact_header
 from mosaik.admin.progress import ProgressCallback, index_reporter
-from mosaik.admin.restore import is_bootstrapped
+from mosaik.admin.restore import is_bootstrapped, read_config
 from mosaik.admin.snapshots import SNAPSHOT_ERRORS, SnapshotFiles, search_snapshots
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.primitives.membership import Configuration, Replica, configuration_codec
+from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor
 from mosaik.storage.contract import GroupLog
 from mosaik.storage.offline import as_engine_store, open_offline
@@ -166,7 +166,10 @@ def _read(
     if not problem:
         problem = corruption
         with suppress(CorruptEntry):  # `corruption` already reports this
-            read = [_read_config(inspected.log, index) for index in _intact_configs(inspected)]
+            read = [
+                read_config(inspected.log, inspected.log.snapshot, index)
+                for index in _intact_configs(inspected)
+            ]
             configurations = [each for each in read if each is not None]
             if len(configurations) < len(read):
                 problem = "a configuration entry that its hard state refers to is missing"
@@ -197,13 +200,6 @@ def _read(
         held_until,
         hard_state.acked_positions,
     )
-
-
-def _read_config(log: GroupLog[Any], index: int) -> Configuration | None:
-    if index <= log.last_pruned.index:
-        return dict(log.snapshot.metadata.configs).get(index) if log.snapshot else None
-    entry = log.get(index)
-    return configuration_codec.decode(entry.payload) if entry is not None else None
 
 
 def find_snapshot(

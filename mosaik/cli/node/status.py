@@ -119,6 +119,7 @@ def _group_fields(group: GroupReport) -> list[tuple[str, object]]:
         ("cluster id", group.cluster_id[:10] or "none (not bootstrapped)"),
         ("storage", group.kind or "unknown"),
         ("components", format_components(group.components)),
+        ("in force", ", ".join(f"{name}={value:g}" for name, value in group.settings.items())),
     ]
     fields += [
         ("refused peers", f"{count} {name}") for name, count in sorted(group.refused.items())

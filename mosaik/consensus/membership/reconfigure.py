@@ -35,6 +35,7 @@ from mosaik.consensus.state.quorum import has_majority
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import (
     Configuration,
+    GroupSettings,
     Member,
     Replica,
     Role,
@@ -82,9 +83,11 @@ def _is_configuration_committed(core: Core) -> bool:
     return core.config_index <= core.commit_index
 
 
-def propose(core: Core, configuration: Configuration) -> None:
-    """Append a configuration, which takes effect at once."""
-    configuration = replace(configuration, settings=core.settings)
+def propose(
+    core: Core, configuration: Configuration, settings: GroupSettings | None = None
+) -> None:
+    """Append a configuration, which takes effect at once. By default, it keeps the current settings."""
+    configuration = replace(configuration, settings=settings or core.settings)
     core.append(EntryKind.CONFIG, [configuration_codec.encode(configuration)])
     leader.track_members(core)
 

@@ -148,6 +148,7 @@ def _record_contact(core: Core, message: AppendEntries) -> None:
     if state.first_leader_commit is None:
         state.first_leader_commit = message.leader_commit
     state.leader_round = max(state.leader_round, message.round)
+    state.leader_timeouts = message.timeouts
     for replica, position in message.acked_positions:
         if replica != core.me and core.configuration.find(replica) is not None:
             core.record_position(replica, position)

@@ -33,7 +33,7 @@ from mosaik.consensus.state.quorum import committed_index, has_majority
 from mosaik.consensus.state.roles import RaftRole
 from mosaik.primitives.entry import Entry, EntryKind, join_sealed
 from mosaik.primitives.hard_state import LogId
-from mosaik.primitives.membership import Replica
+from mosaik.primitives.membership import Replica, Timeouts
 from mosaik.primitives.position import Cursor
 
 __all__ = [
@@ -49,6 +49,7 @@ __all__ = [
     "on_bonded",
     "on_fetched",
     "on_in_transit",
+    "on_timeouts_changed",
     "retain_index",
     "start_round",
     "track_members",
@@ -215,9 +216,15 @@ def _send_append(
             round=core.leader.round,
             acked_positions=() if entries else _known_positions(core),
             time_ms=core.clock.read(core.log.last_time_ms),
+            timeouts=_timeouts_for(core, progress),
         ),
     )
     return len(sealed)
+
+
+def _timeouts_for(core: Core, progress: Progress) -> Timeouts | None:
+    """Return the timeouts for a member that may not have them in its log; see `membership.settings`."""
+    return core.recorded_timeouts if progress.match_index < core.config_index else None
 
 
 def _known_positions(core: Core) -> tuple[tuple[Replica, Cursor], ...]:
@@ -403,6 +410,16 @@ def has_quorum(core: Core) -> bool:
     since = core.now - core.parameters.election_timeout
     active = {replica for replica, each in core.leader.progress.items() if each.last_heard >= since}
     return has_majority(core.configuration.voters, active | {core.me})
+
+
+def on_timeouts_changed(core: Core, previous_election_timeout: float) -> None:
+    """Send the next heartbeat in time, and give the active members a whole new timeout to reply."""
+    state = core.leader
+    due = core.now + core.parameters.heartbeat_interval
+    state.heartbeat_deadline = min(state.heartbeat_deadline, due)
+    for progress in state.progress.values():
+        if progress.last_heard >= core.now - previous_election_timeout:
+            progress.last_heard = core.now
 
 
 def heartbeat(core: Core) -> bool:

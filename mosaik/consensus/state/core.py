@@ -80,6 +80,7 @@ from mosaik.primitives.membership import (
     Member,
     Replica,
     Role,
+    Timeouts,
 )
 from mosaik.primitives.position import Cursor
 
@@ -93,6 +94,8 @@ class Core:
     """The state of one replica. Use `mosaik.consensus.Consensus` to drive it.
 
     Attributes:
+        parameters: The replica's settings, with the timeouts in force.
+        timeouts: The timeouts that replace the declared ones, if any; see `membership.settings`.
         me: This replica's id.
         term: The current term.
         voted_for: The candidate that received this replica's vote in the current term.
@@ -121,7 +124,8 @@ class Core:
         if recovered.last_pruned.index > covered:
             raise InternalError("the log is pruned beyond its snapshot")
 
-        self.parameters = parameters
+        self._declared = self.parameters = parameters
+        self.timeouts: Timeouts | None = None
         self.rng = rng
         self.now = now
         self.wall_ms = 0
@@ -209,6 +213,12 @@ class Core:
         """The group settings in the log, or this replica's own if the log has none."""
         own = self.parameters
         return self.configuration.settings or GroupSettings(own.max_voters, own.reset_on_state_loss)
+
+    @property
+    def recorded_timeouts(self) -> Timeouts | None:
+        """The timeouts in the newest configuration, if it has any."""
+        settings = self.configuration.settings
+        return settings.timeouts if settings is not None else None
 
     @property
     def is_leader(self) -> bool:
@@ -440,6 +450,12 @@ class Core:
     def _forget_leader_match(self) -> None:
         self.follower.on_leader_change()
         self.readiness.on_leader_change()
+
+    def set_timeouts(self, timeouts: Timeouts | None) -> None:
+        """Use these timeouts from now on; None means the declared ones."""
+        self.timeouts = timeouts
+        self.parameters = self._declared.with_timeouts(timeouts)
+        self.clock.report_lifetime = 2 * self.parameters.election_timeout
 
     def reset_election_timer(self) -> None:
         """Restart the election timer with a new random timeout."""

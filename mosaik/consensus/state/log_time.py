@@ -52,7 +52,7 @@ class LogClock:
         self._wall_ms = 0
         #: Log time at ``_now``; None until this replica has led or heard a leader.
         self._ms: float | None = None
-        self._report_lifetime = report_lifetime
+        self.report_lifetime = report_lifetime
         #: Each voter's wall clock, and the monotonic time at which it was reported.
         self._reports: dict[Replica, tuple[int, float]] = {}
         self._ahead_since = float("inf")
@@ -148,7 +148,7 @@ class LogClock:
         )
 
     def _recent_reports(self) -> dict[Replica, tuple[int, float]]:
-        since = self._now - self._report_lifetime
+        since = self._now - self.report_lifetime
         return {voter: report for voter, report in self._reports.items() if report[1] >= since}
 
     def _majority_ms(self, me: Replica, voters: Collection[Replica]) -> int:

@@ -11,7 +11,7 @@ from enum import StrEnum
 from math import inf
 
 from mosaik.consensus.state.progress import Progress
-from mosaik.primitives.membership import Replica
+from mosaik.primitives.membership import Replica, Timeouts
 
 __all__ = ["CandidateState", "FollowerState", "LeaderState", "RaftRole"]
 
@@ -40,6 +40,7 @@ class FollowerState:
         acked_round: The newest round acknowledged to the leader.
         first_leader_commit: The commit index in this leader's first message.
         offered_index: The last index of the newest snapshot that this leader has offered.
+        leader_timeouts: The timeouts in this leader's last message, if it had any.
     """
 
     last_contact: float
@@ -51,12 +52,13 @@ class FollowerState:
     acked_round: int = 0
     first_leader_commit: int | None = None
     offered_index: int = 0
+    leader_timeouts: Timeouts | None = None
 
     def on_leader_change(self) -> None:
         """Forget how far the log matches the previous leader's."""
         self.match_index = self.acked_index = self.offered_index = 0
         self.leader_round = self.acked_round = 0
-        self.first_leader_commit = None
+        self.first_leader_commit = self.leader_timeouts = None
         self.online = False
 
     def on_step_down(self, now: float) -> None:

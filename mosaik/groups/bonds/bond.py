@@ -89,6 +89,12 @@ class Heartbeat:
         self.received = self.sent = False
         self._timer = self._schedule()
 
+    def reconfigure(self, config: ConsensusConfig) -> None:
+        """Continue with another interval, jitter and number of misses."""
+        self._config, self._missed = config, 0
+        self._timer.cancel()
+        self._timer = self._schedule()
+
     def stop(self) -> None:
         """Stop ticking."""
         self._timer.cancel()
@@ -196,6 +202,11 @@ class Bond:
             return False
         self._entry = entry
         return True
+
+    def reconfigure(self, config: ConsensusConfig) -> None:
+        """Apply the group's changed settings to the heartbeat."""
+        if not self.is_terminated:
+            self._heartbeat.reconfigure(config)
 
     @property
     def backlog(self) -> int:

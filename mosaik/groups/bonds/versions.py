@@ -17,7 +17,7 @@ from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta
 
-__all__ = ["FIRST", "SUPPORTED", "VersionRange"]
+__all__ = ["FIRST", "SETTINGS_SINCE", "SUPPORTED", "VersionRange"]
 
 _Version = Annotated[int, Meta(ge=1, le=65535)]
 
@@ -41,3 +41,5 @@ class VersionRange(NamedTuple):
 FIRST: Final = VersionRange(1, 1)
 #: The range of this release.
 SUPPORTED: Final = VersionRange(1, 2)
+#: The version that introduced changes of the settings.
+SETTINGS_SINCE: Final = 2

@@ -132,7 +132,8 @@ class BootstrapGuard:
         settings = view.configuration.settings
         if settings is not None and settings != self._settings:
             self._settings = settings
-            self._compare_settings(settings)
+            if settings.timeouts is None:  # Otherwise it was reconfigured, and differs on purpose.
+                self._compare_settings(settings)
 
     def _check_waiting(self, waiting: BootstrapProgress) -> None:
         consensus = self._config.consensus

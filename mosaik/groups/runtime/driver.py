@@ -27,10 +27,13 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from mosaik.consensus import (
     Accepted,
     Bonded,
     BootstrapGate,
+    ChangeSettings,
     Compact,
     Consensus,
     Done,
@@ -76,7 +79,7 @@ from mosaik.groups.bonds.wire import (
     RepairResponse,
     SnapshotMessage,
 )
-from mosaik.groups.config import GroupConfig
+from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.apply import Applier
 from mosaik.groups.runtime.bootstrap_guard import BootstrapGuard
@@ -98,6 +101,7 @@ from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.ids import PeerId
+from mosaik.primitives.membership import GroupSettings, Timeouts
 
 __all__ = ["Driver"]
 
@@ -144,6 +148,11 @@ class Driver:
         self.peer = peer
         self._name = str(config)
         self._bonds = bonds
+        self._declared = config.consensus
+        self.consensus: ConsensusConfig = config.consensus
+        """The consensus parameters in force."""
+        #: The recorded settings and the core's timeouts, from which `consensus` was derived.
+        self._settings: tuple[GroupSettings | None, Timeouts | None] = (None, None)
         self._publisher = StatePublisher(self._name, state)
         self.repair_fetcher: Final = RepairFetcher(
             bonds,
@@ -219,6 +228,7 @@ class Driver:
         )
         self._inbox = [Bonded(bond.remote) for bond in self._bonds]
         self.view = core.view
+        self._follow_settings(core.view)
         self._pruning_index = core.view.pruned_index
         self._core_due = float("-inf")  # Step at once; the step returns the next deadline.
         self.applier.attach(self)
@@ -279,6 +289,11 @@ class Driver:
         if self._log is not None:
             self._log.retry()
 
+    def change_settings(self, change: ChangeSettings) -> None:
+        """Pass a change of the settings to the core, if there is one."""
+        if self._core is not None:
+            self._push(change)
+
     def wake(self) -> None:
         """Schedule a turn, unless one is scheduled."""
         if not self._scheduled:
@@ -292,6 +307,8 @@ class Driver:
 
     def on_bonded(self, bond: Bond) -> None:
         """Tell the core that a peer is connected."""
+        if self._settings[1] is not None:
+            bond.reconfigure(self.consensus)
         self._push(Bonded(bond.remote))
 
     def on_unbonded(self, bond: Bond, termination: BondTermination) -> None:
@@ -580,10 +597,28 @@ class Driver:
         for fetch in effects.fetch:
             self._fetch(log_io, fetch)
         view = self.view = core.view
+        self._follow_settings(view)
         self._publisher.publish(view, writable=not log_io.write_error)
         self.transfers.after_step(view)
         if effects.download is not None:
             self.transfers.on_offer(effects.download.peer, effects.download.snapshot)
+
+    def _follow_settings(self, view: View) -> None:
+        """Give the rest of the runtime the settings that the core has put into force."""
+        settings, timeouts = view.configuration.settings, view.timeouts
+        if (settings, timeouts) == self._settings:
+            return
+        self._settings = settings, timeouts
+        recorded = replace(settings or self._declared.settings(), timeouts=timeouts)
+        previous, self.consensus = self.consensus, self._declared.with_settings(recorded)
+        if self.consensus.settings().timeouts == previous.settings().timeouts:
+            return
+        log.info("%s: in force: %s", self._name, self.consensus.settings().timeouts)
+        self.pipeline.timeout = self.consensus.forward_timeout
+        self.reads.timeout = self.consensus.query_timeout
+        self.transfers.config = self.consensus
+        for bond in self._bonds:
+            bond.reconfigure(self.consensus)
 
     def _send(self, effects: Effects) -> None:
         get = self._bonds.get

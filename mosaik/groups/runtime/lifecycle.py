@@ -475,7 +475,7 @@ class RunningGroup:
     @property
     def leader_timeout(self) -> float:
         """Seconds within which a healthy group elects a leader and that leader replies."""
-        consensus = self.config.consensus
+        consensus = self.driver.consensus
         return consensus.forward_timeout + 4 * consensus.election_timeout
 
     async def close(self) -> None:
@@ -502,7 +502,7 @@ class RunningGroup:
         online, which is a few heartbeats before that successor is promoted. The group would then
         lose its quorum permanently.
         """
-        interval = self.config.consensus.heartbeat_interval
+        interval = self.driver.consensus.heartbeat_interval
         deadline = self._loop.time() + _PROMOTION_HEARTBEATS * interval
         while not self.has_ended and self._promotion_needs_this_voter():
             if self._loop.time() >= deadline:
@@ -536,7 +536,7 @@ class RunningGroup:
             return  # They cannot finish without a quorum.
         finished = asyncio.Event()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self.config.consensus.forward_timeout):
+            async with asyncio.timeout(self.driver.consensus.forward_timeout):
                 # Awaiting the futures themselves would cancel them at the timeout.
                 for pending in reversed(waiting):
                     if not pending.done():
@@ -577,7 +577,7 @@ class RunningGroup:
         try:
             await asyncio.wait(
                 waiting,
-                timeout=2 * self.config.consensus.election_timeout,
+                timeout=2 * self.driver.consensus.election_timeout,
                 return_when=asyncio.FIRST_COMPLETED,
             )
             if not change.done():
@@ -642,7 +642,7 @@ class RunningGroup:
                 return await self.driver.catch_up()
             except QueryOffline:
                 # Poll: the leader that this node knows may be dead, and no event announces that.
-                await asyncio.sleep(self.config.consensus.heartbeat_interval)
+                await asyncio.sleep(self.driver.consensus.heartbeat_interval)
         raise self.terminated()
 
     async def _request_change(

@@ -128,7 +128,7 @@ class ProposalPipeline:
 
     def __init__(self, dispatcher: Dispatcher, timeout: float) -> None:
         self._dispatcher = dispatcher
-        self._timeout = timeout
+        self.timeout = timeout
         self._queue: deque[CommandRequest] = deque()
         self._queued = self._queued_bytes = 0
         #: The batches that await a reply, and the accepted ones. Both are in the order of sending.
@@ -181,8 +181,8 @@ class ProposalPipeline:
         silent_since = self._stale_since
         if self._sent:
             silent_since = min(silent_since, self._sent[0].awaited_since)
-        stall_deadline = self._stalled_since + _STALL_TIMEOUTS * self._timeout
-        return min(silent_since + self._timeout, stall_deadline)
+        stall_deadline = self._stalled_since + _STALL_TIMEOUTS * self.timeout
+        return min(silent_since + self.timeout, stall_deadline)
 
     # -- sending ------------------------------------------------------------------------------------
 
@@ -253,7 +253,7 @@ class ProposalPipeline:
         if due == float("-inf"):
             return False  # A new leader gets one attempt, even after the deadline.
         if now >= hold.deadline:
-            self._reject_queued(f"no leader accepted it within {self._timeout:g} s ({hold.reason})")
+            self._reject_queued(f"no leader accepted it within {self.timeout:g} s ({hold.reason})")
             return True
         if now < due:
             self._retry_at = min(due, hold.deadline)
@@ -269,7 +269,7 @@ class ProposalPipeline:
         if not self._sent or leadership == self._stream:
             return now
         self._stale_since = min(self._stale_since, now)
-        return self._stale_since + _LATE_REPLY_FRACTION * self._timeout
+        return self._stale_since + _LATE_REPLY_FRACTION * self.timeout
 
     def _validate_first(self) -> bool:
         """Continue validating the first queued request. Return True if it can be sent."""

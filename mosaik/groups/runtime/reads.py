@@ -76,7 +76,7 @@ class ReadQueue:
         call_soon: Callable[[Callable[[], None]], object],
     ) -> None:
         self._evaluate = evaluate
-        self._timeout = timeout
+        self.timeout = timeout
         self._queued: list[_Query] = []
         self._batches: deque[_Batch] = deque()
         #: The number of queries in both.
@@ -128,7 +128,7 @@ class ReadQueue:
             run_query(self._evaluate, query, pending)
             return
         self._admit(query)
-        batch = _Batch([_Query(query, pending, self._evaluate)], now + self._timeout)
+        batch = _Batch([_Query(query, pending, self._evaluate)], now + self.timeout)
         batch.index = 0
         self._batches.append(batch)
 
@@ -145,7 +145,7 @@ class ReadQueue:
         """Assign the queued and held queries to the read index request ``token``."""
         batches, self._held = [batch for batch in self._held if batch.queries], []
         if self._queued:
-            batches.append(_Batch(self._queued, now + self._timeout))
+            batches.append(_Batch(self._queued, now + self.timeout))
             self._batches.append(batches[-1])
             self._queued = []
         self._by_token[token] = batches
@@ -225,7 +225,7 @@ class ReadQueue:
             batch = self._batches.popleft()
             reason = "a snapshot is being restored" if self.is_suspended else batch.refusal
             cause = f" ({reason})" if reason else ""
-            self._fail(batch, f"timed out after {self._timeout:g} s{cause}")
+            self._fail(batch, f"timed out after {self.timeout:g} s{cause}")
 
     def _fail(self, batch: _Batch, reason: str) -> None:
         queries, batch.queries = batch.queries, []

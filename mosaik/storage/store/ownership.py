@@ -34,7 +34,7 @@ from mosaik.errors import (
 )
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.ids import DIGEST_SIZE, short
-from mosaik.primitives.membership import next_store_id
+from mosaik.primitives.membership import Timeouts, next_store_id
 from mosaik.storage.contract import LogIdentity, SyncMode
 from mosaik.storage.engine import Change, Engine
 from mosaik.storage.store.batch import STORE_ID_SIZE
@@ -410,10 +410,13 @@ def check_components(requested: LogIdentity, stored: LogIdentity, url: str) -> N
             part=part,
             url=url,
         )
+    online = ""
+    if part in Timeouts.__struct_fields__:
+        online = f" and change it in the running group with `await group.reconfigure({part}=...)`"
     raise StorageMismatch(
         f"this store holds the log of group {short(stored.group)} under the same key, and {part} was "
-        f"{old!r} and now is {new!r}. Restore the old value, or stop every node that has a log with "
-        f"the old value and run `mosaik log rebind` on it",
+        f"{old!r} and now is {new!r}. Restore the old value{online}, or stop every node that has a "
+        f"log with the old value and run `mosaik log rebind` on it",
         part=part,
         url=url,
     )

@@ -6,7 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from mosaik.consensus import Input
+from mosaik.consensus import ChangeSettings, Input
+from mosaik.primitives.membership import GroupSettings, Timeouts
 from mosaik.testing.simulation.checks.store import PlainStore
 from tests.consensus.simulation.node import SimNode
 from tests.consensus.simulation.scenario import NodePlan
@@ -57,6 +58,7 @@ class Faults:
             "remove member": self._remove,
             "leave": self._leave,
             "join": self._join,
+            "change settings": self._change_settings,
         }
 
     def start(self) -> None:
@@ -272,6 +274,15 @@ class Faults:
             self.simulation.snapshots.replace_file(node, source)
 
     # -- administrative requests -------------------------------------------------------------------
+
+    def _change_settings(self) -> None:
+        """Request timeouts from a quarter to three times the declared ones, at any node."""
+        node = self._random_node()
+        if node is not None and node.core is not None:
+            scale = self.rng.choice((0.25, 0.5, 2.0, 3.0))
+            timeouts = Timeouts(0.25 * scale, 0.0, 10, scale, 0.5 * scale, 2.0, 2.0)
+            settings = GroupSettings(self.simulation.scenario.max_voters, False, timeouts)
+            self.simulation.step(node, (ChangeSettings(node.core._core.config_index, settings),))
 
     def _transfer(self) -> None:
         node = self._leader()

@@ -14,7 +14,8 @@ __all__ = ["FAULTS", "GROUP", "NodePlan", "Scenario", "draw_scenario"]
 
 GROUP = bytes(range(32))
 
-#: Every fault type, with its relative frequency.
+#: The fault types of a random scenario, with their relative frequency. A scenario can also name
+#: "change settings".
 FAULTS: Mapping[str, int] = {
     "crash": 4,
     "crash leader": 4,

@@ -92,7 +92,7 @@ class SnapshotTransfers:
         on_fatal: Callable[[MosaikError], None],
     ) -> None:
         self._name = name
-        self._config = config
+        self.config = config
         self._bonds = bonds
         self._manager = manager
         self._host = host
@@ -121,7 +121,7 @@ class SnapshotTransfers:
             return
         if self._is_needed(snapshot, view, view.commit_index):
             self._commit_index = view.commit_index
-            interval = self._config.heartbeat_interval
+            interval = self.config.heartbeat_interval
             self.download = Download(
                 self._name, snapshot, peer, self._bonds, self._tokens, interval
             )
@@ -196,8 +196,8 @@ class SnapshotTransfers:
             )
         else:
             # The leader offers its newest snapshot until it learns that entries now suffice.
-            self._paused_until = self._loop.time() + self._config.election_timeout
-            self._backoff = self._config.heartbeat_interval
+            self._paused_until = self._loop.time() + self.config.election_timeout
+            self._backoff = self.config.heartbeat_interval
 
     def _on_done(self, _: asyncio.Task[None]) -> None:
         self._task = self.download = None
@@ -228,7 +228,7 @@ class SnapshotTransfers:
         try:
             while inventory.is_recorded_invalid and (now := self._loop.time()) < deadline:
                 if now >= resign_at:
-                    resign_at = now + 2 * self._config.election_timeout
+                    resign_at = now + 2 * self.config.election_timeout
                     self._host.resign()
                 if self.download is None:
                     for bond in self._bonds:
@@ -236,7 +236,7 @@ class SnapshotTransfers:
                 elif self.download.offset > furthest:
                     deadline, furthest = now + SEARCH_TIMEOUT, self.download.offset
                 # Poll, because a peer may connect, catch up or take a snapshot later.
-                await asyncio.sleep(self._config.heartbeat_interval)
+                await asyncio.sleep(self.config.heartbeat_interval)
         finally:
             self._lost = None
         return not inventory.is_recorded_invalid

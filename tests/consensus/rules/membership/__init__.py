@@ -11,6 +11,7 @@ from tests.consensus.rules.membership import (
     leave,
     merge,
     reconfigure,
+    settings,
 )
 
 __all__ = [
@@ -24,4 +25,5 @@ __all__ = [
     "leave",
     "merge",
     "reconfigure",
+    "settings",
 ]

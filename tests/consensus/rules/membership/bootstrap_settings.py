@@ -160,7 +160,10 @@ def survivor_uses_on_state_loss_of_log() -> None:
 
 @rule(
     "a leader records its settings with the next change if the log has none",
-    bug("the settings are not recorded", edits(reconfigure.propose, "settings=core.settings", "")),
+    bug(
+        "the settings are not recorded",
+        edits(reconfigure.propose, "settings=settings or core.settings", ""),
+    ),
 )
 def leader_records_settings_in_older_log() -> None:
     transcript = group(1)

@@ -1,0 +1,79 @@
+"""The caller's side of `Group.reconfigure`: read the settings, validate the change, and compare-and-swap.
+
+The leader does not reply to a change; see `mosaik.consensus.membership.settings`. So each round reads the
+committed settings as a strong query would, and the call is complete once they have the requested values.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from mosaik.consensus import ChangeSettings
+from mosaik.errors import ConfigError, GroupError, OutcomeUnknown
+from mosaik.groups.bonds.versions import SETTINGS_SINCE
+from mosaik.groups.config import ConsensusConfig
+from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.primitives.membership import Configuration
+
+__all__ = ["reconfigure"]
+
+#: Seconds. Below this, an election may never outlast one sync, and no leader could undo the change.
+_MIN_ELECTION_TIMEOUT: Final = 0.1
+
+
+async def reconfigure(running: RunningGroup, changes: Mapping[str, Any]) -> ConsensusConfig:
+    """Change the settings, and return them once they are committed and applied on this node."""
+    timeout = running.leader_timeout
+    try:
+        async with asyncio.timeout(timeout):
+            while (settings := await _attempt(running, changes)) is None:
+                pass
+            return settings
+    except TimeoutError:
+        raise OutcomeUnknown(
+            f"reconfigure: not committed within {timeout:g} s; it may still happen. Check that the "
+            "group has a quorum, and repeat the call"
+        ) from None
+
+
+async def _attempt(running: RunningGroup, changes: Mapping[str, Any]) -> ConsensusConfig | None:
+    """Return the committed settings if they include the changes. Otherwise request those."""
+    await running.caught_up()
+    driver, declared = running.driver, running.config.consensus
+    applied = driver.applier.applied
+    for index, configuration in driver.applier.metadata(b"").configs[-1:]:
+        current = declared.with_settings(configuration.settings)
+        wanted = current.with_changes(changes)
+        if wanted == current:
+            return current
+        _require_feasible(running, configuration, wanted)
+        driver.change_settings(ChangeSettings(index, wanted.settings()))
+    with suppress(TimeoutError):
+        async with asyncio.timeout(driver.consensus.heartbeat_interval):
+            await running.state.applied.until(lambda now: now != applied)
+    return None
+
+
+def _require_feasible(
+    running: RunningGroup, configuration: Configuration, wanted: ConsensusConfig
+) -> None:
+    voters = len(configuration.voters)
+    if wanted.max_voters < voters:
+        raise ConfigError(
+            f"max_voters ({wanted.max_voters}) is below the number of voters ({voters}). Stop and "
+            "remove() the surplus voters first; started again afterwards, they join as learners"
+        )
+    least = min(_MIN_ELECTION_TIMEOUT, running.config.consensus.election_timeout)
+    if wanted.election_timeout < least:
+        raise ConfigError(
+            f"election_timeout ({wanted.election_timeout} s) must be at least {least} s, or the group "
+            "may be unable to elect the leader that could change it back"
+        )
+    old = [bond.remote.short for bond in running.bonds if bond.protocol_version < SETTINGS_SINCE]
+    if old:
+        raise GroupError(
+            f"reconfigure: {', '.join(old)} would ignore the change; upgrade mosaik there first"
+        )

@@ -1,0 +1,143 @@
+"""Rules for changes of the settings. The scenarios run in the simulator, because they are about timers."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from mosaik.consensus import ChangeSettings, Consensus, View
+from mosaik.consensus.membership import reconfigure, settings
+from mosaik.consensus.raft import leader
+from mosaik.primitives.membership import GroupSettings, Timeouts
+from tests.consensus.rules.registry import bug, edits, returns, rule, skips
+from tests.consensus.simulation import NodePlan, Scenario, Simulation
+from tests.consensus.simulation.node import SimNode
+
+QUIET = Scenario(expect=3, seconds=3.0, fault_every=0.0, submit_every=0.0)
+SLOW = Timeouts(3.0, 0.1, 10, 9.0, 0.5, 2.0, 2.0)
+FAST = Timeouts(0.05, 0.01, 10, 0.2, 0.1, 2.0, 2.0)
+
+
+def _view(node: SimNode) -> View:
+    assert node.core is not None
+    return node.core.view
+
+
+def _cluster(scenario: Scenario = QUIET) -> tuple[Simulation, list[SimNode]]:
+    """Return a running cluster and its nodes, the leader first."""
+    simulation = Simulation(1, scenario)
+    simulation.run_fault_phase()
+    return simulation, sorted(simulation.nodes.values(), key=lambda n: not _view(n).is_leader)
+
+
+def _config_index(node: SimNode) -> int:
+    assert node.core is not None
+    return node.core._core.config_index
+
+
+def _change(simulation: Simulation, node: SimNode, timeouts: Timeouts, index: int = 0) -> None:
+    change = ChangeSettings(index or _config_index(node), GroupSettings(5, False, timeouts))
+    simulation.step(node, [change])
+
+
+def _require_stable(simulation: Simulation, nodes: list[SimNode], seconds: float) -> None:
+    """Run for a while, in which the nodes must keep their leader."""
+    expected, end = _view(nodes[0]).leader, simulation.now + seconds
+    assert expected is not None
+    while simulation.now < end:
+        simulation.run_until(simulation.now + 0.01)
+        assert [_view(node).leader for node in nodes] == [expected] * len(nodes)
+
+
+@rule(
+    "Heartbeats can be slowed down and sped up without an election.",
+    bug("the next heartbeat is not brought forward", skips(leader.on_timeouts_changed)),
+    bug(
+        "the leader applies a shorter timeout to the time before the change",
+        edits(leader.on_timeouts_changed, "progress.last_heard = core.now", "pass"),
+    ),
+)
+def changing_timeouts_keeps_the_leader() -> None:
+    simulation, nodes = _cluster()
+    _change(simulation, nodes[1], SLOW)
+    _require_stable(simulation, nodes, 7.0)
+    assert [_view(node).timeouts for node in nodes] == [SLOW] * 3
+    assert nodes[0].core is not None
+    # Just before a heartbeat, the leader has heard nothing for much longer than the new timeout.
+    simulation.run_until(nodes[0].core._core.leader.heartbeat_deadline - 0.0001)
+    _change(simulation, nodes[0], FAST)
+    _require_stable(simulation, nodes, 1.0)
+    _change(simulation, nodes[0], SLOW)
+    _require_stable(simulation, nodes, 1.0)
+    _change(simulation, nodes[0], FAST)
+    _require_stable(simulation, nodes, 1.0)
+    assert [_view(node).timeouts for node in nodes] == [FAST] * 3
+
+
+@rule(
+    "A member that lacks the newest configuration uses the leader's timeouts.",
+    bug("the leader does not send its timeouts", returns(leader._timeouts_for, None)),
+)
+def lagging_member_follows_slow_heartbeats() -> None:
+    simulation, nodes = _cluster(replace(QUIET, message_bytes=100, window=1))
+    first, lagging = nodes[0], nodes[2]
+    simulation.crash(lagging)
+    simulation.step(first, [simulation.workload.submit(first, 20)])
+    _change(simulation, first, SLOW)
+    simulation.run_until(simulation.now + 2.0)
+    lagging.disk_seconds = (2.0, 2.0)
+    simulation.start(lagging)
+    simulation.run_until(simulation.now + 0.5)
+    _require_stable(simulation, nodes, 6.0)
+    assert _config_index(lagging) < _config_index(first)
+
+
+@rule(
+    "The election timer restarts when the timeouts change.",
+    bug(
+        "timers keep their old deadlines",
+        edits(settings.update_timeouts, "core.reset_election_timer()", "pass"),
+    ),
+)
+def one_message_with_longer_timeouts_is_enough() -> None:
+    simulation, nodes = _cluster()
+    simulation.crash(nodes[2])
+    _change(simulation, nodes[0], SLOW)
+    simulation.run_until(simulation.now + 0.5)
+    simulation.start(nodes[2])
+    simulation.run_until(simulation.now + 0.5)
+    _require_stable(simulation, nodes, 4.0)
+
+
+@rule(
+    "A change that was validated against an earlier configuration is ignored.",
+    bug("the leader appends any change", returns(settings._is_current, True)),
+)
+def stale_change_is_ignored() -> None:
+    simulation, nodes = _cluster()
+    index = _config_index(nodes[0])
+    for timeouts in (SLOW, FAST):
+        _change(simulation, nodes[1], timeouts, index)
+        simulation.run_until(simulation.now + 0.5)
+    assert [_view(node).timeouts for node in nodes] == [SLOW] * 3
+
+
+@rule(
+    "Changed timeouts survive restarts and changes of the members.",
+    bug(
+        "a replica starts with its declared timeouts",
+        edits(Consensus.__init__, "core.set_timeouts(core.recorded_timeouts)", "pass"),
+    ),
+    bug(
+        "a change of the members drops the timeouts",
+        edits(reconfigure.propose, "or core.settings", "or replace(core.settings, timeouts=None)"),
+    ),
+)
+def timeouts_survive_restart_and_join() -> None:
+    simulation, nodes = _cluster()
+    _change(simulation, nodes[0], SLOW)
+    nodes.append(simulation.add(NodePlan()))
+    simulation.run_until(simulation.now + 4.0)
+    assert [_view(node).timeouts for node in nodes] == [SLOW] * 4
+    simulation.crash(nodes[1])
+    nodes[1].start(simulation.now, simulation.rng)
+    assert _view(nodes[1]).timeouts == SLOW

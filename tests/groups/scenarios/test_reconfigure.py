@@ -1,0 +1,148 @@
+"""`Group.reconfigure` changes the settings on every member, and they last."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik.errors import ConfigError, GroupError, OutcomeUnknown, QueryOffline, StorageMismatch
+from mosaik.groups.bonds import handshake
+from mosaik.groups.bonds.versions import FIRST
+from mosaik.machines import Counter
+from tests.groups.fakes import KEY, World, fast
+from tests.groups.runtime.snapshots.harness import ONE, VALUE
+from tests.groups.runtime.snapshots.members import Members, count_and_prune
+from tests.waiting import until
+
+
+@pytest.fixture
+def members(world: World, tmp_path: Path) -> Members:
+    return Members(world, tmp_path)
+
+
+async def test_change_from_follower_reaches_core_and_runtime_of_every_member(
+    members: Members,
+) -> None:
+    leader, follower, _ = await members.form(3)
+    group_id, declared = leader.group.id, leader.group.config.consensus
+    settings = await follower.group.reconfigure(
+        heartbeat_interval=0.2, election_timeout=3, forward_timeout=7, query_timeout=8, max_voters=3
+    )
+    assert (settings.heartbeat_jitter, settings.max_voters) == (pytest.approx(0.06), 3)
+    await until(lambda: all(member.group.settings == settings for member in members))
+    for member in members:
+        driver: Any = member.group._driver
+        assert driver._core._core.parameters.election_timeout == 3
+        assert (driver.pipeline.timeout, driver.reads.timeout) == (7, 8)
+        assert driver.transfers.config == settings
+        assert [bond._heartbeat._config for bond in member.group.bonds()] == [settings] * 2
+        assert (member.group.id, member.group.config.consensus) == (group_id, declared)
+        assert (await member.group.inspect()).settings["election_timeout"] == 3
+
+
+async def test_change_survives_pruning_and_restart_and_reaches_new_member(members: Members) -> None:
+    (first,) = await members.form(1)
+    await first.group.reconfigure(heartbeat_interval=0.5, election_timeout=5, max_voters=1)
+    await count_and_prune(first)
+    await first.group.close()
+    first.start()
+    assert await first.value() == 10
+    assert first.group.settings.election_timeout == 5
+
+    second = await members.add()
+    second.start()
+    assert await second.value() == 10
+    assert second.group.settings == first.group.settings
+    assert [bond._heartbeat._config.heartbeat_interval for bond in first.group.bonds()] == [0.5]
+
+
+async def test_raising_max_voters_promotes_learner_and_lowering_it_is_refused(
+    members: Members,
+) -> None:
+    (first,) = await members.form(1)
+    await first.group.reconfigure(max_voters=1, heartbeat_interval=0.01, election_timeout=2)
+    second = (await members.add()).start()
+    await second.when().online()
+    await second.reconfigure(max_voters=2)
+    await until(lambda: second._running.state.voter.value)
+    with pytest.raises(ConfigError, match=r"below the number of voters \(2\).*remove"):
+        await second.reconfigure(max_voters=1)
+
+
+async def test_concurrent_changes_are_validated_against_each_other(members: Members) -> None:
+    _, one, other = await members.form(3)
+    await one.group.reconfigure(election_timeout=5)
+    outcomes = await asyncio.gather(
+        one.group.reconfigure(heartbeat_interval=3),
+        other.group.reconfigure(election_timeout=2),
+        return_exceptions=True,
+    )
+    (error,) = [each for each in outcomes if isinstance(each, BaseException)]
+    assert "must be longer than heartbeat_interval" in str(error)
+
+
+async def test_concurrent_changes_of_different_settings_are_both_kept(members: Members) -> None:
+    _, one, other = await members.form(3)
+    await asyncio.gather(
+        one.group.reconfigure(query_timeout=3), other.group.reconfigure(forward_timeout=4)
+    )
+    settings = await one.group.reconfigure()
+    assert (settings.query_timeout, settings.forward_timeout) == (3, 4)
+
+
+@pytest.mark.parametrize(
+    ("changes", "message"),
+    [
+        ({"heartbeat_interval": 9}, "must be longer than heartbeat_interval"),
+        ({"query_timeout": "2"}, "must be a number of seconds"),
+        ({"heartbeat_interval": 0.001, "election_timeout": 0.002}, "at least 0.1 s"),
+    ],
+)
+async def test_invalid_change_is_refused_and_not_logged(
+    members: Members, changes: dict[str, Any], message: str
+) -> None:
+    (member,) = await members.form(1)
+    before = member.group.log_position
+    with pytest.raises(ConfigError, match=message):
+        await member.group.reconfigure(**changes)
+    assert member.group.log_position == before
+
+
+async def test_without_quorum_new_timeouts_apply_and_change_is_unknown(members: Members) -> None:
+    leader, *followers = await members.form(3)
+    await leader.group.reconfigure(election_timeout=0.1, forward_timeout=0.1, query_timeout=0.07)
+    for follower in followers:
+        follower.node.crash()
+    with pytest.raises(OutcomeUnknown, match=r"within 0\.5 s"):
+        await leader.group.reconfigure(query_timeout=5)
+    with pytest.raises(QueryOffline):
+        await leader.group.query(VALUE)
+
+
+async def test_change_is_refused_while_member_speaks_version_1(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (first,) = await members.form(1)
+    monkeypatch.setattr(handshake, "SUPPORTED", FIRST)
+    old = await members.add()
+    await old.start().when().online()
+    await old.group.execute(ONE)
+    with pytest.raises(GroupError, match=f"{old.node.peer.short} would ignore"):
+        await first.group.reconfigure(query_timeout=5)
+
+
+async def test_restart_with_other_declared_timeout_names_reconfigure(members: Members) -> None:
+    (member,) = await members.form(1)
+    declared = member.group.config.consensus
+    await member.group.close()
+    builder = member.node.groups.with_key(KEY).with_state_machine(Counter())
+    changed = fast(forward_timeout=declared.forward_timeout, query_timeout=5)
+    async with (
+        builder.with_log_storage(member.storage).with_consensus_config(changed).join() as group
+    ):
+        with pytest.raises(GroupError, match=r"reconfigure\(query_timeout=") as raised:
+            await group.when().online()
+    assert isinstance(raised.value.__cause__, StorageMismatch)
