@@ -57,6 +57,7 @@ nav:
           - how-to/join-a-group.md
           - how-to/write-a-state-machine.md
           - how-to/retry-commands.md
+          - how-to/use-collections.md
           - how-to/choose-storage.md
           - how-to/require-tickets.md
       - Test:
@@ -87,6 +88,7 @@ nav:
           - reference/api/groups.md
           - reference/api/network.md
           - reference/api/machines.md
+          - reference/api/collections.md
           - reference/api/storage.md
           - reference/api/tickets.md
           - reference/api/errors.md

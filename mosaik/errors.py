@@ -49,6 +49,8 @@ MosaikError
 │   ├── ClusterLost               a volatile majority lost its log, or the store was rolled back
 │   └── GroupTerminated           the group has stopped on this node
 ├── Rejected                      the state machine refused a command or query; the group continues
+│   ├── OutOfRange                a collection has no such index, or nothing to pop
+│   └── InvalidArgument           an argument of a collection's write is invalid
 └── InternalError                 an invariant is broken: a bug in mosaik
 ```
 
@@ -79,6 +81,7 @@ __all__ = [
     "GroupTerminated",
     "IdentityError",
     "InternalError",
+    "InvalidArgument",
     "InvalidBatch",
     "InvalidSnapshot",
     "InvalidTicket",
@@ -91,6 +94,7 @@ __all__ = [
     "NetworkError",
     "NoCommands",
     "Offline",
+    "OutOfRange",
     "OutcomeUnknown",
     "ProtocolViolation",
     "QueryError",
@@ -492,6 +496,14 @@ class Rejected(MosaikError):
     same class, arguments and attributes. A client in another process must have imported the subclass;
     otherwise it receives the nearest base class that it knows.
     """
+
+
+class OutOfRange(Rejected, IndexError):
+    """A collection has no such index, or is empty and cannot be popped. Nothing was changed."""
+
+
+class InvalidArgument(Rejected, ValueError):
+    """An argument of a collection's write is of the right type but invalid. Nothing was changed."""
 
 
 class InternalError(MosaikError, AssertionError):

@@ -25,6 +25,7 @@ HEAVY = (
     "hypothesis",
 )
 PACKAGES = (
+    "collections",
     "consensus",
     "coordination",
     "discovery",

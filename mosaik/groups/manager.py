@@ -14,7 +14,7 @@ from mosaik.groups.bonds.dialer import DialLimits
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.bonds.wire import PROTOCOL
 from mosaik.groups.builder import KeyStage
-from mosaik.groups.config import ConsensusConfig, GroupConfig
+from mosaik.groups.config import ConsensusConfig, GroupConfig, Observer
 from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
@@ -185,6 +185,11 @@ def _require_same(
         raise JoinConflict(
             f"the group {group} is running on this node with the storage "
             f"{running.storage} and cannot be joined with {storage}; close it first"
+        )
+    if running.config.consensus.leadership == Observer() != config.consensus.leadership:
+        raise JoinConflict(
+            f"the group {group} is running on this node as an observer, which cannot become "
+            "a voter; close it first, or join as the voter (a collection's writer) first"
         )
     # Only the name of a key set is part of the group id, so the keys may differ.
     if not all(map(has_same_keys, running.config.auth, config.auth)):

@@ -19,7 +19,7 @@ from mosaik.errors import CodecError
 from mosaik.machines.segmented_dict import SegmentedDict
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = ["decode_items", "encode_items"]
+__all__ = ["decode_items", "decode_rows", "encode_items", "encode_rows"]
 
 #: A chunk ends at this many items, or with the item that takes it to this many bytes.
 _CHUNK_ITEMS: Final = 2000
@@ -32,16 +32,17 @@ _count_codec: Final[Codec[int]] = Codec(int)
 
 def encode_items(items: SegmentedDict[Any, Any]) -> Iterator[bytes]:
     """Return an iterator that encodes the items as they are now. Values must never be modified."""
-    return _encode(len(items), items.frozen_items())
+    return encode_rows(len(items), items.frozen_items())
 
 
-def _encode(count: int, pairs: Iterator[tuple[Any, Any]]) -> Iterator[bytes]:
+def encode_rows(count: int, rows: Iterator[Any]) -> Iterator[bytes]:
+    """Encode `count` rows of any type, as `encode_items` encodes pairs."""
     yield _count_codec.encode(count)
     append = Codec[Any](Any).appender()
     while count:
         chunk, length = bytearray(_ARRAY.size), 0
-        for pair in islice(pairs, _CHUNK_ITEMS):
-            append(pair, chunk, -1)
+        for row in islice(rows, _CHUNK_ITEMS):
+            append(row, chunk, -1)
             length += 1
             if len(chunk) >= _CHUNK_BYTES:
                 break
@@ -56,12 +57,17 @@ def decode_items(chunks: Iterable[bytes], key: Any, value: Any) -> SegmentedDict
     Raises:
         CodecError: A chunk is invalid, missing or surplus.
     """
-    codec: Codec[list[tuple[Any, Any]]] = Codec(list[tuple[key, value]], limit=sys.maxsize)
-    remaining = iter(chunks)
-    count = _count_codec.decode(next(remaining, b""))
     items = SegmentedDict[Any, Any]()
-    for chunk in remaining:
-        items.append_new(codec.decode(chunk))
+    count, batches = decode_rows(chunks, tuple[key, value])
+    for pairs in batches:
+        items.append_new(pairs)
     if len(items) != count:
         raise CodecError(f"the snapshot of a Map with {count} keys holds {len(items)}")
     return items
+
+
+def decode_rows(chunks: Iterable[bytes], row: Any) -> tuple[int, Iterator[list[Any]]]:
+    """Return the count that `encode_rows` wrote, and an iterator over the rows of each chunk."""
+    codec: Codec[list[Any]] = Codec(list[row], limit=sys.maxsize)
+    remaining = iter(chunks)
+    return _count_codec.decode(next(remaining, b"")), map(codec.decode, remaining)

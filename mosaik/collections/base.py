@@ -1,0 +1,273 @@
+"""What all collections share: opening a replica, versions, conditions and exactly-once writes."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+from collections.abc import Awaitable, Callable, Sequence
+from types import TracebackType
+from typing import Any, Final, Generic, Required, Self, TypedDict, TypeVar, cast
+
+from mosaik._util.validation import Seconds, did_you_mean, seconds
+from mosaik.collections.replica.machine import CollectionMachine, Contents, Write
+from mosaik.errors import ConfigError, Offline, OutcomeUnknown, SessionExpired
+from mosaik.groups import ConsensusConfig, Group, GroupKey, Observer, Session, SnapshotPolicy
+from mosaik.network import Network
+from mosaik.primitives.ids import Digest
+from mosaik.storage.contract import Store
+from mosaik.storage.protocol import Storage
+from mosaik.tickets.validator import TicketValidator
+
+__all__ = ["Collection", "CollectionWhen", "OpenOptions"]
+
+S = TypeVar("S", bound=Contents)
+R = TypeVar("R")
+
+_SIGNATURE: Final = Digest("mosaik.collections")
+_KEY_LABEL: Final = b"mosaik collection key 1\0"
+_DEFAULT_TIMEOUT: Final = 30.0
+
+
+class OpenOptions(TypedDict, total=False):
+    """The keyword arguments of every ``writer`` and ``reader`` constructor.
+
+    Attributes:
+        key: The secret that admits a node. Required. One key can serve many collections.
+        storage: Where this node keeps the log: a backend name, a URL, a `Storage` or a `Store`.
+            Default: the node's configured store.
+        consensus: The consensus parameters. Default: those of the node's configuration.
+        snapshots: When this node takes snapshots, or None for never. Default: the node's
+            ``[snapshots]`` settings.
+        tickets: Validators that every peer must satisfy; see ``require_ticket``.
+        timeout: How long a write retries before it gives up. Default: 30 s.
+    """
+
+    key: Required[GroupKey]
+    storage: str | Storage[Any] | Store
+    consensus: ConsensusConfig
+    snapshots: SnapshotPolicy | None
+    tickets: Sequence[TicketValidator]
+    timeout: Seconds
+
+
+class CollectionWhen:
+    """The conditions of a collection that can be awaited. `Collection.when` returns it.
+
+    If the group ends first, awaiting a condition raises `GroupTerminated`.
+    """
+
+    def __init__(self, collection: Collection[Any]) -> None:
+        self._collection = collection
+        self._when = collection.group.when()
+
+    def online(self) -> Awaitable[bool]:
+        """Wait until a leader is known and this replica has caught up with it."""
+        return self._when.online()
+
+    def offline(self) -> Awaitable[bool]:
+        """Wait until this replica is not online. That happens briefly at every leader change."""
+        return self._when.offline()
+
+    def updated(self) -> Awaitable[int]:
+        """Wait until the version differs from that at the time of the call, and return it."""
+        before = self._collection.version
+        return self._until(lambda version: version != before)
+
+    def reaches(self, version: int) -> Awaitable[int]:
+        """Wait until this replica has a version that another node reported, and return its own."""
+        return self._until(lambda current: current >= version)
+
+    async def _until(self, predicate: Callable[[int], bool]) -> int:
+        while not predicate(self._collection.version):
+            await self._when.committed().changed()
+        return self._collection.version
+
+
+class Collection(Generic[S]):
+    """The base class of all collection handles. Open one with ``writer`` or ``reader``.
+
+    **Opening** returns at once, with an empty replica. Await ``when().online()`` before the first
+    read. Nodes share a collection if they use the same name, key, types, tickets and consensus
+    parameters. A writer's node may vote and lead. A reader's node is an observer, so readers need a
+    writer to come online. Handles of one collection on one node share a replica. The constructors
+    raise `ConfigError` for an invalid type or option, and `JoinConflict` if the collection is open on
+    this node with other storage, or only as a reader when a writer is requested.
+
+    **Reads** use this node's replica, which includes every write that this node has awaited but may
+    lag behind other nodes; see `sync`. They return copies. Reads with no ``await`` between them see
+    the same state, and an iterator keeps the state from when it was created.
+
+    **Writes** are atomic. They are retried through a leader change and applied once. Concurrent
+    writes may be applied in any order. Every write may raise:
+
+    * `CodecError`: an argument has the wrong type or is too large. Nothing was written.
+    * `Offline`: no leader was reachable within the timeout. Nothing was written.
+    * `OutcomeUnknown`: the timeout expired, and the write may have been applied.
+    * `GroupTerminated`: the handle is closed, or the group has ended on this node.
+
+    Keys and values are equal if their encodings are. Use a handle on the event loop that opened it.
+
+    Attributes:
+        name: The collection's name.
+        group: The underlying group, for operations such as ``inspect``, ``backup`` and ``leave``.
+    """
+
+    #: The kind of collection, which its writer and reader classes share. It is part of the group id.
+    _kind: str
+    _is_writer = False
+
+    def __init__(
+        self,
+        network: Network,
+        name: str,
+        options: OpenOptions,
+        create: Callable[[], S],
+        *parameters: bytes | str,
+    ) -> None:
+        _require_valid(name, options)
+        self.name: Final = name
+        self._timeout = seconds("timeout", options.get("timeout", _DEFAULT_TIMEOUT), least=0.001)
+        signature = _SIGNATURE.derive(self._kind)
+        for parameter in parameters:
+            signature = signature.derive(parameter)
+        machine = CollectionMachine(signature, create)
+        self.group: Final = _join(network, name, options, machine, self._is_writer)
+        # If the collection was already open on this node, the group runs the earlier machine.
+        self._machine = cast("CollectionMachine[S]", self.group._running.machine)  # pyright: ignore[reportPrivateUsage]
+        self._session: Session[Any, Any, Any] | None = None
+        self._session_lock = asyncio.Lock()
+
+    @property
+    def version(self) -> int:
+        """The log index of the last write that changed this replica, or 0 if none has.
+
+        Replicas with equal versions have equal contents. Versions are not consecutive.
+        """
+        return self._machine.visible.version
+
+    def when(self) -> CollectionWhen:
+        """Return the conditions that can be awaited, as in ``await users.when().online()``."""
+        return CollectionWhen(self)
+
+    async def sync(self) -> int:
+        """Wait until this replica has every write that was acknowledged on any node before the call.
+
+        The reads that follow are linearizable (thesis §6.4). Nothing is written to the log.
+
+        Returns:
+            The version of this replica.
+
+        Raises:
+            QueryOffline: No leader confirmed the read within ``query_timeout``.
+            GroupTerminated: The handle is closed, or the group has ended on this node.
+        """
+        await self.group.query(None)
+        return self.version
+
+    async def _write(self, command: Write[R]) -> R:
+        """Apply a command exactly once and return its result."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._timeout
+        while True:
+            session = self._session or await self._open_session(deadline)
+            try:
+                applied = await session.execute(command, timeout=max(0, deadline - loop.time()))
+            except SessionExpired as error:
+                if self._session is session:
+                    self._session = None
+                if not error.may_have_applied:
+                    continue
+                raise OutcomeUnknown(
+                    f"outcome unknown: the session expired during a write to {self.name!r}. "
+                    "Read the collection before retrying",
+                    [command],
+                ) from error
+            except OutcomeUnknown as error:
+                raise OutcomeUnknown(
+                    f"outcome unknown: a write to {self.name!r} was not confirmed within "
+                    f"{self._timeout} s and may still be applied. Read the collection before "
+                    "retrying",
+                    [command],
+                ) from error
+            return cast("R", applied.result)
+
+    async def _open_session(self, deadline: float) -> Session[Any, Any, Any]:
+        try:
+            async with asyncio.timeout_at(deadline), self._session_lock:
+                if self._session is None:
+                    self._session = await self.group.session()
+                return self._session
+        except TimeoutError as error:
+            raise Offline(
+                f"nothing was written to {self.name!r}: no leader was reachable within "
+                f"{self._timeout} s. Check that a majority of its writers is running",
+                [],
+            ) from error
+
+    async def close(self) -> None:
+        """Close this handle. Closing the last one stops the replica on this node; see `Group.close`.
+
+        Reads of a closed handle still work, on a replica that may no longer be updated.
+        """
+        session, self._session = self._session, None
+        try:
+            if session is not None:
+                await session.close()
+        finally:
+            await self.group.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        await self.close()
+
+    def __len__(self) -> int:
+        return len(self._machine.visible)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r} len={len(self)} version={self.version}>"
+
+
+def _require_valid(name: object, options: OpenOptions) -> None:
+    if not isinstance(name, str) or not name:
+        raise ConfigError(f"the name of a collection must be a non-empty string, not {name!r}")
+    known = OpenOptions.__annotations__
+    for option in options:
+        if option not in known:
+            raise ConfigError(f"unknown option {option!r}; {did_you_mean(option, known)}")
+    if not isinstance(options.get("key"), GroupKey):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
+        raise ConfigError(
+            f"the collection {name!r} needs key=, a GroupKey that its nodes share; create one "
+            "with GroupKey.generate()"
+        )
+
+
+def _join(
+    network: Network,
+    name: str,
+    options: OpenOptions,
+    machine: CollectionMachine[Any],
+    is_writer: bool,
+) -> Group[Any, Any, Any]:
+    # Groups that share a key but not an id are reported as misconfigured, so each name gets its own.
+    secret = hmac.digest(options["key"].reveal().encode(), _KEY_LABEL + name.encode(), "sha256")
+    stage = network.groups().with_key(GroupKey(secret)).with_state_machine(machine)
+    consensus = options.get("consensus") or ConsensusConfig.from_mapping(
+        network.config.consensus.settings()
+    )
+    stage = stage.with_consensus_config(consensus)
+    if not is_writer:
+        stage = stage.with_consensus_config(consensus.with_leadership(Observer()))
+    if "snapshots" in options:
+        stage = stage.with_snapshots(options["snapshots"])
+    for validator in options.get("tickets", ()):
+        stage = stage.require_ticket(validator)
+    if "storage" in options:
+        return stage.with_log_storage(options["storage"]).join()
+    return stage.join()

@@ -1,0 +1,131 @@
+"""`Cell` and `Once`, the replicated collections of at most one value."""
+
+from __future__ import annotations
+
+from typing import Final, Generic, TypeVar, Unpack
+
+from mosaik.collections.base import Collection, OpenOptions
+from mosaik.collections.replica.elements import Elements, TypeOf
+from mosaik.collections.replica.table import Exchange, Put, Table
+from mosaik.network import Network
+
+__all__ = ["Cell", "CellReader", "Once", "OnceReader"]
+
+T = TypeVar("T")
+U = TypeVar("U")
+
+#: The only key of the table.
+_KEY: Final = b""
+
+
+class CellReader(Collection[Table], Generic[T]):
+    """A read-only handle of a `Cell`. It is true if the cell has a value."""
+
+    _kind = "cell"
+
+    def __init__(
+        self, network: Network, name: str, value_type: TypeOf[T], options: OpenOptions
+    ) -> None:
+        self._values: Elements[T] = Elements(value_type)
+        super().__init__(network, name, options, Table, self._values.shape)
+
+    def get(self) -> T | None:
+        """Return the value, or None if there is none."""
+        return self._values.decode_optional(self._machine.visible.items.get(_KEY))
+
+    async def wait(self) -> T:
+        """Wait until this replica has a value, and return it.
+
+        Raises:
+            GroupTerminated: The group ended on this node first.
+        """
+        while not self:
+            await self.when().updated()
+        return self._values.decode(self._machine.visible.items[_KEY])
+
+
+class Cell(CellReader[T]):
+    """A replicated variable that is empty or has one value."""
+
+    _is_writer = True
+
+    @staticmethod
+    def writer(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> Cell[U]:
+        """Open the cell for reading and writing. See `Collection` for the rules and errors.
+
+        Args:
+            network: The node, which must be started.
+            name: The name that identifies the cell among the collections with this key.
+            value_type: The type of the value.
+            **options: The secret ``key`` and other `OpenOptions`.
+        """
+        return Cell(network, name, value_type, options)
+
+    @staticmethod
+    def reader(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> CellReader[U]:
+        """Open the cell for reading only, as an observer. The arguments are those of `writer`."""
+        return CellReader(network, name, value_type, options)
+
+    async def set(self, value: T) -> T | None:
+        """Store a value. Return the previous value, or None if there was none."""
+        return self._values.decode_optional(
+            await self._write(Put(_KEY, self._values.encode(value)))
+        )
+
+    async def compare_exchange(self, expected: T | None, new: T | None) -> bool:
+        """Replace the value only if it is the expected one.
+
+        Args:
+            expected: The value that the cell must have. None requires it to be empty.
+            new: The value to store. None empties the cell.
+
+        Returns:
+            True if the value matched and was replaced.
+        """
+        encode = self._values.encode_optional
+        return await self._write(Exchange(_KEY, encode(expected), encode(new)))
+
+    async def clear(self) -> T | None:
+        """Empty the cell. Return its value, or None if there was none."""
+        return self._values.decode_optional(await self._write(Put(_KEY, None)))
+
+
+class OnceReader(CellReader[T]):
+    """A read-only handle of a `Once`. It is true if the value has been set."""
+
+    _kind = "once"
+
+
+class Once(OnceReader[T]):
+    """A replicated variable that is set once. The first committed value stays forever."""
+
+    _is_writer = True
+
+    @staticmethod
+    def writer(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> Once[U]:
+        """Open the variable for reading and writing. See `Collection` for the rules and errors.
+
+        Args:
+            network: The node, which must be started.
+            name: The name that identifies the variable among the collections with this key.
+            value_type: The type of the value.
+            **options: The secret ``key`` and other `OpenOptions`.
+        """
+        return Once(network, name, value_type, options)
+
+    @staticmethod
+    def reader(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> OnceReader[U]:
+        """Open the variable for reading only, as an observer. The arguments are those of `writer`."""
+        return OnceReader(network, name, value_type, options)
+
+    async def set(self, value: T) -> bool:
+        """Store a value unless there is one. Return True if this write won; `get` returns the winner."""
+        return await self._write(Exchange(_KEY, None, self._values.encode(value)))

@@ -1,0 +1,148 @@
+"""`Map`, a replicated dictionary."""
+
+from __future__ import annotations
+
+from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
+from typing import Generic, TypeVar, Unpack, cast
+
+from mosaik.collections.base import Collection, OpenOptions
+from mosaik.collections.replica.elements import Elements, Keys, TypeOf
+from mosaik.collections.replica.table import Clear, Exchange, Put, PutMany, RemoveMany, Table
+from mosaik.network import Network
+
+__all__ = ["Map", "MapReader"]
+
+K = TypeVar("K")
+V = TypeVar("V")
+K2 = TypeVar("K2")
+V2 = TypeVar("V2")
+
+
+class MapReader(Collection[Table], Mapping[K, V], Generic[K, V]):
+    """A read-only handle of a `Map`. It is a `Mapping` that iterates in insertion order."""
+
+    _kind = "map"
+
+    def __init__(
+        self,
+        network: Network,
+        name: str,
+        key_type: TypeOf[K],
+        value_type: TypeOf[V],
+        options: OpenOptions,
+    ) -> None:
+        self._keys: Keys[K] = Keys(key_type)
+        self._values: Elements[V] = Elements(value_type)
+        super().__init__(network, name, options, Table, self._keys.shape, self._values.shape)
+
+    def __getitem__(self, key: K) -> V:
+        value = self._machine.visible.items.get(self._keys.probe(key))
+        if value is None:
+            raise KeyError(key)
+        return self._values.decode(value)
+
+    def __contains__(self, key: object) -> bool:
+        return self._keys.probe(key) in self._machine.visible.items
+
+    def __iter__(self) -> Iterator[K]:
+        return (self._keys.decode(key) for key, _ in self._machine.visible.frozen_rows())
+
+    def _iter_values(self) -> Iterator[V]:
+        return (self._values.decode(value) for _, value in self._machine.visible.frozen_rows())
+
+    def values(self) -> ValuesView[V]:
+        """Return a view of the values. Writes do not affect an iteration that has begun."""
+        return _Values(self)
+
+    def items(self) -> ItemsView[K, V]:
+        """Return a view of the keys and values. Writes do not affect an iteration that has begun."""
+        return _Items(self)
+
+
+# The standard views look up each key during the iteration, and fail if it has been removed.
+class _Values(ValuesView[V]):
+    _mapping: MapReader[object, V]
+
+    def __iter__(self) -> Iterator[V]:
+        return self._mapping._iter_values()  # pyright: ignore[reportPrivateUsage]
+
+
+class _Items(ItemsView[K, V]):
+    _mapping: MapReader[K, V]
+
+    def __iter__(self) -> Iterator[tuple[K, V]]:
+        return zip(self._mapping, self._mapping.values(), strict=True)
+
+
+class Map(MapReader[K, V]):
+    """A replicated dictionary."""
+
+    _is_writer = True
+
+    @staticmethod
+    def writer(
+        network: Network,
+        name: str,
+        key_type: TypeOf[K2],
+        value_type: TypeOf[V2],
+        **options: Unpack[OpenOptions],
+    ) -> Map[K2, V2]:
+        """Open the map for reading and writing. See `Collection` for the rules and errors.
+
+        Args:
+            network: The node, which must be started.
+            name: The name that identifies the map among the collections with this key.
+            key_type: The type of the keys, which must be hashable by value.
+            value_type: The type of the values.
+            **options: The secret ``key`` and other `OpenOptions`.
+        """
+        return Map(network, name, key_type, value_type, options)
+
+    @staticmethod
+    def reader(
+        network: Network,
+        name: str,
+        key_type: TypeOf[K2],
+        value_type: TypeOf[V2],
+        **options: Unpack[OpenOptions],
+    ) -> MapReader[K2, V2]:
+        """Open the map for reading only, as an observer. The arguments are those of `writer`."""
+        return MapReader(network, name, key_type, value_type, options)
+
+    async def insert(self, key: K, value: V) -> V | None:
+        """Store a value. Return the previous value, or None if the key was absent."""
+        command = Put(self._keys.encode(key), self._values.encode(value))
+        return self._values.decode_optional(await self._write(command))
+
+    async def extend(self, items: Mapping[K, V] | Iterable[tuple[K, V]]) -> int:
+        """Store many values in one write, like `dict.update`. Return the number of new keys."""
+        pairs = cast("Mapping[K, V]", items).items() if isinstance(items, Mapping) else items
+        encoded = [(self._keys.encode(key), self._values.encode(value)) for key, value in pairs]
+        return await self._write(PutMany(encoded)) if encoded else 0
+
+    async def remove(self, key: K) -> V | None:
+        """Remove a key. Return its value, or None if it was absent."""
+        return self._values.decode_optional(await self._write(Put(self._keys.encode(key), None)))
+
+    async def remove_many(self, keys: Iterable[K]) -> int:
+        """Remove many keys in one write. Return the number of keys that were present."""
+        encoded = self._keys.encode_all(keys)
+        return await self._write(RemoveMany(encoded)) if encoded else 0
+
+    async def compare_exchange(self, key: K, expected: V | None, new: V | None) -> bool:
+        """Replace the value of a key only if it is the expected one.
+
+        Args:
+            key: The key.
+            expected: The value that the key must have. None requires the key to be absent.
+            new: The value to store. None removes the key.
+
+        Returns:
+            True if the value matched and was replaced.
+        """
+        encode = self._values.encode_optional
+        return await self._write(Exchange(self._keys.encode(key), encode(expected), encode(new)))
+
+    async def clear(self) -> int:
+        """Remove all keys, and return their number."""
+        return await self._write(Clear())

@@ -1,0 +1,251 @@
+"""`PriorityQueue`, a replicated double-ended priority queue with unique keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Generic, NamedTuple, TypeVar, Unpack
+
+from mosaik.collections.base import Collection, OpenOptions
+from mosaik.collections.replica import queue
+from mosaik.collections.replica.elements import Elements, Keys, Priorities, TypeOf
+from mosaik.errors import ConfigError, OutOfRange
+from mosaik.network import Network
+
+__all__ = ["PriorityQueue", "PriorityQueueReader", "QueueEntry"]
+
+P = TypeVar("P")
+K = TypeVar("K")
+V = TypeVar("V")
+P2 = TypeVar("P2")
+K2 = TypeVar("K2")
+V2 = TypeVar("V2")
+
+
+class QueueEntry(NamedTuple, Generic[P, K, V]):
+    """An entry of a `PriorityQueue`.
+
+    Attributes:
+        priority: The entry's priority.
+        key: The key that identifies the entry in the queue.
+        value: The entry's value.
+    """
+
+    priority: P
+    key: K
+    value: V
+
+
+class PriorityQueueReader(Collection[queue.Queue], Generic[P, K, V]):
+    """A read-only handle of a `PriorityQueue`.
+
+    ``key in jobs`` and ``jobs[key]`` look up a key. Iteration yields each `QueueEntry` by ascending
+    priority, and oldest first within a priority. ``reversed(jobs)`` yields the opposite order.
+    """
+
+    _kind = "priority queue"
+
+    def __init__(
+        self,
+        network: Network,
+        name: str,
+        priority_type: TypeOf[P],
+        key_type: TypeOf[K],
+        value_type: TypeOf[V],
+        capacity: int | None,
+        options: OpenOptions,
+    ) -> None:
+        if capacity is not None and (type(capacity) is not int or capacity < 1):
+            raise ConfigError(f"capacity must be a positive integer or None, not {capacity!r}")
+        self._priorities: Priorities[P] = Priorities(priority_type)
+        self._keys: Keys[K] = Keys(key_type)
+        self._values: Elements[V] = Elements(value_type)
+        create = partial(queue.Queue, self._priorities, capacity)
+        shapes = (self._priorities.shape, self._keys.shape, self._values.shape)
+        super().__init__(network, name, options, create, *shapes, str(capacity))
+
+    @property
+    def capacity(self) -> int | None:
+        """The largest number of entries, or None if there is no limit."""
+        return self._machine.visible.capacity
+
+    def __contains__(self, key: object) -> bool:
+        return self._keys.probe(key) in self._machine.visible.rows
+
+    def __getitem__(self, key: K) -> V:
+        entry = self.entry(key)
+        if entry is None:
+            raise KeyError(key)
+        return entry.value
+
+    def entry(self, key: K) -> QueueEntry[P, K, V] | None:
+        """Return the entry of a key, or None if it is absent."""
+        return self._decode_optional(self._machine.visible.find(self._keys.probe(key)))
+
+    def get(self, key: K) -> V | None:
+        """Return the value of a key, or None if it is absent."""
+        entry = self.entry(key)
+        return None if entry is None else entry.value
+
+    def get_min(self) -> QueueEntry[P, K, V] | None:
+        """Return the oldest entry of the lowest priority, or None if the queue is empty."""
+        return self._decode_optional(self._machine.visible.end(highest=False))
+
+    def get_max(self) -> QueueEntry[P, K, V] | None:
+        """Return the oldest entry of the highest priority, or None if the queue is empty."""
+        return self._decode_optional(self._machine.visible.end(highest=True))
+
+    def __iter__(self) -> Iterator[QueueEntry[P, K, V]]:
+        return (self._decode(item) for _, item in self._machine.visible.frozen_rows())
+
+    def __reversed__(self) -> Iterator[QueueEntry[P, K, V]]:
+        return (self._decode(item) for _, _, item in list(reversed(self._machine.visible.order)))
+
+    def _decode(self, item: queue.Item) -> QueueEntry[P, K, V]:
+        priority, key, value = item
+        return QueueEntry(
+            self._priorities.decode(priority), self._keys.decode(key), self._values.decode(value)
+        )
+
+    def _decode_optional(self, item: queue.Item | None) -> QueueEntry[P, K, V] | None:
+        return None if item is None else self._decode(item)
+
+
+class PriorityQueue(PriorityQueueReader[P, K, V]):
+    """A replicated double-ended priority queue, in which each entry has a unique key.
+
+    Entries of one priority are first in, first out at both ends. An entry counts as new when its
+    priority changes. A write with a priority that has no order, such as NaN or a ``datetime``
+    without a time zone, raises `InvalidArgument`.
+    """
+
+    _is_writer = True
+
+    @staticmethod
+    def writer(
+        network: Network,
+        name: str,
+        priority_type: TypeOf[P2],
+        key_type: TypeOf[K2],
+        value_type: TypeOf[V2],
+        *,
+        capacity: int | None = None,
+        **options: Unpack[OpenOptions],
+    ) -> PriorityQueue[P2, K2, V2]:
+        """Open the queue for reading and writing. See `Collection` for the rules and errors.
+
+        Args:
+            network: The node, which must be started.
+            name: The name that identifies the queue among the collections with this key.
+            priority_type: ``int``, ``float``, ``str``, ``bytes``, ``date``, ``datetime``,
+                ``timedelta``, an ``IntEnum``, or a tuple of these.
+            key_type: The type of the keys, which must be hashable by value.
+            value_type: The type of the values.
+            capacity: The largest number of entries. An insert beyond it evicts the entry that
+                `get_min` would return, which may be the new one. All nodes must pass the same value.
+            **options: The secret ``key`` and other `OpenOptions`.
+        """
+        return PriorityQueue(network, name, priority_type, key_type, value_type, capacity, options)
+
+    @staticmethod
+    def reader(
+        network: Network,
+        name: str,
+        priority_type: TypeOf[P2],
+        key_type: TypeOf[K2],
+        value_type: TypeOf[V2],
+        *,
+        capacity: int | None = None,
+        **options: Unpack[OpenOptions],
+    ) -> PriorityQueueReader[P2, K2, V2]:
+        """Open the queue for reading only, as an observer. The arguments are those of `writer`."""
+        return PriorityQueueReader(
+            network, name, priority_type, key_type, value_type, capacity, options
+        )
+
+    async def insert(self, priority: P, key: K, value: V) -> bool:
+        """Add an entry, or replace that of its key. Return False if it was evicted at once."""
+        return bool(await self.extend([(priority, key, value)]))
+
+    async def extend(self, entries: Iterable[tuple[P, K, V]]) -> int:
+        """Insert many entries in one write. Return how many of their keys the queue then holds."""
+        items = [
+            (self._priorities.encode(priority), self._keys.encode(key), self._values.encode(value))
+            for priority, key, value in entries
+        ]
+        return await self._write(queue.Insert(items)) if items else 0
+
+    async def update_priority(self, key: K, priority: P) -> bool:
+        """Change the priority of a key. Return False if the key is absent."""
+        return await self._write(
+            queue.SetPriority(self._keys.encode(key), self._priorities.encode(priority))
+        )
+
+    async def update_value(self, key: K, value: V) -> bool:
+        """Change the value of a key. Return False if the key is absent."""
+        return await self._write(queue.SetValue(self._keys.encode(key), self._values.encode(value)))
+
+    async def compare_exchange_value(self, key: K, expected: V, new: V | None) -> bool:
+        """Replace the value of a key only if it is the expected one. The priority stays.
+
+        Args:
+            key: The key.
+            expected: The value that the key must have.
+            new: The value to store. None removes the entry.
+
+        Returns:
+            True if the key was present, and its value matched and was replaced.
+        """
+        values = self._values
+        return await self._write(
+            queue.Exchange(
+                self._keys.encode(key), values.encode(expected), values.encode_optional(new)
+            )
+        )
+
+    async def pop_min(self) -> QueueEntry[P, K, V]:
+        """Remove and return the oldest entry of the lowest priority. Raise `OutOfRange` if empty."""
+        return await self._pop(highest=False)
+
+    async def pop_max(self) -> QueueEntry[P, K, V]:
+        """Remove and return the oldest entry of the highest priority. Raise `OutOfRange` if empty."""
+        return await self._pop(highest=True)
+
+    async def _pop(self, *, highest: bool) -> QueueEntry[P, K, V]:
+        item = await self._write(queue.Pop(highest))
+        if item is None:
+            raise OutOfRange(f"{self.name!r} had no entry to pop, so nothing was changed")
+        return self._decode(item)
+
+    async def remove(self, key: K) -> QueueEntry[P, K, V] | None:
+        """Remove a key. Return its entry, or None if it was absent."""
+        return self._decode_optional(await self._write(queue.Remove(self._keys.encode(key))))
+
+    async def remove_many(self, keys: Iterable[K]) -> int:
+        """Remove many keys in one write. Return the number of keys that were present."""
+        encoded = self._keys.encode_all(keys)
+        return await self._write(queue.RemoveMany(encoded)) if encoded else 0
+
+    async def remove_range(
+        self,
+        low: P | None = None,
+        high: P | None = None,
+        *,
+        inclusive: tuple[bool, bool] = (True, False),
+    ) -> int:
+        """Remove the entries whose priorities are in a range.
+
+        Args:
+            low: The lower bound, or None for none.
+            high: The upper bound, or None for none.
+            inclusive: Whether the range includes ``low``, and whether it includes ``high``.
+
+        Returns:
+            The number of entries removed.
+        """
+        encode = self._priorities.encode_optional
+        return await self._write(queue.RemoveRange(encode(low), encode(high), *inclusive))
+
+    async def clear(self) -> int:
+        """Remove all entries, and return their number."""
+        return await self._write(queue.Clear())

@@ -1,0 +1,1 @@
+"""The replicated side of the collections: their contents, their commands and the state machine."""

@@ -1,0 +1,145 @@
+"""Convert the keys, values and priorities of a collection to and from the bytes that replicas hold."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from datetime import datetime
+from types import UnionType
+from typing import Any, Final, Generic, TypeAlias, TypeVar
+
+from msgspec import inspect
+
+from mosaik.errors import CodecError, ConfigError, InvalidArgument
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.declared_types import require_round_trip
+from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
+from mosaik.primitives.encoding.fingerprint import describe_shape
+from mosaik.primitives.encoding.type_info import find_unhashable, walk_type
+
+__all__ = ["Elements", "Keys", "Priorities", "TypeOf"]
+
+T = TypeVar("T")
+
+#: A class, a generic alias such as ``list[int]``, or a union.
+TypeOf: TypeAlias = type[T] | UnionType
+
+#: Types whose values have one encoding and always survive a round trip.
+_PLAIN: Final = (str, bytes, int)
+_ORDERED: Final = (
+    *(inspect.IntType, inspect.FloatType, inspect.BoolType, inspect.StrType, inspect.BytesType),
+    *(inspect.DateTimeType, inspect.DateType, inspect.TimeDeltaType),
+    *(inspect.TupleType, inspect.VarTupleType, inspect.NamedTupleType),
+)
+
+
+class Elements(Generic[T]):
+    """The codec of a collection's values. Equal values get equal bytes in every process.
+
+    Attributes:
+        shape: A description of the encoding, for the collection's signature.
+        decode: Returns a new object for an encoded value.
+
+    Raises:
+        ConfigError: The type cannot be encoded, or would decode to unequal values.
+    """
+
+    def __init__(self, of: TypeOf[T]) -> None:
+        try:
+            require_round_trip(of)
+            self._codec: Codec[T] = Codec(of)
+        except (CodecError, TypeError) as error:
+            raise ConfigError(f"a collection cannot hold {of!r}: {error}") from error
+        self._plain = of if of in _PLAIN else None
+        self.shape = describe_shape(of)
+        self.decode = self._codec.decode
+
+    def encode(self, value: T) -> bytes:
+        """Encode a value.
+
+        Raises:
+            CodecError: The value is not of the type, is too large, or is nested too deeply.
+        """
+        codec = self._codec
+        encoded = codec.encode(value)
+        if type(value) is self._plain:
+            return encoded
+        if is_too_deep(encoded):
+            raise CodecError(f"the value is nested more than {MAX_NESTING} levels deep")
+        codec.validate([value], [encoded])
+        # Decoding first gives 1 and 1.0 the same encoding where the type is float.
+        return codec.encode_canonical(codec.decode(encoded))
+
+    def encode_optional(self, value: T | None) -> bytes | None:
+        """Encode a value. None, which means absent, stays None."""
+        return None if value is None else self.encode(value)
+
+    def decode_optional(self, encoded: bytes | None) -> T | None:
+        """Decode a value. None, which means absent, stays None."""
+        return None if encoded is None else self.decode(encoded)
+
+    def encode_all(self, values: Iterable[T]) -> list[bytes]:
+        """Encode values in their order. Those of a set are sorted, as its order depends on hashes."""
+        encoded = list(map(self.encode, values))
+        return sorted(encoded) if isinstance(values, set | frozenset) else encoded
+
+    def probe(self, value: Any) -> bytes:
+        """Encode a value for a lookup. For one of another type, return bytes that match nothing."""
+        try:
+            return self.encode(value)
+        except CodecError:
+            return b""
+
+
+class Keys(Elements[T]):
+    """The codec of a collection's keys, whose type must be hashable by value."""
+
+    def __init__(self, of: TypeOf[T]) -> None:
+        super().__init__(of)
+        if part := find_unhashable(of):
+            raise ConfigError(
+                f"{of!r} cannot be the key of a collection, because {part} is not hashable by "
+                "value; use a tuple or a frozen class"
+            )
+
+
+class Priorities(Elements[T]):
+    """The codec of a queue's priorities, which must have a total order."""
+
+    def __init__(self, of: TypeOf[T]) -> None:
+        super().__init__(of)
+        if not all(map(_is_ordered, walk_type(of))):
+            raise ConfigError(
+                f"{of!r} cannot be a priority; use int, float, str, bytes, date, datetime, "
+                "timedelta, an IntEnum, or a tuple of these"
+            )
+
+    def encode(self, value: T) -> bytes:
+        """Encode a priority.
+
+        Raises:
+            CodecError: The priority is not of the type.
+            InvalidArgument: The priority cannot be compared with all others.
+        """
+        encoded = super().encode(value)
+        _require_comparable(self.decode(encoded))
+        return encoded
+
+
+def _is_ordered(part: inspect.Type) -> bool:
+    if isinstance(part, inspect.EnumType):
+        return issubclass(part.cls, int)
+    return isinstance(part, _ORDERED)
+
+
+def _require_comparable(priority: object) -> None:
+    parts: Any = priority
+    if isinstance(priority, tuple):
+        for part in parts:
+            _require_comparable(part)
+    elif isinstance(priority, float) and math.isnan(priority):
+        raise InvalidArgument("NaN cannot be a priority, because it has no order; use a number")
+    elif isinstance(priority, datetime) and priority.tzinfo is None:
+        raise InvalidArgument(
+            f"the priority {priority} has no time zone; use one, as in datetime.now(UTC)"
+        )

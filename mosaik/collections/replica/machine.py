@@ -1,0 +1,161 @@
+"""The state machine that every collection runs.
+
+Theory of operation
+-------------------
+The machine holds keys and values as the bytes that the writer encoded. So applying a command runs no
+application code, a read decodes a fresh object that the caller may modify, and a shallow copy of the
+contents is a snapshot. No command raises: its result tells the handle what happened.
+
+Handles read `CollectionMachine.visible` on the event loop at any time, but `restore` runs on a worker
+thread. It therefore builds new contents, and the event loop makes them visible between two of its
+callbacks. Code that does not await sees one state in all of its reads.
+
+A snapshot is a header chunk followed by the rows of the contents, in their order of iteration.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, ClassVar, Final, Generic, TypeVar
+
+import msgspec
+
+from mosaik.errors import CodecError
+from mosaik.machines.map_snapshot import decode_rows, encode_rows
+from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.ids import Digest
+
+__all__ = ["CollectionMachine", "Contents", "Result", "Write"]
+
+#: The result of any command. Sessions store results in snapshots, so the type must be complete.
+Result = bool | int | bytes | tuple[bytes, bytes, bytes] | None
+
+S = TypeVar("S", bound="Contents")
+R_co = TypeVar("R_co", covariant=True)
+
+#: The header of a snapshot: `Contents.version` and `Contents.arrivals`.
+_header_codec: Final[Codec[tuple[int, int]]] = Codec(tuple[int, int])
+
+
+class Contents(ABC):
+    """The state of one replica of a collection.
+
+    Attributes:
+        version: The log index of the last command that changed the contents.
+        arrivals: A counter for contents that number their items.
+        has_changed: Set by a command that changes the contents, and cleared by the machine.
+    """
+
+    #: The union of the commands that apply to these contents.
+    command_type: ClassVar[Any]
+    #: The type of one of the `frozen_rows`.
+    row_type: ClassVar[Any]
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.arrivals = 0
+        self.has_changed = False
+
+    @abstractmethod
+    def __len__(self) -> int:
+        """Return the number of items."""
+
+    @abstractmethod
+    def frozen_rows(self) -> Iterator[Any]:
+        """Return one row per item. Later commands do not affect them, and any thread may read them."""
+
+    @abstractmethod
+    def load(self, rows: list[Any]) -> None:
+        """Append rows of a snapshot."""
+
+    @abstractmethod
+    def free(self) -> None:
+        """Drop the items in steps, so that other threads can run meanwhile."""
+
+
+class Write(msgspec.Struct, Generic[R_co], frozen=True, array_like=True):
+    """A command with a result of type `R_co`. Tags and field order are part of the log format."""
+
+    def apply(self, contents: Any, /) -> R_co:
+        """Change the contents and return the result."""
+        raise NotImplementedError
+
+
+class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
+    """A state machine over `Contents`. Its only query, None, returns their version.
+
+    Args:
+        signature: The identity of the collection's kind, types and parameters.
+        create: Returns empty contents.
+
+    Attributes:
+        visible: The contents that handles read.
+    """
+
+    def __init__(self, signature: Digest, create: Callable[[], S]) -> None:
+        self._signature = signature
+        self._create = create
+        self._loop = asyncio.get_running_loop()
+        self._contents = self.visible = create()
+
+    @property
+    def command_type(self) -> Any:
+        return self._contents.command_type
+
+    @property
+    def query_type(self) -> Any:
+        return None
+
+    @property
+    def result_type(self) -> Any:
+        return Result
+
+    def signature(self) -> Digest:
+        return self._signature
+
+    def apply(self, command: Write[Result], context: ApplyContext) -> Result:
+        contents = self._contents
+        result = command.apply(contents)
+        if contents.has_changed:
+            contents.version, contents.has_changed = context.cursor.index, False
+        return result
+
+    def query(self, query: None) -> Result:
+        return self._contents.version
+
+    def reset(self) -> None:
+        self._contents = self._create()
+        self._publish()
+
+    def snapshot(self) -> Iterator[bytes]:
+        contents = self._contents
+        chunks = encode_rows(len(contents), contents.frozen_rows())
+        yield _header_codec.encode((contents.version, contents.arrivals))
+        yield from chunks
+
+    def state_digest(self) -> Hasher:
+        return hashlib.sha256()
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        contents, remaining = self._create(), iter(chunks)
+        contents.version, contents.arrivals = _header_codec.decode(next(remaining, b""))
+        count, batches = decode_rows(remaining, contents.row_type)
+        for rows in batches:
+            contents.load(rows)
+        if len(contents) != count:
+            raise CodecError(
+                f"the snapshot of a collection with {count} items holds {len(contents)}"
+            )
+        self._contents = contents
+        # Callbacks run in order, so this one runs before the group learns that the restore is done.
+        self._loop.call_soon_threadsafe(self._publish)
+
+    def _publish(self) -> None:
+        replaced, self.visible = self.visible, self._contents
+        if replaced is not self.visible and len(replaced):
+            # Freeing a million items at once would stall the event loop.
+            self._loop.run_in_executor(None, replaced.free)

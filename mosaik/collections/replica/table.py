@@ -1,0 +1,92 @@
+"""The contents and commands of `Map`, `Set`, `Cell` and `Once`: a dict of encoded keys and values."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from mosaik.collections.replica.machine import Contents, Write
+from mosaik.machines.segmented_dict import SegmentedDict
+
+__all__ = ["Clear", "Exchange", "Put", "PutMany", "RemoveMany", "Table"]
+
+
+class Put(Write[bytes | None], frozen=True, tag=1):
+    """Store a value, or remove the key if the value is None. The result is the previous value."""
+
+    key: bytes
+    value: bytes | None
+
+    def apply(self, table: Table, /) -> bytes | None:
+        return table.put(self.key, self.value)
+
+
+class PutMany(Write[int], frozen=True, tag=2):
+    """Store values in order. The result is the number of new keys."""
+
+    pairs: list[tuple[bytes, bytes]]
+
+    def apply(self, table: Table, /) -> int:
+        return sum(table.put(key, value) is None for key, value in self.pairs)
+
+
+class RemoveMany(Write[int], frozen=True, tag=3):
+    """Remove keys. The result is the number of keys that were present."""
+
+    keys: list[bytes]
+
+    def apply(self, table: Table, /) -> int:
+        return sum(table.put(key, None) is not None for key in self.keys)
+
+
+class Exchange(Write[bool], frozen=True, tag=4):
+    """`Put` the new value if the current one is the expected one. The result is True if it was."""
+
+    key: bytes
+    expected: bytes | None
+    new: bytes | None
+
+    def apply(self, table: Table, /) -> bool:
+        if table.items.get(self.key) != self.expected:
+            return False
+        table.put(self.key, self.new)
+        return True
+
+
+class Clear(Write[int], frozen=True, tag=5):
+    """Remove all keys. The result is their number."""
+
+    def apply(self, table: Table, /) -> int:
+        count = len(table)
+        table.items.clear()
+        table.has_changed = count > 0
+        return count
+
+
+class Table(Contents):
+    """Encoded values by encoded key, in insertion order."""
+
+    command_type = Put | PutMany | RemoveMany | Exchange | Clear
+    row_type = tuple[bytes, bytes]
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.items = SegmentedDict[bytes, bytes]()
+
+    def put(self, key: bytes, value: bytes | None) -> bytes | None:
+        """Store a value, or remove the key if the value is None. Return the previous value."""
+        previous = self.items.pop(key, None) if value is None else self.items.put(key, value)
+        self.has_changed |= value != previous
+        return previous
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+    def frozen_rows(self) -> Iterator[tuple[bytes, bytes]]:
+        return self.items.frozen_items()
+
+    def load(self, rows: list[Any]) -> None:
+        self.items.append_new(rows)
+
+    def free(self) -> None:
+        self.items.clear()

@@ -1,0 +1,95 @@
+"""`Set`, a replicated set."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from collections.abc import Set as AbstractSet
+from typing import Final, Generic, TypeVar, Unpack
+
+from mosaik.collections.base import Collection, OpenOptions
+from mosaik.collections.replica.elements import Keys, TypeOf
+from mosaik.collections.replica.table import Clear, Put, PutMany, RemoveMany, Table
+from mosaik.network import Network
+
+__all__ = ["Set", "SetReader"]
+
+T = TypeVar("T")
+U = TypeVar("U")
+
+#: The value that the table holds for each member.
+_PRESENT: Final = b""
+
+
+class SetReader(Collection[Table], AbstractSet[T], Generic[T]):
+    """A read-only handle of a `Set`. It iterates in insertion order.
+
+    It compares with other sets, so ``members <= other`` tests for a subset. Operators such as ``&``
+    return a plain set.
+    """
+
+    _kind = "set"
+
+    def __init__(
+        self, network: Network, name: str, value_type: TypeOf[T], options: OpenOptions
+    ) -> None:
+        self._values: Keys[T] = Keys(value_type)
+        super().__init__(network, name, options, Table, self._values.shape)
+
+    def __contains__(self, value: object) -> bool:
+        return self._values.probe(value) in self._machine.visible.items
+
+    def __iter__(self) -> Iterator[T]:
+        return (self._values.decode(value) for value, _ in self._machine.visible.frozen_rows())
+
+    @classmethod
+    def _from_iterable(cls, it: Iterable[U]) -> set[U]:
+        return set(it)
+
+
+class Set(SetReader[T]):
+    """A replicated set."""
+
+    _is_writer = True
+
+    @staticmethod
+    def writer(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> Set[U]:
+        """Open the set for reading and writing. See `Collection` for the rules and errors.
+
+        Args:
+            network: The node, which must be started.
+            name: The name that identifies the set among the collections with this key.
+            value_type: The type of the values, which must be hashable by value.
+            **options: The secret ``key`` and other `OpenOptions`.
+        """
+        return Set(network, name, value_type, options)
+
+    @staticmethod
+    def reader(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> SetReader[U]:
+        """Open the set for reading only, as an observer. The arguments are those of `writer`."""
+        return SetReader(network, name, value_type, options)
+
+    async def insert(self, value: T) -> bool:
+        """Add a value. Return True if it was absent."""
+        return await self._write(Put(self._values.encode(value), _PRESENT)) is None
+
+    async def extend(self, values: Iterable[T]) -> int:
+        """Add many values in one write. Return the number of values that were absent."""
+        pairs = [(value, _PRESENT) for value in self._values.encode_all(values)]
+        return await self._write(PutMany(pairs)) if pairs else 0
+
+    async def remove(self, value: T) -> bool:
+        """Remove a value. Return True if it was present."""
+        return await self._write(Put(self._values.encode(value), None)) is not None
+
+    async def remove_many(self, values: Iterable[T]) -> int:
+        """Remove many values in one write. Return the number of values that were present."""
+        encoded = self._values.encode_all(values)
+        return await self._write(RemoveMany(encoded)) if encoded else 0
+
+    async def clear(self) -> int:
+        """Remove all values, and return their number."""
+        return await self._write(Clear())

@@ -1,0 +1,167 @@
+"""`Vec`, a replicated list."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Generic, TypeVar, Unpack, overload
+
+from mosaik.collections.base import Collection, OpenOptions
+from mosaik.collections.replica.elements import Elements, TypeOf
+from mosaik.collections.replica.machine import Write
+from mosaik.collections.replica.vector import (
+    Extend,
+    Insert,
+    Remove,
+    Replace,
+    Swap,
+    Truncate,
+    Vector,
+)
+from mosaik.errors import InvalidArgument, OutOfRange
+from mosaik.network import Network
+
+__all__ = ["Vec", "VecReader"]
+
+T = TypeVar("T")
+U = TypeVar("U")
+
+
+class VecReader(Collection[Vector], Sequence[T], Generic[T]):
+    """A read-only handle of a `Vec`. It is a `Sequence`, and a slice of it is a plain list."""
+
+    _kind = "vec"
+
+    def __init__(
+        self, network: Network, name: str, value_type: TypeOf[T], options: OpenOptions
+    ) -> None:
+        self._values: Elements[T] = Elements(value_type)
+        super().__init__(network, name, options, Vector, self._values.shape)
+
+    @overload
+    def __getitem__(self, index: int) -> T: ...
+    @overload
+    def __getitem__(self, index: slice) -> list[T]: ...
+    def __getitem__(self, index: int | slice) -> T | list[T]:
+        vector = self._machine.visible
+        if isinstance(index, slice):
+            return list(map(self._values.decode, list(vector.items)[index]))
+        if not vector.has_index(index):
+            raise OutOfRange(f"{self.name!r} has no index {index}; its length is {len(vector)}")
+        return self._values.decode(vector.items[index])
+
+    def get(self, index: int) -> T | None:
+        """Return the value at an index, or None if there is none. 0 is the front and -1 the back."""
+        return self[index] if self._machine.visible.has_index(index) else None
+
+    def __contains__(self, value: object) -> bool:
+        return self._values.probe(value) in self._machine.visible.items
+
+    def index(self, value: Any, start: int = 0, stop: int | None = None) -> int:
+        """Return the first index of a value, like `list.index`. Raise `ValueError` if it is absent."""
+        items = self._machine.visible.items
+        try:
+            return items.index(
+                self._values.probe(value), start, len(items) if stop is None else stop
+            )
+        except ValueError:
+            raise ValueError(f"{value!r} is not in {self.name!r}") from None
+
+    def count(self, value: Any) -> int:
+        """Return the number of occurrences of a value."""
+        return self._machine.visible.items.count(self._values.probe(value))
+
+    def __iter__(self) -> Iterator[T]:
+        return map(self._values.decode, self._machine.visible.frozen_rows())
+
+    def __reversed__(self) -> Iterator[T]:
+        return map(self._values.decode, list(reversed(self._machine.visible.items)))
+
+
+class Vec(VecReader[T]):
+    """A replicated list that is fast at both ends.
+
+    A negative index counts from the end. The index of a write is checked when the write is applied.
+    If it is out of range then, the write changes nothing and raises `OutOfRange`, an `IndexError`.
+    """
+
+    _is_writer = True
+
+    @staticmethod
+    def writer(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> Vec[U]:
+        """Open the list for reading and writing. See `Collection` for the rules and errors.
+
+        Args:
+            network: The node, which must be started.
+            name: The name that identifies the list among the collections with this key.
+            value_type: The type of the values.
+            **options: The secret ``key`` and other `OpenOptions`.
+        """
+        return Vec(network, name, value_type, options)
+
+    @staticmethod
+    def reader(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> VecReader[U]:
+        """Open the list for reading only, as an observer. The arguments are those of `writer`."""
+        return VecReader(network, name, value_type, options)
+
+    async def push_back(self, value: T) -> int:
+        """Append a value, and return its index."""
+        return await self._write(Extend([self._values.encode(value)]))
+
+    async def push_front(self, value: T) -> None:
+        """Insert a value before all others."""
+        await self.insert(0, value)
+
+    async def extend(self, values: Iterable[T]) -> range:
+        """Append many values in one write, and return their indices."""
+        encoded = self._values.encode_all(values)
+        first = await self._write(Extend(encoded)) if encoded else len(self)
+        return range(first, first + len(encoded))
+
+    async def insert(self, index: int, value: T) -> None:
+        """Insert a value before an index. An index equal to the length appends."""
+        await self._write_at(Insert(index, self._values.encode(value)), f"index {index}")
+
+    async def replace(self, index: int, value: T) -> T:
+        """Store a value at an index, and return the previous value."""
+        command = Replace(index, self._values.encode(value))
+        return self._values.decode(await self._write_at(command, f"index {index}"))
+
+    async def swap(self, first: int, second: int) -> None:
+        """Exchange the values at two indices."""
+        await self._write_at(Swap(first, second), f"index {first} or no index {second}")
+
+    async def remove(self, index: int) -> T:
+        """Remove the value at an index, and return it."""
+        return self._values.decode(await self._write_at(Remove(index), f"index {index}"))
+
+    async def pop_front(self) -> T:
+        """Remove the first value and return it. Raise `OutOfRange` if the list is empty."""
+        return self._values.decode(await self._write_at(Remove(0), "value to pop"))
+
+    async def pop_back(self) -> T:
+        """Remove the last value and return it. Raise `OutOfRange` if the list is empty."""
+        return self._values.decode(await self._write_at(Remove(-1), "value to pop"))
+
+    async def truncate(self, length: int) -> int:
+        """Keep at most the first ``length`` values, and return the number of values removed.
+
+        Raises:
+            InvalidArgument: ``length`` is negative.
+        """
+        if length < 0:
+            raise InvalidArgument(f"cannot truncate {self.name!r} to {length}; pass 0 or more")
+        return await self._write(Truncate(length))
+
+    async def clear(self) -> int:
+        """Remove all values, and return their number."""
+        return await self.truncate(0)
+
+    async def _write_at(self, command: Write[U | None], missing: str) -> U:
+        result = await self._write(command)
+        if result is None:
+            raise OutOfRange(f"{self.name!r} had no {missing}, so nothing was changed")
+        return result

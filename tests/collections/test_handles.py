@@ -1,0 +1,318 @@
+"""Collections on several nodes: roles, versions, isolation of reads, and exactly-once writes."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, assert_type
+
+import pytest
+
+from mosaik import Group, GroupKey, Network, SnapshotPolicy
+from mosaik.collections import Cell, Map, MapReader, Once, OpenOptions, PriorityQueue, Set, Vec
+from mosaik.collections.replica.machine import CollectionMachine
+from mosaik.collections.replica.table import Put, Table
+from mosaik.errors import (
+    CodecError,
+    ConfigError,
+    GroupTerminated,
+    InvalidArgument,
+    JoinConflict,
+    Offline,
+    OutcomeUnknown,
+    OutOfRange,
+    StorageMismatch,
+)
+from mosaik.groups.runtime.session_table import SessionTable
+from mosaik.machines import ApplyContext
+from mosaik.primitives.ids import Digest
+from mosaik.primitives.position import Cursor
+from mosaik.tickets import Hs256, Jwt
+from mosaik.transport import MemoryHub
+from tests.groups.fakes import KEY, fast
+from tests.groups.test_session import ResultLoss
+
+ALONE: OpenOptions = {"key": KEY, "consensus": fast(bootstrap_expect=1, bootstrap_delay=0.01)}
+
+
+@dataclass
+class User:
+    name: str
+    roles: set[str]
+
+
+class Nodes:
+    """Nodes on one in-memory transport. Closing a node closes its collections."""
+
+    def __init__(self, stack: AsyncExitStack) -> None:
+        self.hub = MemoryHub()
+        self.stack = stack
+        self.all: list[Network] = []
+
+    async def start(self, data_dir: Path | None = None) -> Network:
+        seeds = self.all[0].addresses if self.all else ()
+        node = Network("test", transport=self.hub.bind, bootstrap=seeds, data_dir=data_dir)
+        self.all.append(await self.stack.enter_async_context(node))
+        return node
+
+
+@pytest.fixture
+async def nodes(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Nodes]:
+    # Keep every handle until its node closes, because a dropped handle warns.
+    handles: list[object] = []
+    init = Group.__init__
+
+    def keep(group: Group[Any, Any, Any], running: Any) -> None:
+        init(group, running)
+        handles.append(group)
+
+    monkeypatch.setattr(Group, "__init__", keep)
+    async with AsyncExitStack() as stack:
+        yield Nodes(stack)
+
+
+@pytest.fixture
+async def node(nodes: Nodes) -> Network:
+    return await nodes.start()
+
+
+async def test_reader_is_an_observer_that_follows_the_writer(nodes: Nodes, node: Network) -> None:
+    users = Map.writer(node, "users", str, User, **ALONE)
+    view = Map.reader(await nodes.start(), "users", str, User, **ALONE)
+    assert_type(view, MapReader[str, User])
+    assert_type(await users.insert("ann", User("Ann", {"admin"})), User | None)
+    assert await view.when().reaches(users.version) == users.version
+    assert view == {"ann": User("Ann", {"admin"})}
+    assert view.group.config.consensus.parameters(b"", volatile=True).observer
+    assert not hasattr(view, "insert")
+
+
+async def test_sync_waits_for_a_write_that_the_replica_lacks(nodes: Nodes, node: Network) -> None:
+    other = await nodes.start()
+    cell, view = Cell.writer(node, "c", int, **ALONE), Cell.reader(other, "c", int, **ALONE)
+    await view.when().online()
+    nodes.hub.isolate(other.peer)
+    await cell.set(1)
+    assert view.get() is None
+    nodes.hub.heal()
+    assert await view.sync() == cell.version
+    assert view.get() == 1
+
+
+async def test_late_reader_restores_a_snapshot_and_wakes_waiters(
+    nodes: Nodes, node: Network
+) -> None:
+    options: OpenOptions = {**ALONE, "snapshots": SnapshotPolicy(keep=1)}
+    once = Once.writer(node, "seed", str, **options)
+    assert [await once.set("first"), await once.set("second")] == [True, False]
+    await once.group.snapshot()
+    view = Once.reader(await nodes.start(), "seed", str, **options)
+    assert await view.wait() == "first"
+    assert view.version == once.version
+
+
+async def test_updated_ignores_writes_that_change_nothing(node: Network) -> None:
+    jobs = Vec.writer(node, "jobs", str, **ALONE)
+    updated = asyncio.ensure_future(jobs.when().updated())
+    with pytest.raises(OutOfRange, match="'jobs' had no value to pop"):
+        await jobs.pop_front()
+    await jobs.sync()
+    assert not updated.done()
+    await jobs.push_back("a")
+    assert await updated == jobs.version
+
+
+async def test_second_handle_shares_the_replica_and_outlives_the_first(node: Network) -> None:
+    first = Set.writer(node, "tags", str, **ALONE)
+    await first.insert("a")
+    second, view = Set.writer(node, "tags", str, **ALONE), Set.reader(node, "tags", str, **ALONE)
+    await first.close()
+    await second.insert("b")
+    assert list(second) == list(view) == ["a", "b"]
+    with pytest.raises(GroupTerminated):
+        await first.insert("c")
+
+
+async def test_writer_after_a_reader_on_one_node_is_refused(node: Network) -> None:
+    async with Set.reader(node, "tags", str, **ALONE):
+        with pytest.raises(JoinConflict, match="observer"):
+            Set.writer(node, "tags", str, **ALONE)
+
+
+async def test_name_key_kind_types_capacity_and_tickets_select_the_group(node: Network) -> None:
+    other_key: OpenOptions = {**ALONE, "key": GroupKey.generate()}
+    tickets: OpenOptions = {**ALONE, "tickets": [Jwt.with_key(Hs256(b"k" * 32))]}
+    handles = [
+        Cell.writer(node, "a", int, **ALONE),
+        Cell.writer(node, "b", int, **ALONE),
+        Cell.writer(node, "a", str, **ALONE),
+        Cell.writer(node, "a", int, **other_key),
+        Cell.writer(node, "a", int, **tickets),
+        Once.writer(node, "a", int, **ALONE),
+        PriorityQueue.writer(node, "a", int, str, str, **ALONE),
+        PriorityQueue.writer(node, "a", int, str, str, capacity=1, **ALONE),
+    ]
+    assert len({handle.group.id for handle in handles}) == len(handles)
+
+
+async def test_store_holds_many_collections_and_refuses_changed_types(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    node = await nodes.start(tmp_path)
+    options: OpenOptions = {**ALONE, "storage": "sqlite"}
+    for name in "ab":
+        async with Cell.writer(node, name, str, **options) as cell:
+            assert await cell.set(name) is None
+    async with Cell.writer(node, "a", int, **options) as changed:
+        with pytest.raises(GroupTerminated) as raised:
+            await changed.when().online()
+    assert isinstance(raised.value.__cause__, StorageMismatch)
+
+
+async def test_caller_cannot_modify_a_value_inside_the_replica(node: Network) -> None:
+    users, ann = Map.writer(node, "users", str, User, **ALONE), User("Ann", set())
+    await users.insert("ann", ann)
+    for each in (ann, users["ann"], *users.values()):
+        each.roles.add("admin")
+    assert users["ann"] == User("Ann", set())
+
+
+async def test_equal_values_match_whatever_their_order_or_number_type(node: Network) -> None:
+    cell = Cell.writer(node, "weights", dict[str, float], **ALONE)
+    await cell.set({"a": 1.0, "b": 2.0})
+    assert await cell.compare_exchange({"b": 2, "a": 1}, None)
+
+
+async def test_iterators_keep_their_state_while_writes_are_applied(node: Network) -> None:
+    table, vec = Map.writer(node, "m", int, int, **ALONE), Vec.writer(node, "v", int, **ALONE)
+    members = Set.writer(node, "s", int, **ALONE)
+    queue = PriorityQueue.writer(node, "q", int, int, int, **ALONE)
+    await table.extend({1: 2, 3: 4})
+    await asyncio.gather(vec.extend([1, 2]), members.extend([1, 2]), queue.insert(1, 2, 3))
+
+    def iterators() -> list[Iterator[Any]]:
+        views: list[Any] = [table, table.values(), table.items(), vec, members, queue]
+        return [*map(iter, views), reversed(vec), reversed(queue)]
+
+    expected, started = [list(each) for each in iterators()], iterators()
+    await asyncio.gather(table.clear(), vec.clear(), members.clear(), queue.clear())
+    assert [list(each) for each in started] == expected
+
+
+async def test_wrong_argument_is_refused_and_is_absent_in_lookups(node: Network) -> None:
+    queue = PriorityQueue.writer(node, "q", tuple[float, datetime], str, int, **ALONE)
+    now, wrong = datetime.now(UTC), list[Any]([1.5])[0]
+    for priority in (float("nan"), now), (1.0, now.replace(tzinfo=None)):
+        with pytest.raises(InvalidArgument):
+            await queue.insert(priority, "a", 1)
+    with pytest.raises(CodecError):
+        await queue.insert((1.0, now), "a", wrong)
+    assert await queue.insert((1.0, now), "a", 1)
+    assert wrong not in queue
+    assert list(queue) == [((1.0, now), "a", 1)]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "options", "message"),
+    [
+        (("", int, str, str), {}, "non-empty string"),
+        (("q", int | None, str, str), {}, "cannot be a priority"),
+        (("q", int, list[int], str), {}, "not hashable"),
+        (("q", int, str, Network), {}, "cannot hold"),
+        (("q", int, str, str), {"capacity": 0}, "positive integer"),
+        (("q", int, str, str), {"key": "secret"}, "GroupKey"),
+        (("q", int, str, str), {"storge": "lmdb"}, "did you mean storage"),
+    ],
+)
+async def test_invalid_type_or_option_raises_config_error(
+    node: Network, arguments: Any, options: Any, message: str
+) -> None:
+    with pytest.raises(ConfigError, match=message):
+        PriorityQueue.writer(node, *arguments, **(ALONE | options))
+
+
+async def test_write_whose_result_is_lost_is_applied_once(
+    node: Network, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    jobs = Vec.writer(node, "jobs", str, **ALONE)
+    await jobs.extend("abc")
+    loss = ResultLoss(monkeypatch, 2)
+    assert await jobs.pop_front() == "a"
+    assert (list(jobs), loss.lost) == (["b", "c"], 2)
+
+
+async def test_pushes_through_a_leader_crash_are_each_applied_once(nodes: Nodes) -> None:
+    options: OpenOptions = {"key": KEY, "consensus": fast(bootstrap_expect=3, forward_timeout=0.2)}
+    vecs = [Vec.writer(await nodes.start(), "v", int, **options) for _ in range(3)]
+    leader = await vecs[0].group.when().leader_elected()
+    vec = next(v for v, node in zip(vecs, nodes.all, strict=True) if node.peer != leader)
+    await vec.push_back(0)
+    pushes = asyncio.gather(*map(vec.push_back, range(1, 50)))
+    await vec.group.when().log().advanced()
+    nodes.hub.crash(leader)
+    assert [vec[index] for index in await pushes] == list(range(1, 50))
+    assert len(vec) == 50
+
+
+@pytest.mark.parametrize("is_first_attempt", [True, False])
+async def test_expired_session_is_replaced_unless_the_write_may_be_applied(
+    node: Network, monkeypatch: pytest.MonkeyPatch, is_first_attempt: bool
+) -> None:
+    vec, store = Vec.writer(node, "v", int, **ALONE), SessionTable.store
+
+    def store_and_expire(table: SessionTable, header: Any, cached: Any) -> None:
+        store(table, header, cached)
+        table.close(header.session)
+
+    monkeypatch.setattr(SessionTable, "store", store_and_expire)
+    if is_first_attempt:
+        await vec.push_back(1)
+    else:
+        ResultLoss(monkeypatch, 1)
+        with pytest.raises(OutcomeUnknown):
+            await vec.push_back(1)
+    await vec.push_back(2)
+    assert list(vec) == [1, 2]
+
+
+async def test_write_without_a_leader_raises_offline_at_the_timeout(node: Network) -> None:
+    consensus = fast(bootstrap_expect=2, forward_timeout=0.05)
+    cell = Cell.writer(node, "c", int, key=KEY, consensus=consensus, timeout=0.02)
+    with pytest.raises(Offline, match="nothing was written to 'c'"):
+        await cell.set(1)
+
+
+def filled(count: int, value: bytes) -> CollectionMachine[Table]:
+    machine = CollectionMachine(Digest("test"), Table)
+    for index in range(1, count + 1):
+        machine.apply(Put(b"%d" % index, value), ApplyContext(Cursor(1, index), 0, b""))
+    return machine
+
+
+async def test_restored_contents_become_visible_only_between_callbacks() -> None:
+    machine, source = filled(3, b"old"), filled(5000, b"new")
+    before = dict(machine.visible.items)
+    thread = threading.Thread(target=machine.restore, args=[source.snapshot()])
+    thread.start()
+    thread.join()
+    assert (machine.visible.items, machine.visible.version) == (before, 3)
+    await asyncio.sleep(0)
+    assert (machine.visible.items, machine.visible.version) == (source.visible.items, 5000)
+
+
+async def test_snapshot_keeps_the_state_of_its_first_chunk_and_detects_a_missing_one() -> None:
+    source, machine = filled(5000, b"old"), filled(0, b"")
+    chunks = source.snapshot()
+    first = next(chunks)
+    source.apply(Put(b"1", b"new"), ApplyContext(Cursor(1, 5001), 0, b""))
+    rest = list(chunks)
+    with pytest.raises(CodecError, match="5000 items holds 4000"):
+        machine.restore([first, *rest[:-1]])
+    machine.restore([first, *rest])
+    await asyncio.sleep(0)
+    assert set(machine.visible.items.values()) == {b"old"}
