@@ -16,7 +16,7 @@ from collections import abc
 from importlib import import_module
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 import msgspec
 import pytest
@@ -36,7 +36,7 @@ from mosaik.testing import StoredLog
 #: Packages that applications do not use.
 INTERNAL = {"cli", "consensus", "demo"}
 #: These classes define equality, but are handles of running objects.
-HANDLES = {"Group"}
+HANDLES = {"Group", "Map", "MapReader", "Set", "SetReader"}
 
 SECRET = SecretKey.from_bytes(bytes(range(32)))
 TICKET = tickets.Ticket(Digest("class"), b"data")
@@ -83,7 +83,7 @@ def public_classes() -> list[type[Any]]:
 
 
 def is_value(cls: type[Any]) -> bool:
-    if inspect.isabstract(cls) or cls.__name__ in HANDLES:
+    if inspect.isabstract(cls) or is_typeddict(cls) or cls.__name__ in HANDLES:
         return False
     return issubclass(cls, BaseException | enum.Enum) or any(
         "__eq__" in vars(base) for base in cls.__mro__[:-1]
