@@ -31,5 +31,6 @@ class RateLimitedLog:
             return
         self._next[template] = now + self._interval
         dropped = self._dropped.pop(template, 0)
-        more = f" ({dropped} similar messages were suppressed)" if dropped else ""
+        noun = "message was" if dropped == 1 else "messages were"
+        more = f" ({dropped} similar {noun} suppressed)" if dropped else ""
         self._log.warning(template + more, *values, exc_info=exc_info)

@@ -180,8 +180,8 @@ class KeyStage(_Stage):
             A new stage. This stage is unchanged.
 
         Raises:
-            ConfigError: ``machine`` is not a `StateMachine`, or one of its methods is ``async
-                def``.
+            ConfigError: ``machine`` is not a `StateMachine`, one of its methods is ``async def``,
+                or it implements only one of ``snapshot`` and ``restore``.
         """
         if not isinstance(machine, StateMachine):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
             raise ConfigError(f"with_state_machine takes a StateMachine, not {machine!r}")
@@ -192,6 +192,7 @@ class KeyStage(_Stage):
                 raise ConfigError(
                     f"{name} is 'async def', but mosaik calls it synchronously; write 'def'"
                 )
+        _require_snapshot_pair(type(machine))
         stage = MachineStage(self._joiner, self._key, machine, self._consensus, self._auth)
         stage._policy = self._policy
         return stage
@@ -313,3 +314,14 @@ class StorageStage(_Joinable[C, Q, R]):
     ) -> None:
         super().__init__(joiner, key, machine, consensus, auth)
         self._storage = storage
+
+
+def _require_snapshot_pair(machine: type[StateMachine[Any, Any, Any]]) -> None:
+    """Refuse a machine with only one of the two methods. Its log would never be pruned."""
+    for present, missing in (("snapshot", "restore"), ("restore", "snapshot")):
+        implements = getattr(machine, present) is not getattr(StateMachine, present)
+        if implements and getattr(machine, missing) is getattr(StateMachine, missing):
+            raise ConfigError(
+                f"{machine.__name__} implements {present}() but not {missing}(); implement both, "
+                "or neither to keep the whole log"
+            )

@@ -117,6 +117,15 @@ async def test_machine_with_async_generator_as_snapshot_is_refused(node: FakeNod
         node.groups.with_key(KEY).with_state_machine(machine)
 
 
+@pytest.mark.parametrize("missing", ["snapshot", "restore"])
+async def test_machine_with_only_one_of_snapshot_and_restore_is_refused(
+    node: FakeNode, missing: str
+) -> None:
+    machine = type("Half", (Counter,), {missing: getattr(StateMachine, missing)})()
+    with pytest.raises(ConfigError, match=rf"Half implements \w+\(\) but not {missing}\(\)"):
+        node.groups.with_key(KEY).with_state_machine(machine)
+
+
 async def test_join_refuses_signature_that_is_not_digest(node: FakeNode) -> None:
     class Named(Counter):
         def signature(self) -> Any:

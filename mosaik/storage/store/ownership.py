@@ -414,9 +414,9 @@ def check_components(requested: LogIdentity, stored: LogIdentity, url: str) -> N
     if part in Timeouts.__struct_fields__:
         online = f" and change it in the running group with `await group.reconfigure({part}=...)`"
     raise StorageMismatch(
-        f"this store holds the log of group {short(stored.group)} under the same key, and {part} was "
-        f"{old!r} and now is {new!r}. Restore the old value{online}, or stop every node that has a "
-        f"log with the old value and run `mosaik log rebind` on it",
+        f"this store holds the log of group {short(stored.group)} under the same key, and "
+        f"{_describe_change(part, old, new)}. Restore the old value{online}, or stop every node that "
+        f"has a log with the old value and run `mosaik log rebind` on it",
         part=part,
         url=url,
     )
@@ -439,6 +439,17 @@ def check_supplied_log(requested: LogIdentity, supplied: LogIdentity, url: str) 
                 part=part,
                 url=url,
             )
+
+
+def _describe_change(part: str, old: str, new: str) -> str:
+    """Describe how a component of the group id changed. An empty value means that it is not set."""
+    kind, _, number = part.partition(".")
+    if kind == "ticket" and number.isdecimal():
+        # The value is a hash, which tells the reader nothing.
+        change = "changed" if old and new else "added" if new else "removed"
+        return f"a ticket validator ({part}) has been {change} since the log was created"
+    before, after = (repr(value) if value else "not set" for value in (old, new))
+    return f"{part} was {before} and now is {after}"
 
 
 def _difference(old: Mapping[str, str], new: Mapping[str, str]) -> tuple[str, str, str]:

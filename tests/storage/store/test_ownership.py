@@ -70,6 +70,23 @@ def test_changed_component_error_names_values_and_remedy(disk: Disk, tmp_path: P
     store.close()
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "change"),
+    [
+        ({}, {"ticket.0": "ab"}, "added"),
+        ({"ticket.0": "ab"}, {}, "removed"),
+        ({"ticket.0": "ab"}, {"ticket.0": "cd"}, "changed"),
+    ],
+)
+def test_changed_ticket_validator_is_described_in_words(
+    old: dict[str, str], new: dict[str, str], change: str
+) -> None:
+    stored = msgspec.structs.replace(identity("a"), components=old)
+    requested = type(stored)(group=b"n" * 32, peer=stored.peer, key=stored.key, components=new)
+    with pytest.raises(StorageMismatch, match=rf"validator \(ticket\.0\) has been {change}"):
+        ownership.check_components(requested, stored, "memory://")
+
+
 def test_store_refuses_same_group_with_another_key(disk: Disk, tmp_path: Path) -> None:
     store = open_disk(disk, tmp_path)
     mine = identity("a")

@@ -57,6 +57,11 @@ class SnapshotPolicy:
         _require_type("enabled", self.enabled, bool, "True or False")
         if self.url is not None:
             _require_type("url", self.url, str, "a string; pass an instance as store=")
+            if self.url.startswith(("/", ".", "~")):
+                example = self.url if self.url.startswith("/") else "/absolute/path"
+                raise ConfigError(
+                    f"the snapshot url {self.url!r} is a path; write a directory as file://{example}"
+                )
             StorageURL.parse(self.url)
         if self.store is not None:
             _require_type("store", self.store, SnapshotStore, "an instance of a SnapshotStore")

@@ -38,3 +38,8 @@ def test_log_on_a_server_warns_that_its_snapshots_are_not(
         policy, log_url=SERVER, volatile=False, owner=policy, data_dir=tmp_path, is_remote=is_remote
     )
     assert ("A backup of the database alone" in caplog.text) == warns
+
+
+def test_policy_with_path_as_url_is_refused_with_the_url_to_write() -> None:
+    with pytest.raises(ConfigError, match="is a path; write a directory as file:///a/path"):
+        SnapshotPolicy(url="/a/path")
