@@ -8,12 +8,14 @@ from collections.abc import Iterator
 from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 import pytest
 
 from mosaik.discovery import Catalog, Event, PeerUpdated, gossip, wire
 from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.gossip_peer import GossipPeer
+from mosaik.discovery.rate_limit import TokenBucket
 from mosaik.discovery.wire import CatalogEnd, DepartureMessage, Entries, Pull, SignedDeparture
 from mosaik.primitives import peer as peers
 from mosaik.primitives.ids import Digest, PeerId
@@ -302,12 +304,15 @@ async def test_node_forwarding_flood_stays_within_rate_limit(
     for attacker in attackers:
         await attacker.dial(one)
     updates: set[bytes] = set()
-    for age in range(60, 0, -1):
-        raws = [attacker.signed(net.clock.ms - age).raw for attacker in attackers]
-        for attacker, raw in zip(attackers, raws, strict=True):
-            attacker.send(Entries((raw,)))
-        updates = set(raws)
-        await until(partial(has_entries, one, updates))
+    with monkeypatch.context() as flood:
+        # No tokens are added during the flood. On a busy machine it would otherwise be within the limit.
+        flood.setattr(TokenBucket, "_refill", Mock())
+        for age in range(60, 0, -1):
+            raws = [attacker.signed(net.clock.ms - age).raw for attacker in attackers]
+            for attacker, raw in zip(attackers, raws, strict=True):
+                attacker.send(Entries((raw,)))
+            updates = set(raws)
+            await until(partial(has_entries, one, updates))
     assert not any(attacker.link.closed for attacker in attackers)
     if paced:
         await until(partial(has_entries, two, updates))
