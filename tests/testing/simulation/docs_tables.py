@@ -27,7 +27,10 @@ def bugs() -> Iterator[str]:
 
 def _scenario_changes(bug: Bug) -> str:
     """Describe how the bug's runs differ from those of `mosaik simulate`."""
-    changes = [f"{name} every {mean:g} s" for name, mean in bug.faults.items()]
+    rates = bug.faults if bug.scenario is None else bug.scenario.faults
+    changes = [f"{name} every {mean:g} s" for name, mean in rates.items()]
+    if bug.scenario is not None:
+        changes.append("a fixed scenario without other faults")
     if bug.clients is not None:
         changes.append(f"{bug.clients} clients")
     if not bug.snapshots:

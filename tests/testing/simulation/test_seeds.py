@@ -22,7 +22,7 @@ from mosaik.testing.simulation.runner import MIN_COVERAGE, replay_command, run_q
 from mosaik.testing.simulation.seeds import MIN_SEEDS
 from tests.testing.simulation.vacuity import LeaderTrackingSimulation, busier
 
-PARTS, SEEDS = 6, 50
+PARTS, SEEDS = 2, 50
 QUORUM_LOSS_SEEDS = 12
 #: The minimum fraction of seeds whose unmodified scenario gives a history that is not vacuous. The soak
 #: test runs only unmodified scenarios.

@@ -294,7 +294,7 @@ class SimNode(MonitoredNode):
             election_timeout=0.7,
             election_timeout_jitter=0.3,
             bootstrap_delay=0.5,
-            forward_timeout=1.0,
+            forward_timeout=scenario.forward_timeout,
             query_timeout=1.0,
             bootstrap_expect=1 if scenario.split_bootstrap else scenario.initial_voters,
             max_voters=scenario.max_voters,

@@ -8,7 +8,7 @@ from typing import Final
 
 import pytest
 
-from mosaik.testing.simulation import Property
+from mosaik.testing.simulation import Property, Scenario
 
 __all__ = ["BUGS", "MIN_COMMANDS", "Bug", "Plant", "bug"]
 
@@ -25,7 +25,8 @@ class Bug:
     Attributes:
         plant: Installs the bug.
         detected_by: One of these properties must be violated.
-        seeds: The violation must occur within this many seeds.
+        seeds: The violation usually occurs within this many seeds.
+        scenario: Replaces the scenario that each seed draws.
         faults: Overrides the mean seconds between faults of these types.
         clients: Overrides the number of clients.
         snapshots: If False, no node takes snapshots.
@@ -39,6 +40,7 @@ class Bug:
     plant: Plant
     detected_by: frozenset[Property]
     seeds: int
+    scenario: Scenario | None
     faults: Mapping[str, float]
     clients: int | None
     snapshots: bool
@@ -53,6 +55,7 @@ BUGS: list[Bug] = []
 def bug(
     *detected_by: Property,
     seeds: int,
+    scenario: Scenario | None = None,
     faults: Mapping[str, float] | None = None,
     clients: int | None = None,
     snapshots: bool = True,
@@ -70,6 +73,7 @@ def bug(
                 plant=plant,
                 detected_by=frozenset(detected_by),
                 seeds=seeds,
+                scenario=scenario,
                 faults=faults or {},
                 clients=clients,
                 snapshots=snapshots,

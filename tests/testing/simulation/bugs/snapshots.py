@@ -11,14 +11,14 @@ import msgspec
 import pytest
 
 from mosaik.consensus.state.log_summary import LogSummary
-from mosaik.groups.runtime.apply import Applier
 from mosaik.groups.runtime.proposals import ProposalPipeline
 from mosaik.groups.runtime.session_table import SessionTable
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.machines import Map
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotArchive
-from mosaik.testing.simulation import Property
+from mosaik.testing.simulation import Property, Scenario
+from mosaik.testing.simulation.scenario import NetworkQuality
 from tests.testing.simulation.bugs.registry import bug
 
 __all__: list[str] = []
@@ -26,29 +26,50 @@ __all__: list[str] = []
 #: The properties that a wrong state machine violates, whichever is checked first.
 WRONG_STATE = (Property.ACKNOWLEDGED, Property.WEAK_READ, Property.MACHINES_EQUAL)
 
+#: A leader is isolated while commands are replicated but not yet acknowledged. Its callers wait long
+#: enough for it to return, and by then the other nodes have pruned those commands.
+LEADER_RETURNS_TO_SNAPSHOT = Scenario(
+    joiners=0,
+    clients=16,
+    think_seconds=0.2,
+    seconds=15.0,
+    min_commands=0,
+    min_faults=0,
+    faults={"isolate leader": 3.0},
+    network=NetworkQuality(delay_seconds=(0.02, 0.04)),
+    snapshot_entries=2,
+    forward_timeout=6.0,
+)
 
-@bug(Property.LINEARIZABLE, seeds=20)
-def command_in_flight_during_install_is_reported_as_rejected(patch: pytest.MonkeyPatch) -> None:
-    """The caller is told that it was not applied, although it may be in the snapshot or follow it."""
+
+@bug(Property.LINEARIZABLE, seeds=10, scenario=LEADER_RETURNS_TO_SNAPSHOT)
+def command_skipped_by_snapshot_is_reported_as_rejected(patch: pytest.MonkeyPatch) -> None:
+    """Applying resumes after its index, so it counts as replaced, although the snapshot includes it."""
 
     def on_restored(pipeline: ProposalPipeline, _: int) -> None:
-        pipeline._fail_superseded(0)
+        pipeline._progressed = True
 
     patch.setattr(ProposalPipeline, "on_restored", on_restored)
 
 
 @bug(Property.SNAPSHOT_METADATA, seeds=5)
-def snapshot_omits_first_command(patch: pytest.MonkeyPatch) -> None:
-    """A replica that installs it considers the cluster empty, and may abandon it."""
-    metadata = Applier.metadata
+def snapshot_omits_bootstrap_and_first_command(patch: pytest.MonkeyPatch) -> None:
+    """A replica that installs it considers the cluster new and empty, and may abandon it."""
+    write = SnapshotArchive.write
 
-    def without_first_command(applier: Applier, cluster_id: bytes) -> SnapshotMetadata:
-        return msgspec.structs.replace(metadata(applier, cluster_id), first_command=0)
+    async def write_without_either(
+        archive: SnapshotArchive,
+        last_included: LogId,
+        metadata: SnapshotMetadata,
+        chunks: AsyncIterable[bytes],
+    ) -> SnapshotRef:
+        incomplete = msgspec.structs.replace(metadata, bootstrapped=0, first_command=0)
+        return await write(archive, last_included, incomplete, chunks)
 
     def agrees_with(*_: object) -> bool:
         return True
 
-    patch.setattr(Applier, "metadata", without_first_command)
+    patch.setattr(SnapshotArchive, "write", write_without_either)
     patch.setattr(LogSummary, "agrees_with", agrees_with)
 
 

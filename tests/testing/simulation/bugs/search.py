@@ -1,0 +1,70 @@
+"""Find a seed that detects a planted bug, and record it so that the next search starts there.
+
+A change to the runtime can change what every seed does. The search then takes longer, but still
+succeeds. ``python -m tests.testing.simulation.bugs`` records the seeds again.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from mosaik.errors import MosaikError
+from mosaik.testing.simulation import Scenario, Simulation, Violation
+from mosaik.testing.simulation.runner import scenario_for_seed
+from tests.testing.simulation.bugs.registry import MIN_COMMANDS, Bug
+
+__all__ = ["RECORDED_SEEDS", "detecting_seed", "recorded_seeds", "scenario"]
+
+#: The seed that last detected each bug, by name. A bug that is not listed starts at seed 0.
+RECORDED_SEEDS: Final = Path(__file__).with_name("seeds.json")
+#: The search gives up after this multiple of the seeds that a bug usually needs.
+_MARGIN: Final = 3
+
+
+def recorded_seeds() -> dict[str, int]:
+    """Return the content of `RECORDED_SEEDS`."""
+    seeds: dict[str, int] = json.loads(RECORDED_SEEDS.read_text())
+    return seeds
+
+
+def scenario(bug: Bug, seed: int) -> Scenario:
+    """Return the scenario that a seed draws, with the changes that the bug asks for."""
+    if bug.scenario is not None:
+        return bug.scenario
+    drawn = replace(
+        scenario_for_seed(seed, quorum_loss=bug.quorum_loss), corrupt_tails=bug.corrupt_tails
+    )
+    if not bug.snapshots:
+        drawn = replace(drawn, snapshot_entries=0)
+    if not bug.faults and bug.clients is None:
+        return drawn  # exactly what `mosaik simulate` runs
+    return replace(
+        drawn,
+        faults={**drawn.faults, **bug.faults},
+        clients=bug.clients or drawn.clients,
+        min_commands=MIN_COMMANDS,
+    )
+
+
+def detecting_seed(bug: Bug) -> int | None:
+    """Plant a bug and return a seed that detects it, or None. The recorded seed is tried first."""
+    seeds = dict.fromkeys([recorded_seeds().get(bug.name, 0), *range(_MARGIN * bug.seeds)])
+    with pytest.MonkeyPatch.context() as patch:
+        bug.plant(patch)
+        return next((seed for seed in seeds if _detects(bug, seed)), None)
+
+
+def _detects(bug: Bug, seed: int) -> bool:
+    """Return True if the seed violates an expected property. Other violations do not count."""
+    try:
+        Simulation(seed, scenario(bug, seed), ignored=bug.ignored).run()
+    except Violation as violation:
+        return violation.property in bug.detected_by
+    except MosaikError:
+        pass  # the bug fed invalid data to a replica before any check saw it
+    return False
