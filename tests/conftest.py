@@ -1,14 +1,17 @@
-"""Decide which variants of a parametrized test are too slow for ``make test``."""
+"""Decide which tests are too slow for ``make test``, and how their time is limited."""
 
 from __future__ import annotations
 
+import gc
 import os
+import signal
 from collections.abc import Generator
-from typing import Final
+from typing import Final, Protocol
 
 import pytest
 
 from mosaik.testing.storage.rule import Rule
+from tests.run import ROOT, SIMULATIONS
 
 #: Conformance rules that enumerate crash states, failing calls or corrupt bytes. Each takes seconds per
 #: backend. The other rules of each family stay in ``make test``.
@@ -26,6 +29,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark slow conformance rules, and all but the first variant of a ``slow_variants`` test."""
     seen: set[str] = set()
     for item in items:
+        if item.get_closest_marker("alone"):
+            item.add_marker(pytest.mark.slow)
         if not isinstance(item, pytest.Function) or not hasattr(item, "callspec"):
             continue
         rule = item.callspec.params.get("rule")
@@ -36,6 +41,44 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             if function in seen:
                 item.add_marker(pytest.mark.slow)
             seen.add(function)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Hide the collected tests from the garbage collector, which would scan them again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
+class TimeoutSettings(Protocol):
+    """The settings that pytest-timeout passes to its hooks."""
+
+    timeout: float
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_timeout_set_timer(item: pytest.Item, settings: TimeoutSettings) -> bool | None:
+    """Limit the CPU time of a simulation, because it may wait long for a CPU."""
+    if not any(item.path == ROOT / path for path in SIMULATIONS):
+        return None
+
+    def fail(*_: object) -> None:
+        pytest.fail(f"Timeout: more than {settings.timeout:g} s of CPU time")
+
+    signal.signal(signal.SIGPROF, fail)
+    # The signal repeats, because a simulated task may absorb the exception.
+    signal.setitimer(signal.ITIMER_PROF, settings.timeout, settings.timeout)
+    return True
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_timeout_cancel_timer() -> None:
+    signal.setitimer(signal.ITIMER_PROF, 0)
 
 
 #: Skip reasons that the conformance kit gives when it cannot trace system calls.

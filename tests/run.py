@@ -3,8 +3,9 @@
 ``python -m tests.run fast`` runs every feature once. ``slow`` runs the tests marked ``slow`` (many seeds,
 mutants, crash states), and ``all`` runs both. Further arguments go to pytest, such as a path or ``-x``.
 
-Two worker processes share the tests. Tests marked ``alone`` measure time, so they run afterwards in a
-single process.
+Two worker processes share the tests. Many of those tests wait for processes, disks and timers, so two more
+workers run the `SIMULATIONS` at the lowest priority, on the CPU time that is left. Tests marked ``alone``
+measure time, so they run afterwards in a single process.
 """
 
 from __future__ import annotations
@@ -16,7 +17,10 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 from xml.etree import ElementTree
@@ -28,30 +32,92 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 #: The marker expression of each selection.
 SELECTIONS: Final = {"fast": "not slow", "slow": "slow", "all": "slow or not slow"}
 
+#: Tests that never wait and read no real clock, so they pass however slowly they run. Their timeouts
+#: count CPU time (see conftest.py).
+SIMULATIONS: Final = (
+    "tests/testing/simulation/test_seeds.py",
+    "tests/testing/simulation/test_bugs.py",
+    "tests/testing/simulation/test_faults.py",
+    "tests/testing/simulation/test_liveness.py",
+    "tests/testing/simulation/test_workload.py",
+    "tests/consensus/simulation/test_simulation.py",
+    "tests/consensus/test_mutants.py",
+    "tests/consensus/test_rules.py",
+)
 
-def run_pytest(markers: str, arguments: list[str]) -> Counter[str]:
-    """Run the tests that match a marker expression and count them by outcome."""
-    with tempfile.TemporaryDirectory() as scratch:
+WORKERS: Final = ("-n", "2", "--dist", "worksteal")
+#: The number of files in the summary of durations.
+COSTLIEST: Final = 15
+
+
+@dataclass
+class Totals:
+    """The number of tests by outcome, and their seconds by file."""
+
+    outcomes: Counter[str] = field(default_factory=Counter[str])
+    seconds: defaultdict[str, float] = field(default_factory=lambda: defaultdict(float))
+
+    def add_report(self, report: Path) -> None:
+        """Add the tests of a JUnit report."""
+        for case in ElementTree.parse(report).getroot().iter("testcase"):
+            tags = {child.tag for child in case}
+            if tags & {"failure", "error"}:
+                self.outcomes["failed"] += 1
+            else:
+                self.outcomes["skipped" if "skipped" in tags else "passed"] += 1
+            # The class name is the module's name, followed by that of the class if there is one.
+            module = case.get("classname", "").partition(".Test")[0]
+            self.seconds[module.replace(".", "/") + ".py"] += float(case.get("time", 0))
+
+
+@contextmanager
+def running_pytest(
+    totals: Totals, markers: str, arguments: Sequence[str], *, background: bool = False
+) -> Generator[None]:
+    """Start the tests that match a marker expression. On exit, wait for them and add their results.
+
+    Tests in the background have the lowest priority, and their output is printed when they end.
+    """
+    with tempfile.TemporaryDirectory() as scratch, tempfile.TemporaryFile("w+") as output:
         report = Path(scratch, "report.xml")
         command = [sys.executable, "-m", "pytest", "-q", "-rfEs", f"--junitxml={report}"]
         command += ["--durations=10", "--durations-min=3", "-m", markers, *arguments]
-        status = subprocess.run(command, cwd=ROOT, check=False, stdin=subprocess.DEVNULL).returncode
-        counts = count_outcomes(report) if report.exists() else Counter[str]()
+        if background:
+            command = ["nice", "-n", "19", *command, "-o", "faulthandler_timeout=1500"]
+        stdout = output if background else None
+        with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=stdout) as child:
+            yield
+            status = child.wait()
+        output.seek(0)
+        print(output.read(), end="", flush=True)
+        if report.exists():
+            totals.add_report(report)
     if status not in {pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED}:
-        counts["failed"] = max(1, counts["failed"])  # pytest can fail outside of any test
-    return counts
+        # pytest can fail outside of any test.
+        totals.outcomes["failed"] = max(1, totals.outcomes["failed"])
 
 
-def count_outcomes(report: Path) -> Counter[str]:
-    """Count the passed, failed and skipped tests of a JUnit report."""
-    counts = Counter[str]()
-    for case in ElementTree.parse(report).getroot().iter("testcase"):
-        tags = {child.tag for child in case}
-        if tags & {"failure", "error"}:
-            counts["failed"] += 1
-        else:
-            counts["skipped" if "skipped" in tags else "passed"] += 1
-    return counts
+def run_selection(selection: str, arguments: Sequence[str]) -> Totals:
+    """Run a selection. With arguments, which may name any tests, nothing runs in the background."""
+    totals, markers = Totals(), SELECTIONS[selection]
+    shared = f"({markers}) and not alone"
+    with ExitStack() as stack:
+        chosen = arguments or [f"--ignore={path}" for path in SIMULATIONS]
+        if not arguments:
+            simulations = [*WORKERS, *SIMULATIONS]
+            stack.enter_context(running_pytest(totals, shared, simulations, background=True))
+        stack.enter_context(running_pytest(totals, shared, [*WORKERS, *chosen]))
+    if selection != "fast":  # every test that runs alone is slow
+        with running_pytest(totals, f"({markers}) and alone", arguments):
+            pass
+    return totals
+
+
+def print_costliest(seconds: Mapping[str, float]) -> None:
+    """Print the files whose tests took longest."""
+    print("\nThe costliest files (* includes time spent waiting at the lowest priority):")
+    for path in sorted(seconds, key=seconds.__getitem__, reverse=True)[:COSTLIEST]:
+        print(f"{seconds[path]:6.0f} s  {path}{' *' if path in SIMULATIONS else ''}")
 
 
 def main() -> int:
@@ -60,17 +126,15 @@ def main() -> int:
     parser.add_argument("selection", choices=SELECTIONS)
     parser.add_argument("pytest_arguments", nargs=argparse.REMAINDER)
     given = parser.parse_args()
-    markers, arguments = SELECTIONS[given.selection], given.pytest_arguments
     # A shell starts background jobs with SIGINT ignored. Children inherit that, and some tests send SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     started = time.monotonic()
-    with tempfile.TemporaryDirectory() as bytecode:
-        if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):
-            # Hundreds of child processes would each compile every module. Cache outside the tree instead.
-            os.environ["PYTHONPYCACHEPREFIX"] = bytecode
-        workers = ["-n", "2", "--dist", "worksteal"]
-        counts = run_pytest(f"({markers}) and not alone", [*workers, *arguments])
-        counts += run_pytest(f"({markers}) and alone", arguments)
+    if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):
+        # Hundreds of child processes would each compile every module. Cache apart from the sources.
+        os.environ["PYTHONPYCACHEPREFIX"] = str(ROOT / ".mosaik" / "bytecode")
+    totals = run_selection(given.selection, given.pytest_arguments)
+    counts = totals.outcomes
+    print_costliest(totals.seconds)
     print(f"\nThe tests took {time.monotonic() - started:.0f} s.")
     print(f"{counts['passed']} passed, {counts['failed']} failed, {counts['skipped']} skipped")
     return 1 if counts["failed"] or not counts.total() else 0

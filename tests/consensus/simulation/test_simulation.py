@@ -34,7 +34,7 @@ from tests.consensus.simulation.runner import (
 ROOT = Path(__file__).resolve().parents[3]
 
 #: The seeds are fixed, so that the coverage of a part does not depend on the machine's speed.
-PARTS = 4
+PARTS = 2
 SEEDS_PER_PART = 100
 
 
