@@ -5,7 +5,7 @@ Theory of operation
 Python resizes or copies a dict in one step that holds the interpreter lock. With a million keys that
 takes 30 to 200 ms. This dict is a list of *segments*, plain dicts of a bounded size, so each such step
 is bounded too. A new key goes to the last segment, which preserves the insertion order. The price is
-one lookup per segment for a key that is absent, and eight segments hold a million keys.
+one lookup per segment for a key that is absent, and four segments hold a million keys.
 
 A snapshot copies nothing. It takes the segments as they are, and the first write to each of them
 afterwards replaces that segment with a copy.
@@ -22,8 +22,8 @@ __all__ = ["SegmentedDict"]
 K = TypeVar("K")
 V = TypeVar("V")
 
-#: The most keys in a segment. Resizing or copying it takes about 5 ms, or 25 ms after many removals.
-_SEGMENT_KEYS: Final = 1 << 17
+#: The most keys in a segment. Resizing or copying it takes about 10 ms, and longer after many removals.
+_SEGMENT_KEYS: Final = 1 << 18
 
 
 class SegmentedDict(MutableMapping[K, V]):
