@@ -163,7 +163,7 @@ def _require_decodable(
     old = next((each for each in store.logs() if each.key == identity.key), None)
     if old is None or old.components.get("machine") == identity.components.get("machine"):
         return
-    decode = Codec[Any](machine.command_type).decode
+    decode = Codec[Any](machine.command_type, strict=True).decode
     log = store.log(old)
     start, end = log.available()
     for entry in log.get_range(max(start + 1, end - _CHECKED_ENTRIES + 1), end):

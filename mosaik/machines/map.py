@@ -32,20 +32,26 @@ _ATTRIBUTES: Final = (
 )
 
 
-class _Insert(msgspec.Struct, Generic[K, V], frozen=True, array_like=True, tag=1):
+class _Insert(
+    msgspec.Struct, Generic[K, V], frozen=True, array_like=True, forbid_unknown_fields=True, tag=1
+):
     """Store `value` under `key`. The result is the previous value, or None."""
 
     key: K
     value: V
 
 
-class _Remove(msgspec.Struct, Generic[K], frozen=True, array_like=True, tag=2):
+class _Remove(
+    msgspec.Struct, Generic[K], frozen=True, array_like=True, forbid_unknown_fields=True, tag=2
+):
     """Remove `key`. The result is the removed value, or None."""
 
     key: K
 
 
-class _Exchange(msgspec.Struct, Generic[K, V], frozen=True, array_like=True, tag=3):
+class _Exchange(
+    msgspec.Struct, Generic[K, V], frozen=True, array_like=True, forbid_unknown_fields=True, tag=3
+):
     """Compare and swap: store `new` if the current value equals `expected`.
 
     None means absent for `expected`, and removes the key for `new`. The result is True if the swap
@@ -57,7 +63,7 @@ class _Exchange(msgspec.Struct, Generic[K, V], frozen=True, array_like=True, tag
     new: V | None
 
 
-class _Clear(msgspec.Struct, frozen=True, array_like=True, tag=4):
+class _Clear(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=4):
     """Remove all keys. The result is the number of keys removed."""
 
 
@@ -108,7 +114,7 @@ def _subscript(generic: Any, *types: Any) -> Any:
 
 
 class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
-    """A replicated dictionary whose keys and values may be of any types that msgspec encodes.
+    """A replicated dictionary whose keys and values may be of any supported type.
 
     | Command or query | Result |
     |---|---|
@@ -260,7 +266,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
 
     def snapshot(self) -> Iterable[bytes]:
         # A shallow view is enough: stored values are replaced, never modified or handed out.
-        return encode_items(self._items)
+        return encode_items(self._items, self._key, self._value)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         self._items.clear()  # first, so that memory never holds both states

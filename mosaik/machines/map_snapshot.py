@@ -30,15 +30,17 @@ _ARRAY_TAG: Final = 0xDC
 _count_codec: Final[Codec[int]] = Codec(int)
 
 
-def encode_items(items: SegmentedDict[Any, Any]) -> Iterator[bytes]:
+def encode_items(
+    items: SegmentedDict[Any, Any], key: Any = Any, value: Any = Any
+) -> Iterator[bytes]:
     """Return an iterator that encodes the items as they are now. Values must never be modified."""
-    return encode_rows(len(items), items.frozen_items())
+    return encode_rows(len(items), items.frozen_items(), tuple[key, value])
 
 
-def encode_rows(count: int, rows: Iterator[Any]) -> Iterator[bytes]:
-    """Encode `count` rows of any type, as `encode_items` encodes pairs."""
+def encode_rows(count: int, rows: Iterator[Any], row_type: Any = Any) -> Iterator[bytes]:
+    """Encode `count` rows, as `encode_items` encodes pairs. Rows with models or `Since` need their type."""
     yield _count_codec.encode(count)
-    append = Codec[Any](Any).appender()
+    append = Codec[Any](row_type).appender()
     while count:
         chunk, length = bytearray(_ARRAY.size), 0
         for row in islice(rows, _CHUNK_ITEMS):
@@ -68,6 +70,6 @@ def decode_items(chunks: Iterable[bytes], key: Any, value: Any) -> SegmentedDict
 
 def decode_rows(chunks: Iterable[bytes], row: Any) -> tuple[int, Iterator[list[Any]]]:
     """Return the count that `encode_rows` wrote, and an iterator over the rows of each chunk."""
-    codec: Codec[list[Any]] = Codec(list[row], limit=sys.maxsize)
+    codec: Codec[list[Any]] = Codec(list[row], limit=sys.maxsize, strict=True)
     remaining = iter(chunks)
     return _count_codec.decode(next(remaining, b"")), map(codec.decode, remaining)

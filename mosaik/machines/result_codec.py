@@ -36,7 +36,9 @@ import msgspec
 from mosaik.errors import Rejected
 from mosaik.machines.rejections import declared_types, find_rejection, lineage
 from mosaik.primitives.encoding.depth import MAX_NESTING
+from mosaik.primitives.encoding.records import build_model, build_object, is_model, is_object_class
 from mosaik.primitives.encoding.type_info import walk_type
+from mosaik.primitives.encoding.wire_type import original_of
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index, Term
 
@@ -95,7 +97,7 @@ class ResultCodec:
     def _declare(self, types: Iterable[Any]) -> None:
         for part in (part for of in types for part in walk_type(of)):
             cls: Any = getattr(part, "cls", None)
-            cls = get_origin(cls) or cls
+            cls = original_of(get_origin(cls) or cls)
             if cls and cls not in self._fields and (names := _field_names(cls)) is not None:
                 self._fields[cls] = names
                 self._classes.setdefault(frozenset(names), []).append(cls)
@@ -181,6 +183,8 @@ class ResultCodec:
             return [cls.__name__, flatten_all(value), flatten_all(value.values())]
         names = self._fields[cls]
         parts = [value.value] if isinstance(value, Enum) else [getattr(value, n) for n in names]
+        if is_model(cls):
+            parts.append(value.model_fields_set)
         return [_RECORD, cls.__module__, cls.__qualname__, names, flatten_all(parts)]
 
     def _build(self, node: Any) -> Any:
@@ -213,6 +217,8 @@ def _field_names(cls: Any) -> tuple[str, ...] | None:
     """Return the fields of a record class or the members of an enum. Return None for other classes."""
     if issubclass(cls, Enum):
         return tuple(cls.__members__)
+    if is_model(cls):
+        return tuple(cls.model_fields)
     if dataclasses.is_dataclass(cls):
         return tuple(field.name for field in dataclasses.fields(cls))
     if hasattr(cls, "__attrs_attrs__"):
@@ -224,13 +230,7 @@ def _construct(cls: Any, names: list[str], values: list[Any]) -> Any:
     """Create an instance from its fields, as msgspec does when it decodes one."""
     if issubclass(cls, Enum):
         return cls(values[0])
+    if is_model(cls):
+        return build_model(cls, dict(zip(names, values[:-1], strict=True)), values[-1])
     fields = dict(zip(names, values, strict=True))
-    if hasattr(cls, "__struct_fields__") or hasattr(cls, "_fields"):
-        return cls(**fields)
-    instance = object.__new__(cls)
-    for name, value in fields.items():
-        object.__setattr__(instance, name, value)
-    for hook in ("__post_init__", "__attrs_post_init__"):
-        if hasattr(instance, hook):
-            getattr(instance, hook)()
-    return instance
+    return build_object(cls, fields) if is_object_class(cls) else cls(**fields)

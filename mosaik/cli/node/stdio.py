@@ -26,6 +26,7 @@ import msgspec
 
 from mosaik.groups import Consistency, Group
 from mosaik.machines import StateMachine
+from mosaik.primitives.encoding.codec import decode_json, to_plain
 
 __all__ = ["EventWriter", "ReportEvent", "StdioRequest", "serve_requests"]
 
@@ -152,7 +153,7 @@ async def _respond(
 ) -> None:
     try:
         result = await _perform(request, group, machine)
-        report("response", id=request.id, result=msgspec.to_builtins(result))
+        report("response", id=request.id, result=msgspec.to_builtins(result, enc_hook=to_plain))
     except Exception as error:  # noqa: BLE001 - the application's query, or a result that JSON cannot write
         report("response", id=request.id, error=f"{type(error).__name__}: {error}")
 
@@ -162,11 +163,11 @@ async def _perform(
 ) -> Any:
     match request.op:
         case "execute":
-            command = msgspec.json.decode(request.value, type=machine.command_type)
+            command = decode_json(request.value, machine.command_type)
             applied = await group.execute(command)
             return {"index": int(applied), "result": applied.result}
         case "query":
-            query = msgspec.json.decode(request.value, type=machine.query_type)
+            query = decode_json(request.value, machine.query_type)
             return await group.query(
                 query, Consistency.STRONG if request.strong else Consistency.WEAK
             )

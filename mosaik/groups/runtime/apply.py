@@ -133,7 +133,7 @@ class Applier:
         self._group = group
         self._on_applied = on_applied
         self._guard = guard
-        self._decode = Codec[Any](machine.command_type).decode
+        self._decode = Codec[Any](machine.command_type, strict=True).decode
         # The default `apply_batch` loops over `apply`. Looping here identifies the entry that raises.
         self._one_by_one = type(machine).apply_batch is AnyMachine.apply_batch
         self._loop = asyncio.get_running_loop()

@@ -17,8 +17,6 @@ from mosaik.primitives.session_header import SESSION_OVERHEAD, SessionOp, unwrap
 __all__ = ["CommandCodec", "preview"]
 
 _MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
-#: Above this many bytes, re-encoding a command is faster than scanning it for its nesting depth.
-_REENCODE_THRESHOLD: Final = 4096
 _TOO_DEEP: Final = f"it is nested more than {MAX_NESTING} levels deep"
 
 
@@ -38,7 +36,7 @@ class CommandCodec:
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
         self._machine = type(machine).__name__
-        codec: Codec[Any] = Codec(machine.command_type, limit=_MAX_COMMAND)
+        codec: Codec[Any] = Codec(machine.command_type, limit=_MAX_COMMAND, strict=True)
         self._codec = codec
         #: True if the command type itself bounds the nesting depth.
         self._is_bounded = has_bounded_depth(machine.command_type)
@@ -87,14 +85,7 @@ class CommandCodec:
 
     def _is_too_deep(self, payload: bytes) -> bool:
         """Return True if a payload that decodes here may be nested too deeply for another node."""
-        # With a bounded type, only unknown fields can be too deep, and decoding drops those. So a
-        # payload that re-encodes to the same bytes needs no scan.
-        has_only_known_fields = (
-            self._is_bounded
-            and len(payload) > _REENCODE_THRESHOLD
-            and self._codec.encode(self._codec.decode(payload)) == payload
-        )
-        return not has_only_known_fields and is_too_deep(payload)
+        return not self._is_bounded and is_too_deep(payload)
 
     def _validate_one(self, command: Any, payload: bytes) -> None:
         try:

@@ -64,7 +64,7 @@ class Attribute:
         self.container: Final[Any] = bare(of) if bare(of) in _CONTAINERS else None
         if self.container and get_origin(of) is Annotated:
             of = get_args(of)[0]  # A constraint on the length does not hold for each part.
-        self._codec: Codec[Any] = Codec(of, limit=sys.maxsize)
+        self._codec: Codec[Any] = Codec(of, limit=sys.maxsize, strict=True)
         self._has_immutable_items = bool(get_args(of)) and not any(
             map(find_unhashable, get_args(of))
         )

@@ -14,9 +14,17 @@ from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
 import msgspec
 
-from mosaik.primitives.encoding.records import RecordField, fields_of, is_record
+from mosaik.primitives.encoding.records import RecordField, fields_of, is_record, since_of
 
-__all__ = ["annotations_within", "bound_fields", "is_union", "unaliased", "union_members"]
+__all__ = [
+    "annotations_within",
+    "bound_fields",
+    "check_since",
+    "class_in",
+    "is_union",
+    "unaliased",
+    "union_members",
+]
 
 #: The type arguments of a generic class or alias, by type variable.
 _Bindings = Mapping[Any, Any]
@@ -37,6 +45,13 @@ def unaliased(part: Any) -> Any:
     if hasattr(origin, "__value__"):
         return unaliased(_substituted(origin.__value__, _bind(part)))
     return unaliased(part.__supertype__) if hasattr(part, "__supertype__") else part
+
+
+def class_in(part: Any) -> Any:
+    """Return the class of an annotation, without its metadata and type arguments."""
+    if get_origin(part) is Annotated:
+        return class_in(unaliased(get_args(part)[0]))
+    return get_origin(part) or part
 
 
 def union_members(part: Any) -> Iterator[Any]:
@@ -77,6 +92,22 @@ def annotations_within(of: Any) -> Iterator[tuple[str, Any]]:
         yield path, part
 
     return visit(of, "", 0)
+
+
+def check_since(of: Any) -> None:
+    """Raise `TypeError` for a `Since` that marks neither a field nor one of a union's several records."""
+    for path, part in annotations_within(of):
+        if is_record(get_origin(part) or part):
+            continue
+        records = (
+            [it for it in union_members(part) if is_record(class_in(it))] if is_union(part) else []
+        )
+        for _, inner in _children(part, path):
+            if since_of(inner) > 1 and not (len(records) > 1 and inner in records):
+                raise TypeError(
+                    f"Since has no effect inside {path or part}; put it around the field's whole "
+                    "type, as in Annotated[str | None, Since(2)]"
+                )
 
 
 def _children(part: Any, path: str) -> Iterator[tuple[str, Any]]:

@@ -15,9 +15,10 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
+from mosaik.primitives.encoding.records import is_model
 from mosaik.primitives.encoding.type_info import walk_type
 
-__all__ = ["has_fixed_order", "encode_canonical"]
+__all__ = ["container_header", "encode_canonical", "has_fixed_order"]
 
 #: Scalar types, which have only one encoding.
 _PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
@@ -54,19 +55,21 @@ def _sorted_copy(value: Any, encode: Callable[[Any], bytes]) -> Any:
     items: Any = value
     if isinstance(value, set | frozenset):
         each = sorted(encode_canonical(item, encode) for item in items)
-        return msgspec.Raw(_container_header(0x90, 0xDC, len(each)) + b"".join(each))
+        return msgspec.Raw(container_header(0x90, 0xDC, len(each)) + b"".join(each))
     if isinstance(value, dict):
         pairs = sorted(
             (encode_canonical(key, encode), encode_canonical(of, encode))
             for key, of in items.items()
         )
         return msgspec.Raw(
-            _container_header(0x80, 0xDE, len(pairs)) + b"".join(map(b"".join, pairs))
+            container_header(0x80, 0xDE, len(pairs)) + b"".join(map(b"".join, pairs))
         )
     if isinstance(value, list | tuple):
         if _PLAIN.issuperset(map(type, items)):
             return items
         return [_sorted_copy(item, encode) for item in items]
+    if is_model(value.__class__):  # in a part of type `Any`
+        return _sorted_copy(dict(value), encode)
     names = _fields(value)
     if not names:
         return value
@@ -91,7 +94,7 @@ def _fields(value: Any) -> tuple[str, ...]:
     return tuple(each.name for each in getattr(value, "__attrs_attrs__", ()))
 
 
-def _container_header(short: int, long: int, count: int) -> bytes:
+def container_header(short: int, long: int, count: int) -> bytes:
     """Return the MessagePack header of an array or map with `count` items."""
     if count < 16:
         return bytes((short | count,))

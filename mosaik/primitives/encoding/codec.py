@@ -10,19 +10,27 @@ import msgspec
 from msgspec import inspect
 
 from mosaik.errors import CodecError, FrameTooLarge
+from mosaik.primitives.encoding.annotations import check_since
 from mosaik.primitives.encoding.canonical import encode_canonical, has_fixed_order
+from mosaik.primitives.encoding.conversion import Convert, from_wire, to_wire
+from mosaik.primitives.encoding.records import is_model
 from mosaik.primitives.encoding.round_trip import describe_loss, equal
+from mosaik.primitives.encoding.unknown_fields import UnknownFields
+from mosaik.primitives.encoding.wire_type import wire_type
 from mosaik.primitives.ids import Digest
 
-__all__ = ["Codec"]
+__all__ = ["Codec", "decode_json", "to_plain"]
 
 T = TypeVar("T")
 
 
-def _to_plain(value: Any) -> Any:
+def to_plain(value: Any) -> Any:
+    """The `enc_hook` for msgspec: convert a value that it does not support."""
     # msgspec does not encode subclasses of bytes, so an identifier is sent as plain bytes.
     if isinstance(value, Digest):
         return bytes(value)
+    if is_model(value.__class__):  # in a part of type `Any`, like a dataclass
+        return dict(value)
     # msgspec expects this exception from a hook for an unsupported type.
     raise NotImplementedError(f"Encoding objects of type {type(value).__name__} is unsupported")
 
@@ -33,6 +41,14 @@ def _from_plain(of: type, value: Any) -> Any:
     if issubclass(of, Digest) and isinstance(value, bytes):
         return of.from_bytes(value)
     raise NotImplementedError(f"Decoding objects of type {of.__name__} is unsupported")
+
+
+def decode_json(encoded: bytes | msgspec.Raw, of: Any) -> Any:
+    """Decode JSON as a value of any type that `Codec` supports. It raises msgspec's errors."""
+    wire = wire_type(of)
+    value = msgspec.json.decode(encoded, type=wire)
+    convert = None if wire is of else from_wire(inspect.type_info(wire))
+    return convert(value) if convert else value
 
 
 def _unsupported_classes(of: inspect.Type) -> Iterator[type[Any]]:
@@ -52,30 +68,52 @@ def _unsupported_classes(of: inspect.Type) -> Iterator[type[Any]]:
             todo += (getattr(node, name) for name in node.__struct_fields__)
 
 
+def _chained(first: Convert | None, second: Convert | None) -> Convert:
+    """Return a function that applies both functions. With only one, it adds no call."""
+    if first is not None and second is not None:
+        return lambda value: second(first(value))
+    return first or second or (lambda value: value)
+
+
 class Codec(Generic[T]):
     """Encodes and decodes values of one type.
 
     Args:
-        of: The type. It may contain anything that msgspec supports, and `Digest`.
+        of: The type. It may contain anything that msgspec supports, `Digest`, Pydantic models,
+            unions of dataclasses, attrs classes and models, and fields that are marked with `Since`.
         limit: The maximum size of an encoded value in bytes.
+        strict: If True, `decode` refuses a value with a field that the type does not have, at any
+            depth. Otherwise such a field may be dropped. A missing field gets its default either way.
 
     Raises:
         CodecError: The type, or a type within it, cannot be encoded.
     """
 
-    __slots__ = ("_decoder", "_encoder", "_info", "_ordered", "_sorting", "limit", "of")
+    __slots__ = (
+        "_decode",
+        "_encode",
+        "_encoder",
+        "_info",
+        "_ordered",
+        "_sorting",
+        "_to_wire",
+        "_unknown",
+        "limit",
+        "of",
+    )
 
-    def __init__(self, of: Any, *, limit: int = 16 * 1024 * 1024) -> None:
+    def __init__(self, of: Any, *, limit: int = 16 * 1024 * 1024, strict: bool = False) -> None:
         self.of = of
         self.limit = limit
         try:
-            self._decoder: msgspec.msgpack.Decoder[T] = msgspec.msgpack.Decoder(
-                of, dec_hook=_from_plain
-            )
+            wire = wire_type(of)
+            decode: Convert = msgspec.msgpack.Decoder(wire, dec_hook=_from_plain).decode
             # msgspec accepts any class here and fails only on the first value, so check the classes
             # now.
-            self._info = inspect.type_info(of)
+            self._info = inspect.type_info(wire)
             unknown = next(_unsupported_classes(self._info), None)
+            check_since(of)
+            self._to_wire = to_wire(self._info)
         except (TypeError, NameError) as error:
             raise CodecError(f"{of!r} cannot be encoded: {error}") from error
         except KeyError as error:  # msgspec 0.22, for an attrs field without an annotation
@@ -90,8 +128,12 @@ class Codec(Generic[T]):
                 f"{unknown.__module__}.{unknown.__qualname__} cannot be encoded; make it a msgspec.Struct "
                 "or a dataclass, or carry it as the text, number or bytes that it can be made from"
             )
-        self._encoder = msgspec.msgpack.Encoder(enc_hook=_to_plain)
-        self._sorting = msgspec.msgpack.Encoder(enc_hook=_to_plain, order="deterministic")
+        self._encoder = msgspec.msgpack.Encoder(enc_hook=to_plain)
+        self._sorting = msgspec.msgpack.Encoder(enc_hook=to_plain, order="deterministic")
+        self._encode: Callable[[Any], bytes] = _chained(self._to_wire, self._encoder.encode)
+        self._decode: Callable[[bytes], T] = _chained(decode, from_wire(self._info))
+        search = UnknownFields(self._info) if strict else None
+        self._unknown = search if search and search.are_possible else None
         #: True if no value of the type holds a set or dict. Computed on first use.
         self._ordered: bool | None = None
 
@@ -103,7 +145,7 @@ class Codec(Generic[T]):
             FrameTooLarge: The encoded value exceeds the limit.
         """
         try:
-            encoded = self._encoder.encode(value)
+            encoded = self._encode(value)
         except Exception as error:  # for example AttributeError for an unset field
             raise CodecError(f"{type(value).__name__} cannot be encoded: {error}") from error
         if len(encoded) > self.limit:
@@ -118,6 +160,8 @@ class Codec(Generic[T]):
         The order of a set depends on the hash seed, and that of a dict on insertion. Both are
         sorted by their encoded items.
         """
+        if self._to_wire is not None:
+            value = self._to_wire(value)
         if self._ordered is None:
             self._ordered = has_fixed_order(self.of)
         if self._ordered:
@@ -134,7 +178,7 @@ class Codec(Generic[T]):
             CodecError: A value cannot be encoded. Call `encode` on each to find out which.
             FrameTooLarge: An encoded value exceeds the limit.
         """
-        encode = self._encoder.encode
+        encode = self._encode
         try:
             encoded = [encode(value) for value in values]
         except Exception as error:  # see `encode`
@@ -145,7 +189,10 @@ class Codec(Generic[T]):
 
     def appender(self) -> Callable[[T, bytearray, int], None]:
         """Return msgspec's `encode_into`, for tight loops. It applies no limit and wraps no error."""
-        return self._encoder.encode_into
+        encode_into, convert = self._encoder.encode_into, self._to_wire
+        if convert is None:
+            return encode_into
+        return lambda value, buffer, offset: encode_into(convert(value), buffer, offset)
 
     def validate(self, values: Iterable[T], encoded: Iterable[bytes]) -> None:
         """Check that each encoded value decodes to the value that it was made from.
@@ -155,7 +202,7 @@ class Codec(Generic[T]):
         Raises:
             CodecError: A value cannot be decoded, or is changed by the round trip.
         """
-        decode = self._decoder.decode
+        decode = self._decode
         try:
             for value, each in zip(values, encoded, strict=True):
                 received = decode(each)
@@ -163,7 +210,7 @@ class Codec(Generic[T]):
                     continue
                 problem = describe_loss(value, received, self._info)
                 # The caller may have changed the value since it was encoded.
-                if problem and self._encoder.encode(value) == each:
+                if problem and self._encode(value) == each:
                     raise TypeError(problem)
         except Exception as error:  # see `decode`
             raise CodecError(f"one value is not a {self.of!r}: {error}") from error
@@ -180,6 +227,16 @@ class Codec(Generic[T]):
                 f"the encoded value has {len(encoded)} bytes; the limit is {self.limit}"
             )
         try:
-            return self._decoder.decode(encoded)
+            value = self._decode(encoded)
+            if self._unknown is not None:
+                # A value that encodes to the same bytes has lost nothing. That is the usual case, and
+                # much faster to establish than a search.
+                try:
+                    is_complete = self._encode(value) == encoded
+                except Exception:  # noqa: BLE001 - `__post_init__` may store anything in a field
+                    is_complete = False
+                if not is_complete:
+                    self._unknown.check(encoded)
         except Exception as error:  # a type's own `__post_init__` may raise anything
             raise CodecError(f"not a valid {self.of!r}: {error}") from error
+        return value

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import reprlib
 from collections.abc import Iterable, Iterator
-from dataclasses import is_dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
 
 import msgspec
 from msgspec import inspect
 
+from mosaik.primitives.encoding.records import is_object_class
 from mosaik.primitives.encoding.type_info import class_of
 
 __all__ = ["equal", "describe_loss"]
@@ -59,7 +59,7 @@ def _changed(sent: Any, received: Any, declared: inspect.Type) -> str:
             return ""
         return f"{_change(before, after)}; declare its type instead of Any"
     if before is not after and _has_fields(before):
-        return f"{_change(before, after)}; declare that class, or a union of tagged structs"
+        return f"{_change(before, after)}; declare that class, or a union that has it"
     if isinstance(declared, inspect.TypedDictType):
         extra = [key for key in sent if key not in received]
         return f"the key {extra[0]!r} would be dropped; declare it" if extra else ""
@@ -156,5 +156,5 @@ def _change(before: type[object], after: type[object]) -> str:
 
 
 def _has_fields(cls: type[object]) -> bool:
-    """Return True if msgspec encodes instances of the class field by field."""
-    return issubclass(cls, msgspec.Struct) or is_dataclass(cls) or hasattr(cls, "__attrs_attrs__")
+    """Return True if instances of the class are encoded field by field."""
+    return issubclass(cls, msgspec.Struct) or is_object_class(cls)

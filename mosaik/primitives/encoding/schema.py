@@ -7,7 +7,12 @@ from typing import Any, Final
 
 from msgspec import inspect
 
-from mosaik.primitives.encoding.annotations import annotations_within, is_union, union_members
+from mosaik.primitives.encoding.annotations import (
+    annotations_within,
+    class_in,
+    is_union,
+    union_members,
+)
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.fingerprint import describe_node, encoded_default
 from mosaik.primitives.encoding.records import is_default, is_model, since_of
@@ -21,7 +26,7 @@ from mosaik.primitives.encoding.type_info import (
     parts_leading_to,
     type_info,
 )
-from mosaik.primitives.encoding.wire_type import UNSET_FIELDS, class_in
+from mosaik.primitives.encoding.wire_type import UNSET_FIELDS
 
 __all__ = ["describe_schema", "required_version_of"]
 
@@ -172,7 +177,7 @@ class _Measurer:
         for member in members:
             if id(member) not in self._relevant:
                 continue
-            if isinstance(member, inspect.TypedDictType):
+            if isinstance(member, Record) and issubclass(class_of(member), dict):
                 by_class[dict] = self._typed_dict(member)
             elif isinstance(member, Record):
                 floor = self._classes.get(class_of(member), 1) if len(members) > 1 else 1
@@ -205,7 +210,7 @@ class _Measurer:
         measure = of_tuple if isinstance(part, inspect.TupleType) else of_items
         return dict.fromkeys((list, tuple, set, frozenset), measure)
 
-    def _typed_dict(self, part: inspect.TypedDictType) -> _Measure:
+    def _typed_dict(self, part: Record) -> _Measure:
         if id(part) not in self._records:
             inner: dict[str, _Measure] = {}
             self._records[id(part)] = lambda value: max(

@@ -20,6 +20,7 @@ __all__ = [
     "class_of",
     "find_unhashable",
     "has_bounded_depth",
+    "has_stand_in",
     "is_positional",
     "members_of",
     "parts_leading_to",
@@ -94,6 +95,11 @@ def members_of(part: inspect.Type) -> Iterator[inspect.Type]:
         yield part
 
 
+def has_stand_in(part: inspect.Type) -> bool:
+    """Return True if a part is the struct that stands in for a declared class."""
+    return isinstance(part, inspect.StructType) and original_of(part.cls) is not part.cls
+
+
 def is_positional(part: Record) -> bool:
     """Return True if a record is encoded as an array."""
     return isinstance(part, inspect.NamedTupleType) or getattr(part, "array_like", False)
@@ -115,7 +121,7 @@ def added_fields(part: Record) -> dict[str, tuple[int, Any]]:
     try:
         return {it.name: (it.since, it.fixed_default()) for it in fields if it.since > 1}
     except TypeError as error:
-        raise TypeError(f"Since in {cls.__name__} needs a default, but {error}") from None
+        raise TypeError(f"Since in {cls.__name__}: {error}") from None
 
 
 def has_bounded_depth(of: Any) -> bool:

@@ -27,13 +27,14 @@ from msgspec import UNSET
 from mosaik.primitives.encoding.annotations import (
     annotations_within,
     bound_fields,
+    class_in,
     is_union,
     unaliased,
     union_members,
 )
 from mosaik.primitives.encoding.records import RecordField, is_model, is_object_class, is_record
 
-__all__ = ["UNSET_FIELDS", "class_in", "original_of", "wire_type"]
+__all__ = ["UNSET_FIELDS", "original_of", "wire_type"]
 
 #: The keys of the tag, and of the names of a model's unset fields. Pydantic allows no such field names.
 _TAG_FIELD: Final = "_type"
@@ -58,13 +59,6 @@ def wire_type(of: Any) -> Any:
 def original_of(cls: Any) -> Any:
     """Return the class that a stand-in replaces, or any other class itself."""
     return getattr(cls, "__stands_for__", cls)
-
-
-def class_in(part: Any) -> Any:
-    """Return the class of an annotation, without its metadata and type arguments."""
-    if get_origin(part) is Annotated:
-        return class_in(unaliased(get_args(part)[0]))
-    return get_origin(part) or part
 
 
 def _needs_tags(part: Any) -> bool:
@@ -127,7 +121,7 @@ class _Translator:
         optional.update(getattr(cls, "__optional_keys__", ()))
         if is_model(cls):
             _check_model(cls, fields)
-            fields.append(RecordField(UNSET_FIELDS, list[str]))
+            fields.append(RecordField(UNSET_FIELDS, tuple[str, ...]))
             optional.add(UNSET_FIELDS)
         stand_in = self._stand_ins[key] = msgspec.defstruct(
             cls.__name__,

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
+from mosaik.primitives.encoding.codec import to_plain
 from mosaik.primitives.ids import PeerId
 from mosaik.testing.processes.process import Process, ProcessEvent, SignalSender
 
@@ -151,7 +152,7 @@ class ClusterNode:
                 applied.
             msgspec.ValidationError: The result does not match the cluster's `result_type`.
         """
-        value = msgspec.to_builtins(command)
+        value = msgspec.to_builtins(command, enc_hook=to_plain)
         reply = await self.process.request("execute", value=value, timeout=timeout)
         return reply["index"], self._convert_result(reply["result"])
 
@@ -174,7 +175,7 @@ class ClusterNode:
             ProcessEnded: The node exited, or the timeout expired.
             msgspec.ValidationError: The result does not match the cluster's `result_type`.
         """
-        value = msgspec.to_builtins(query)
+        value = msgspec.to_builtins(query, enc_hook=to_plain)
         reply = await self.process.request("query", value=value, strong=strong, timeout=timeout)
         return self._convert_result(reply)
 

@@ -48,8 +48,7 @@ class Crate(Generic[T]):
     content: list[T]
 
 
-@dataclass
-class First:
+class First(msgspec.Struct):
     id: int
 
 

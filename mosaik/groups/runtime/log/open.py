@@ -352,7 +352,7 @@ async def open_log(
         ConfigError: The store's durability does not suit this node or this choice.
     """
     identity = _identity_of(config, node)
-    decode = Codec[Any](machine.command_type).decode
+    decode = Codec[Any](machine.command_type, strict=True).decode
     former = machine.former_signature() if isinstance(machine, Map) else None
     supplied_log = choice.storage if isinstance(choice.storage, GroupLog) else None
     check = _store_check(node, identity)

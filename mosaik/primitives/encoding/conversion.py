@@ -1,0 +1,254 @@
+"""Conversion between the application's values and the values that msgspec encodes and decodes.
+
+Theory of operation
+-------------------
+On the way out, a class that has a stand-in (see `mosaik.primitives.encoding.wire_type`) becomes a struct,
+and a field with `Since` that has its default becomes ``UNSET``, which msgspec leaves out. On the way in,
+each stand-in becomes its class again. A missing field needs no conversion: it gets its default.
+
+A converter is a tree of closures that is built once per type. It visits only the parts that lead to
+something to convert, never changes its input, and shares all other parts with it.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+from msgspec import UNSET, inspect
+from msgspec.structs import asdict, astuple, force_setattr
+
+from mosaik.primitives.encoding.records import (
+    build_model,
+    build_object,
+    fields_of,
+    is_default,
+    is_model,
+    is_object_class,
+    is_record,
+)
+from mosaik.primitives.encoding.type_info import (
+    Record,
+    added_fields,
+    children_of,
+    class_of,
+    has_stand_in,
+    is_positional,
+    members_of,
+    parts_leading_to,
+)
+from mosaik.primitives.encoding.wire_type import UNSET_FIELDS
+
+__all__ = ["Convert", "from_wire", "to_wire"]
+
+Convert = Callable[[Any], Any]
+_ARRAYS: Final = (list, tuple, set, frozenset)
+
+
+def to_wire(root: inspect.Type) -> Convert | None:
+    """Return the function that prepares a value for the encoder, or None if values need none.
+
+    Raises:
+        TypeError: A field with `Since` cannot be left out. The message names the remedy.
+    """
+    relevant = parts_leading_to(
+        root,
+        lambda part: isinstance(part, Record) and bool(added_fields(part) or has_stand_in(part)),
+    )
+    return _ToWire(relevant).of(root) if relevant else None
+
+
+def from_wire(root: inspect.Type) -> Convert | None:
+    """Return the function that completes a decoded value, or None if values need none."""
+    relevant = parts_leading_to(root, has_stand_in)
+    return _FromWire(relevant).of(root) if relevant else None
+
+
+def _same(value: Any) -> Any:
+    return value
+
+
+def _declared_class(part: Record) -> Any:
+    """Return the class of a record type's values, which is `dict` for a typed dict."""
+    return dict if issubclass(class_of(part), dict) else class_of(part)
+
+
+class _Converter(ABC):
+    """The traversal that both directions share."""
+
+    def __init__(self, relevant: set[int]) -> None:
+        self._relevant = relevant
+        self._records: dict[int, Convert] = {}
+
+    @abstractmethod
+    def _input_class(self, part: Record) -> Any:
+        """Return the class of the values that are converted for a record type."""
+
+    @abstractmethod
+    def _record(self, part: Record, inner: dict[str, Convert]) -> Convert:
+        """Return the converter of a record. `inner`, for its fields, is filled in afterwards."""
+
+    def of(self, part: inspect.Type) -> Convert:
+        if id(part) not in self._relevant:
+            return _same
+        by_class: dict[Any, Convert] = {}
+        for member in members_of(part):
+            if isinstance(member, Record):
+                by_class[self._input_class(member)] = self._once(member)
+            elif inner := [self.of(child) for child in children_of(member)]:
+                by_class.update(_containers(member, inner))
+
+        def convert(value: Any) -> Any:
+            return (by_class.get(value.__class__) or _fallback(value.__class__, by_class))(value)
+
+        return convert
+
+    def _once(self, part: Record) -> Convert:
+        if id(part) not in self._relevant:
+            return _same
+        if id(part) not in self._records:  # types can be recursive
+            inner: dict[str, Convert] = {}
+            self._records[id(part)] = self._record(part, inner)
+            for field in part.fields:
+                if id(field.type) in self._relevant:
+                    inner[field.name] = self.of(field.type)
+        return self._records[id(part)]
+
+
+def _containers(part: inspect.Type, inner: list[Convert]) -> dict[Any, Convert]:
+    first = inner[0]
+    if isinstance(part, inspect.DictType | inspect.FrozenDictType):
+        second = inner[1]
+        return {dict: lambda it: {first(key): second(value) for key, value in it.items()}}
+    if isinstance(part, inspect.TupleType):
+        return dict.fromkeys(
+            _ARRAYS, lambda it: tuple([each(item) for each, item in zip(inner, it, strict=True)])
+        )
+
+    def converter(cls: Any) -> Convert:
+        return lambda it: cls(map(first, it))
+
+    return {cls: converter(cls) for cls in _ARRAYS}
+
+
+def _fallback(cls: Any, by_class: dict[Any, Convert]) -> Convert:
+    """Return the converter for a class that the type does not name, and remember it."""
+    bases = [base for base in (dict, *_ARRAYS) if base in by_class and issubclass(cls, base)]
+    # An instance of the generic model `Box` equals one of `Box[int]`.
+    bases += [
+        each
+        for each in list(by_class)
+        if is_model(each) and each.__pydantic_generic_metadata__["origin"] is cls
+    ]
+    if not bases and (is_record(cls) or issubclass(cls, dict)):
+        declared = " or ".join(each.__name__ for each in list(by_class) if is_record(each))
+        raise TypeError(
+            f"a {cls.__name__} was given for a {declared or 'collection'}; pass the declared class, "
+            "or declare a union"
+        )
+    # Any other value of a wrong type is refused when it is decoded.
+    return by_class.setdefault(cls, by_class[bases[0]] if bases else _same)
+
+
+class _ToWire(_Converter):
+    def _input_class(self, part: Record) -> Any:
+        return _declared_class(part)
+
+    def _record(self, part: Record, inner: dict[str, Convert]) -> Convert:
+        if self._input_class(part) is dict:
+            return lambda it: {key: inner.get(key, _same)(value) for key, value in it.items()}
+        added = {name: default for name, (_, default) in added_fields(part).items()}
+        if is_positional(part):
+            return _array_to_wire(part, inner, added)
+        if is_object_class(class_of(part)):
+            return _object_to_wire(part, inner, added)
+
+        def convert(value: Any) -> Any:
+            # Only the struct's own class knows which fields are renamed or omitted.
+            result = value.__copy__()
+            for name, default in added.items():
+                if is_default(getattr(value, name), default):
+                    force_setattr(result, name, UNSET)
+            for name, each in inner.items():
+                force_setattr(result, name, each(getattr(result, name)))
+            return result
+
+        return convert
+
+
+def _array_to_wire(part: Record, inner: dict[str, Convert], added: dict[str, Any]) -> Convert:
+    tag = getattr(part, "tag", None)
+    head = () if tag is None else (tag,)
+    names = [field.name for field in part.fields]
+    last_first = list(reversed(added.values()))
+    values_of: Convert = tuple if issubclass(class_of(part), tuple) else astuple
+
+    def convert(value: Any) -> Any:
+        values = values_of(value)
+        for default in last_first:
+            if not is_default(values[-1], default):
+                break
+            values = values[:-1]
+        if inner:
+            pairs = zip(names, values, strict=False)
+            values = tuple([inner[name](item) if name in inner else item for name, item in pairs])
+        return head + values
+
+    return convert
+
+
+def _object_to_wire(part: Record, inner: dict[str, Convert], added: dict[str, Any]) -> Convert:
+    cls = class_of(part)
+    names = [field.name for field in fields_of(cls)]
+    model = is_model(cls)
+    # A struct keeps the order of the fields when dicts are sorted for the canonical encoding.
+    struct = msgspec.defstruct(
+        cls.__name__,
+        [*names, (UNSET_FIELDS, Any, UNSET)] if model else names,
+        tag=getattr(part, "tag", None),
+        tag_field=getattr(part, "tag_field", None),
+        eq=False,
+    )
+
+    def convert(value: Any) -> Any:
+        result = struct(*[getattr(value, name) for name in names])
+        for name, default in added.items():
+            if is_default(getattr(result, name), default):
+                setattr(result, name, UNSET)
+        for name, each in inner.items():
+            setattr(result, name, each(getattr(result, name)))
+        if model:
+            given = value.__pydantic_fields_set__
+            if unset := [name for name in names if name not in given and name not in added]:
+                setattr(result, UNSET_FIELDS, tuple(unset))
+        return result
+
+    return convert
+
+
+class _FromWire(_Converter):
+    def _input_class(self, part: Record) -> Any:
+        return part.cls if has_stand_in(part) else _declared_class(part)
+
+    def _record(self, part: Record, inner: dict[str, Convert]) -> Convert:
+        cls = class_of(part)
+        optional = [field for field in fields_of(cls) if field.has_default]
+        model, is_object = is_model(cls), is_object_class(cls)
+
+        def convert(stand_in: Any) -> Any:
+            values = asdict(stand_in)
+            for name, each in inner.items():
+                values[name] = each(values[name])
+            missing = [field for field in optional if values[field.name] is UNSET]
+            for field in missing:
+                values[field.name] = field.fixed_default()
+            if model:
+                unset = [*(values.pop(UNSET_FIELDS) or ()), *(field.name for field in missing)]
+                return build_model(cls, values, values.keys() - unset)
+            if is_object:
+                return build_object(cls, values)
+            return cls(**{name: value for name, value in values.items() if value is not UNSET})
+
+        return convert
