@@ -76,6 +76,7 @@ nav:
           - how-to/write-an-engine.md
   - Reference:
       - reference/groups.md
+      - reference/types.md
       - reference/configuration.md
       - reference/cli.md
       - reference/storage-backends.md

@@ -182,9 +182,8 @@ class ResultCodec:
         if cls in _MAPPINGS:
             return [cls.__name__, flatten_all(value), flatten_all(value.values())]
         names = self._fields[cls]
-        parts = [value.value] if isinstance(value, Enum) else [getattr(value, n) for n in names]
-        if is_model(cls):
-            parts.append(value.model_fields_set)
+        read = (*names, "model_fields_set") if is_model(cls) else names
+        parts = [value.value] if isinstance(value, Enum) else [getattr(value, n) for n in read]
         return [_RECORD, cls.__module__, cls.__qualname__, names, flatten_all(parts)]
 
     def _build(self, node: Any) -> Any:

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Any
+from typing import Annotated, Any, cast
 from uuid import UUID
 
 import msgspec
+import pydantic
 import pytest
 
+from mosaik import Since
 from mosaik.errors import CodecError
 from mosaik.machines import ApplyContext, Counter, Map, NoOp, StateMachine
 from mosaik.primitives.ids import Digest
@@ -138,3 +140,19 @@ def test_subclass_supports_snapshots_only_if_they_are_complete(
     machine: StateMachine[Any, Any, Any], supported: bool
 ) -> None:
     assert machine.supports_snapshots is supported
+
+
+class _Guest(pydantic.BaseModel):
+    name: str
+    note: Annotated[str, Since(2)] = ""
+
+
+def test_map_of_models_is_restored_by_code_that_lacks_an_unused_field() -> None:
+    new = Map(str, _Guest)
+    new.apply(Map.Insert("A1", _Guest(name="ann")), cast("Any", None))
+    old = Map(str, pydantic.create_model("Guest", name=(str, ...)))
+    old.restore(new.snapshot())
+    assert old.query(Map.Get("A1")).model_dump() == {"name": "ann"}
+    new.apply(Map.Insert("A2", _Guest(name="bob", note="aisle")), cast("Any", None))
+    with pytest.raises(CodecError, match="unknown field `note`"):
+        old.restore(new.snapshot())

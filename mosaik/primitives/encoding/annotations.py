@@ -9,7 +9,7 @@ from __future__ import annotations
 import typing
 from collections import abc
 from collections.abc import Iterator, Mapping
-from types import UnionType
+from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
 import msgspec
@@ -30,6 +30,8 @@ __all__ = [
 _Bindings = Mapping[Any, Any]
 #: Annotations nest no deeper, unless a generic class contains itself with ever larger arguments.
 _MAX_DEPTH: Final = 200
+#: Classes that concern no user of the walk. Most annotations are one of them.
+_LEAVES: Final = frozenset((NoneType, bool, int, float, str, bytes, msgspec.UnsetType))
 
 
 def is_union(part: Any) -> bool:
@@ -67,20 +69,19 @@ def union_members(part: Any) -> Iterator[Any]:
 
 def bound_fields(record: Any) -> list[RecordField]:
     """Return the fields of a record class, such as ``Box[int]``, with its type arguments in place."""
-    bindings = _bind(record)
-    return [
-        field._replace(annotation=_substituted(field.annotation, bindings))
-        for field in fields_of(get_origin(record) or record)
-    ]
+    bindings, fields = _bind(record), fields_of(get_origin(record) or record)
+    if not bindings:
+        return list(fields)
+    return [field._replace(annotation=_substituted(field.annotation, bindings)) for field in fields]
 
 
 def annotations_within(of: Any) -> Iterator[tuple[str, Any]]:
-    """Yield every annotation within a type with its path, innermost first."""
+    """Yield every annotation within a type with its path, innermost first, except plain scalars."""
     seen: set[object] = set()
 
     def visit(part: Any, path: str, depth: int) -> Iterator[tuple[str, Any]]:
         origin = get_origin(part) or part
-        if depth > _MAX_DEPTH or part is msgspec.UnsetType:
+        if depth > _MAX_DEPTH or (isinstance(part, type) and part in _LEAVES):
             return
         if is_record(origin) or hasattr(origin, "__value__"):  # only these can be recursive
             key = (origin, repr(get_args(part)))

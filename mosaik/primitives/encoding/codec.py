@@ -202,16 +202,17 @@ class Codec(Generic[T]):
         Raises:
             CodecError: A value cannot be decoded, or is changed by the round trip.
         """
-        decode = self._decode
+        decode, unknown = self._decode, self._unknown
         try:
             for value, each in zip(values, encoded, strict=True):
                 received = decode(each)
-                if type(received) is type(value) and equal(value, received):
-                    continue
-                problem = describe_loss(value, received, self._info)
-                # The caller may have changed the value since it was encoded.
-                if problem and self._encode(value) == each:
-                    raise TypeError(problem)
+                if type(received) is not type(value) or not equal(value, received):
+                    problem = describe_loss(value, received, self._info)
+                    # The caller may have changed the value since it was encoded.
+                    if problem and self._encode(value) == each:
+                        raise TypeError(problem)
+                if unknown is not None:  # whatever `decode` refuses must be refused here
+                    self._require_known_fields(received, each, unknown)
         except Exception as error:  # see `decode`
             raise CodecError(f"one value is not a {self.of!r}: {error}") from error
 
@@ -229,14 +230,17 @@ class Codec(Generic[T]):
         try:
             value = self._decode(encoded)
             if self._unknown is not None:
-                # A value that encodes to the same bytes has lost nothing. That is the usual case, and
-                # much faster to establish than a search.
-                try:
-                    is_complete = self._encode(value) == encoded
-                except Exception:  # noqa: BLE001 - `__post_init__` may store anything in a field
-                    is_complete = False
-                if not is_complete:
-                    self._unknown.check(encoded)
+                self._require_known_fields(value, encoded, self._unknown)
         except Exception as error:  # a type's own `__post_init__` may raise anything
             raise CodecError(f"not a valid {self.of!r}: {error}") from error
         return value
+
+    def _require_known_fields(self, value: T, encoded: bytes, unknown: UnknownFields) -> None:
+        # A value that encodes to the same bytes has lost nothing. That is the usual case, and much
+        # faster to establish than a search.
+        try:
+            is_complete = self._encode(value) == encoded
+        except Exception:  # noqa: BLE001 - `__post_init__` may store anything in a field
+            is_complete = False
+        if not is_complete:
+            unknown.check(encoded)

@@ -135,14 +135,16 @@ def _containers(part: inspect.Type, inner: list[Convert]) -> dict[Any, Convert]:
 
 def _fallback(cls: Any, by_class: dict[Any, Convert]) -> Convert:
     """Return the converter for a class that the type does not name, and remember it."""
-    bases = [base for base in (dict, *_ARRAYS) if base in by_class and issubclass(cls, base)]
+    bases: list[Any] = [
+        base for base in (dict, *_ARRAYS) if base in by_class and issubclass(cls, base)
+    ]
     # An instance of the generic model `Box` equals one of `Box[int]`.
     bases += [
         each
         for each in list(by_class)
         if is_model(each) and each.__pydantic_generic_metadata__["origin"] is cls
     ]
-    if not bases and (is_record(cls) or issubclass(cls, dict)):
+    if not bases and (is_record(cls) or issubclass(cls, (dict, *_ARRAYS))):
         declared = " or ".join(each.__name__ for each in list(by_class) if is_record(each))
         raise TypeError(
             f"a {cls.__name__} was given for a {declared or 'collection'}; pass the declared class, "
@@ -183,7 +185,7 @@ def _array_to_wire(part: Record, inner: dict[str, Convert], added: dict[str, Any
     head = () if tag is None else (tag,)
     names = [field.name for field in part.fields]
     last_first = list(reversed(added.values()))
-    values_of: Convert = tuple if issubclass(class_of(part), tuple) else astuple
+    values_of: Convert = _same if issubclass(class_of(part), tuple) else astuple
 
     def convert(value: Any) -> Any:
         values = values_of(value)
@@ -194,7 +196,7 @@ def _array_to_wire(part: Record, inner: dict[str, Convert], added: dict[str, Any
         if inner:
             pairs = zip(names, values, strict=False)
             values = tuple([inner[name](item) if name in inner else item for name, item in pairs])
-        return head + values
+        return (*head, *values)
 
     return convert
 

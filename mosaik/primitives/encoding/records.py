@@ -32,7 +32,8 @@ __all__ = [
     "since_of",
 ]
 
-_MARKS: Final = ("__struct_fields__", "__total__", "_fields")
+_OBJECT_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
+_MARKS: Final = ("__struct_fields__", "__total__", "_fields", *_OBJECT_MARKS)
 
 
 class RecordField(NamedTuple):
@@ -95,16 +96,12 @@ def is_model(cls: Any) -> bool:
 
 def is_object_class(cls: Any) -> bool:
     """Return True for a dataclass, an attrs class or a Pydantic model."""
-    if not isinstance(cls, type):
-        return False
-    return dataclasses.is_dataclass(cls) or hasattr(cls, "__attrs_attrs__") or is_model(cls)
+    return isinstance(cls, type) and any(hasattr(cls, mark) for mark in _OBJECT_MARKS)
 
 
 def is_record(cls: Any) -> bool:
     """Return True for any class that is encoded field by field."""
-    return isinstance(cls, type) and (
-        any(hasattr(cls, mark) for mark in _MARKS) or is_object_class(cls)
-    )
+    return isinstance(cls, type) and any(hasattr(cls, mark) for mark in _MARKS)
 
 
 @lru_cache(maxsize=1024)

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Callable, Iterator
 from typing import Any, Final, get_origin
 
-import msgspec
 from msgspec import inspect
 
 from mosaik.primitives.encoding.records import fields_of, is_model
@@ -78,11 +76,10 @@ def _walk(root: inspect.Type) -> Iterator[inspect.Type]:
 def parts_leading_to(root: inspect.Type, wanted: Callable[[inspect.Type], bool]) -> set[int]:
     """Return the `id` of each part of a type that is wanted, or contains a part that is."""
     parts = list(_walk(root))
-    found = {id(part) for part in parts if wanted(part)}
-    while (
-        more := {id(it) for it in parts if not found.isdisjoint(map(id, children_of(it)))} - found
-    ):
-        found |= more
+    found = latest = {id(part) for part in parts if wanted(part)}
+    while latest:
+        latest = {id(it) for it in parts if not latest.isdisjoint(map(id, children_of(it)))} - found
+        found = found | latest
     return found
 
 
@@ -177,13 +174,14 @@ def class_of(part: Record) -> Any:
 
 def _is_hashed_by_value(part: inspect.Type) -> bool:
     """Return True if a record type is frozen and hashed by its fields."""
-    cls = class_of(part) if isinstance(part, Record) else tuple
-    if issubclass(cls, msgspec.Struct):
-        return cls.__struct_config__.frozen and cls.__struct_config__.eq
+    if not isinstance(part, Record):
+        return True
+    cls = class_of(part)
+    if config := getattr(cls, "__struct_config__", None):
+        return bool(config.frozen and config.eq)
     if is_model(cls):
         return bool(cls.model_config.get("frozen"))
-    if dataclasses.is_dataclass(cls):
-        made: Any = getattr(cls, "__dataclass_params__")  # noqa: B009 - unknown to type checkers
+    if made := getattr(cls, "__dataclass_params__", None):
         return bool(made.frozen and made.eq)
     # attrs generates `__hash__` only for classes that are frozen and compared by value.
     return cls.__hash__ not in (None, object.__hash__)

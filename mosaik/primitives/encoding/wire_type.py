@@ -140,6 +140,7 @@ class _Translator:
 
 def _layout(cls: Any, *, tagged: bool) -> dict[str, Any]:
     """Return the options that make a struct's encoding that of the class."""
+    tag = vars(cls).get("__tag__", cls.__name__)
     if issubclass(cls, msgspec.Struct):
         config = cls.__struct_config__
         return {
@@ -149,7 +150,7 @@ def _layout(cls: Any, *, tagged: bool) -> dict[str, Any]:
             "rename": dict(zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True)),
         }
     if tagged:
-        return {"tag": vars(cls).get("__tag__", cls.__name__), "tag_field": _TAG_FIELD}
+        return {"tag": tag, "tag_field": _TAG_FIELD}
     return {"array_like": issubclass(cls, tuple)}
 
 

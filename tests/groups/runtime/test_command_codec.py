@@ -8,9 +8,11 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import pydantic
 import pytest
 
-from mosaik.errors import CodecError, FrameTooLarge, NoCommands, Offline
+from mosaik.errors import CodecError, FrameTooLarge, MosaikError, NoCommands, Offline
+from mosaik.groups.runtime.command_codec import CommandCodec
 from mosaik.groups.runtime.request import VALIDATED_PER_TURN
 from mosaik.machines import ApplyContext, Counter, Map, StateMachine
 from mosaik.primitives.encoding.depth import MAX_NESTING
@@ -219,3 +221,32 @@ async def test_leader_refuses_invalid_forwarded_payload(
             await follower._propose_payload(None, wrong)
     assert (await follower.execute(Counter.Increment(1))).result == 1
     await close_all(groups)
+
+
+class _Booking(pydantic.BaseModel):
+    seat: str
+
+
+async def test_union_of_a_dataclass_and_a_model_is_accepted_as_command_type(world: World) -> None:
+    stage = (await world.node()).groups.with_key(KEY).with_consensus_config(FAST)
+    machine: Any = TypedCounter(_Note | _Booking)
+    async with stage.with_state_machine(machine).with_log_storage(FakeStore()).join() as group:
+        await group.when().online()
+        assert (await group.execute_many([_Note("tea"), _Booking(seat="A1")])).results == [0, 0]
+
+
+WITH_UNKNOWN_FIELD = msgspec.msgpack.encode(_Signed("tea", "ann"))
+
+
+def test_check_of_a_forwarded_command_refuses_an_unknown_field() -> None:
+    with pytest.raises(CodecError, match="_Note has no field 'by'"):
+        CommandCodec(TypedCounter(_Note)).check(WITH_UNKNOWN_FIELD)
+
+
+async def test_committed_command_with_an_unknown_field_stops_the_node(world: World) -> None:
+    stage = (await world.node()).groups.with_key(KEY).with_consensus_config(FAST)
+    group = stage.with_state_machine(TypedCounter(_Note)).with_log_storage(FakeStore()).join()
+    await group.when().online()
+    with pytest.raises(MosaikError) as caught:
+        await group._propose_payload(None, WITH_UNKNOWN_FIELD)
+    assert "_Note has no field 'by'" in str(caught.value)

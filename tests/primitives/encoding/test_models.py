@@ -35,8 +35,7 @@ from mosaik.primitives.encoding.type_info import find_unhashable, has_bounded_de
 T = TypeVar("T")
 
 
-class Seat(BaseModel):
-    model_config = ConfigDict(frozen=True)
+class Seat(BaseModel, frozen=True):
     row: PositiveInt
     letter: str = "A"
 
@@ -153,7 +152,7 @@ def test_only_frozen_model_is_hashable_and_only_flat_model_is_bounded() -> None:
     assert not has_bounded_depth(Tree)
 
 
-class Aisle(Seat):
+class Aisle(Seat, frozen=True):
     width: int = 1
 
 

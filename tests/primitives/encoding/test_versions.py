@@ -20,7 +20,8 @@ from mosaik.primitives.encoding.schema import describe_schema, required_version_
 
 #: Makes a class from its fields, each a name, a type and optionally a default.
 Make = Callable[..., Any]
-WHO, NOTE = ("who", str), ("note", Annotated[str, Since(2)], "")
+MARKED: Any = Annotated[str, Since(2)]
+WHO, NOTE = ("who", str), ("note", MARKED, "")
 
 
 def struct(*fields: Any, **options: Any) -> Any:
@@ -130,7 +131,8 @@ def test_recursive_type_has_a_schema_and_a_required_version() -> None:
 
 def test_new_union_member_needs_its_version_and_is_absent_from_older_schemas() -> None:
     old, new = struct(WHO, tag="old"), struct(WHO, tag="new")
-    of = old | Annotated[new, Since(2)]
+    marked: Any = Annotated[new, Since(2)]
+    of = old | marked
     assert describe_schema(of, 1) == describe_schema(old, 1) != describe_schema(of, 2)
     required = required_version_of(of)
     assert required is not None
@@ -160,7 +162,7 @@ GENERATED = ("id", Annotated[UUID, Since(2)], msgspec.field(default_factory=uuid
         (model(NOTE[:2]), "has no default"),
         (struct(GENERATED), "`id` would differ between nodes"),
         (array(NOTE, ("count", int, 0)), "put the fields with Since last"),
-        (struct(("note", Annotated[str, Since(2)] | None, None)), "no effect inside Record.note"),
+        (struct(("note", MARKED | None, None)), "no effect inside Record.note"),
     ],
 )
 def test_since_that_cannot_work_is_refused(of: Any, message: str) -> None:
@@ -171,3 +173,10 @@ def test_since_that_cannot_work_is_refused(of: Any, message: str) -> None:
 def test_since_refuses_a_version_below_one() -> None:
     with pytest.raises(ConfigError, match="at least 1"):
         Since(0)
+
+
+def test_sender_refuses_a_value_that_strict_receivers_would_refuse() -> None:
+    of = struct(("inner", struct(WHO)))
+    codec, value = Codec[Any](of, strict=True), of({"who": "ann", "note": "aisle"})
+    with pytest.raises(CodecError, match="no field 'note'"):
+        codec.validate([value], [codec.encode(value)])
