@@ -9,6 +9,7 @@ from __future__ import annotations
 import typing
 from collections import abc
 from collections.abc import Iterator, Mapping
+from functools import lru_cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
@@ -75,8 +76,17 @@ def bound_fields(record: Any) -> list[RecordField]:
     return [field._replace(annotation=_substituted(field.annotation, bindings)) for field in fields]
 
 
-def annotations_within(of: Any) -> Iterator[tuple[str, Any]]:
-    """Yield every annotation within a type with its path, innermost first, except plain scalars."""
+def annotations_within(of: Any) -> tuple[tuple[str, Any], ...]:
+    """Return every annotation within a type with its path, innermost first, except plain scalars."""
+    try:
+        hash(of)
+    except TypeError:  # metadata in `Annotated` need not be hashable
+        return _walk.__wrapped__(of)
+    return _walk(of)
+
+
+@lru_cache(maxsize=1024)
+def _walk(of: Any) -> tuple[tuple[str, Any], ...]:
     seen: set[object] = set()
 
     def visit(part: Any, path: str, depth: int) -> Iterator[tuple[str, Any]]:
@@ -92,12 +102,15 @@ def annotations_within(of: Any) -> Iterator[tuple[str, Any]]:
             yield from visit(inner, inner_path, depth + 1)
         yield path, part
 
-    return visit(of, "", 0)
+    return tuple(visit(of, "", 0))
 
 
 def check_since(of: Any) -> None:
     """Raise `TypeError` for a `Since` that marks neither a field nor one of a union's several records."""
-    for path, part in annotations_within(of):
+    parts = annotations_within(of)
+    if all(since_of(part) == 1 for _, part in parts):
+        return
+    for path, part in parts:
         if is_record(get_origin(part) or part):
             continue
         records = (

@@ -50,7 +50,7 @@ def require_encodable(of: Any) -> None:
     except CodecError as error:
         if isinstance(error.__cause__, KeyError | RecursionError):
             raise  # msgspec cannot inspect the parts either
-        places = list(annotations_within(of))
+        places = annotations_within(of)
         for check in (_unknown_class, _rejected):
             for path, part in places:
                 if problem := check(part):
