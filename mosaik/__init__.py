@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from mosaik._version import __version__
 
 if TYPE_CHECKING:
+    from mosaik.client import Client as Client
     from mosaik.errors import ApplyError as ApplyError
     from mosaik.errors import BatchRejected as BatchRejected
     from mosaik.errors import ConfigError as ConfigError
@@ -49,6 +50,7 @@ __all__ = [
     "Applied",
     "ApplyError",
     "BatchRejected",
+    "Client",
     "ConfigError",
     "ConsensusConfig",
     "Consistency",
@@ -92,6 +94,7 @@ _HOMES = {
     "Applied": _CURSOR,
     "ApplyError": _ERRORS,
     "BatchRejected": _ERRORS,
+    "Client": "mosaik.client",
     "ConfigError": _ERRORS,
     "ConsensusConfig": _GROUPS,
     "Consistency": _GROUPS,

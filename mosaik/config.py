@@ -38,6 +38,7 @@ from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError
 
 __all__ = [
+    "ClientsSection",
     "Config",
     "ConsensusSection",
     "GroupSection",
@@ -55,6 +56,7 @@ _MAX_FILE: Final = 1024 * 1024
 #: Settings that are paths. In a configuration file they are relative to that file.
 _PATHS: Final = {
     ("network", "data_dir"),
+    ("clients", "identity_file"),
     *(("group", name) for name in ("key_file", "issuer_keys", "ticket_file")),
 }
 #: Settings that are lists, comma-separated in text form. Address lists may be empty.
@@ -179,6 +181,25 @@ class ConsensusSection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
         }
 
 
+class ClientsSection(msgspec.Struct, frozen=True, kw_only=True):
+    """The `[clients]` section: a member's limits for its clients, and a client's own settings.
+
+    Attributes:
+        max_clients: The most clients that the node serves, over all its groups. With 0, it refers
+            clients to the other members. The maximum leaves the node enough links for its peers.
+        max_requests: The most unanswered requests per client. Further calls wait in the client.
+        max_bytes: The bytes of unanswered requests at which a client must wait.
+        timeout: For `Client.from_config`, the seconds for connecting and for each call.
+        identity_file: For `Client.from_config`, the client's key file. A ticket is issued for it.
+    """
+
+    max_clients: Annotated[int, msgspec.Meta(ge=0, le=3072)] = 2048
+    max_requests: Annotated[int, msgspec.Meta(ge=2)] = 2048
+    max_bytes: _Positive = 4 * 1024 * 1024
+    timeout: Annotated[float, msgspec.Meta(gt=0)] = 10.0
+    identity_file: str | None = None
+
+
 class Config(msgspec.Struct, frozen=True, kw_only=True):
     """All settings of a node.
 
@@ -188,6 +209,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         snapshots: The `[snapshots]` section.
         group: The `[group]` section.
         consensus: The `[consensus]` section.
+        clients: The `[clients]` section.
     """
 
     network: NetworkSection = NetworkSection()
@@ -195,6 +217,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     snapshots: SnapshotsSection = SnapshotsSection()
     group: GroupSection = GroupSection()
     consensus: ConsensusSection = ConsensusSection()
+    clients: ClientsSection = ClientsSection()
 
     @classmethod
     def load(
@@ -236,6 +259,7 @@ _SECTIONS: Final[Mapping[str, type[msgspec.Struct]]] = {
     "snapshots": SnapshotsSection,
     "group": GroupSection,
     "consensus": ConsensusSection,
+    "clients": ClientsSection,
 }
 _TYPES: Final = {
     (section, field.name): field.type

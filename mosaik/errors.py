@@ -45,6 +45,8 @@ MosaikError
 │   ├── ApplyError                the state machine raised an exception
 │   ├── JoinConflict              the group already runs here with another store or machine
 │   ├── GroupMismatch             a peer uses other parameters or validators
+│   ├── WrongKey                  no group on the member has the client's key
+│   ├── MachineMismatch           the client's machine differs from the members'
 │   ├── LastVoter                 the only voter tried to leave
 │   ├── ClusterLost               a volatile majority lost its log, or the store was rolled back
 │   └── GroupTerminated           the group has stopped on this node
@@ -90,6 +92,7 @@ __all__ = [
     "LeaseLost",
     "LinkClosed",
     "LockUnavailable",
+    "MachineMismatch",
     "MosaikError",
     "NetworkError",
     "NoCommands",
@@ -117,6 +120,7 @@ __all__ = [
     "UnexpectedStore",
     "UnknownScheme",
     "VersionNotInForce",
+    "WrongKey",
 ]
 
 
@@ -471,6 +475,14 @@ class GroupMismatch(GroupError):
         super().__init__(message)
         self.peer = peer
         self.differences = dict(differences or {})
+
+
+class WrongKey(GroupError):
+    """A member refused a client, because none of its groups has the client's key."""
+
+
+class MachineMismatch(GroupError):
+    """A client's state machine has another signature or schema than the members' machine."""
 
 
 class LastVoter(GroupError):

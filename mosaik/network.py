@@ -202,7 +202,8 @@ class Network:
 
             tickets = running.tickets
             validators = [tickets.validator] if tickets and tickets.validator else []
-            running.groups = Groups(_GroupsNode(self, running, self._handlers), validators)
+            node = _GroupsNode(self, running, self._handlers)
+            running.groups = Groups(node, validators, self.config.clients)
             running.discovery.validators = running.groups.validators
         return running.groups
 

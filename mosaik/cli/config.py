@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import os
-from importlib import import_module
 from pathlib import Path
-from typing import Any, Final, TypeGuard
+from typing import Any, Final
 
 from mosaik.cli.local_classes import allow_local_stores, search_working_directory
 from mosaik.config import PATH_VARIABLE, Config
 from mosaik.errors import ConfigError
 from mosaik.groups import GroupKey
-from mosaik.machines import Map, StateMachine
+from mosaik.machine_factory import create_machine
+from mosaik.machines import StateMachine
 
 __all__ = ["DEFAULT_FILE", "load_config", "load_key_and_machine"]
 
@@ -47,31 +47,6 @@ def load_key_and_machine(config: Config) -> tuple[GroupKey, StateMachine[Any, An
     key = GroupKey.from_file(
         config.group.key_file, allow_group_access=config.network.allow_group_access
     )
-    return key, _create_machine(config.group.machine)
-
-
-def _create_machine(name: str | None) -> StateMachine[Any, Any, Any]:
-    """Call the factory at ``package.module:name``. The default is a map of strings."""
-    if name is None:
-        return Map(str, str)
-    module, _, attribute = name.partition(":")
-    search_working_directory()
-    try:
-        machine: object = getattr(import_module(module), attribute)()
-    except (ImportError, AttributeError, TypeError, ValueError) as error:
-        # A missing submodule, as in "orders.py:Orders", suggests a malformed name rather than a wrong path.
-        prefix = f"{module.partition('.')[0]}."
-        missing = isinstance(error, ModuleNotFoundError) and not str(error.name).startswith(prefix)
-        remedy = (
-            "start the node in that module's directory, or set PYTHONPATH"
-            if missing and attribute
-            else "write it as package.module:name, where name can be called without arguments"
-        )
-        raise ConfigError(f"cannot create the state machine {name!r}: {error}; {remedy}") from error
-    if not _is_machine(machine):
-        raise ConfigError(f"{name!r} returned a {type(machine).__name__}, not a StateMachine")
-    return machine
-
-
-def _is_machine(value: object) -> TypeGuard[StateMachine[Any, Any, Any]]:
-    return isinstance(value, StateMachine)
+    if config.group.machine is not None:
+        search_working_directory()
+    return key, create_machine(config.group.machine)

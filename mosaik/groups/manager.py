@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
+from mosaik.config import ClientsSection
 from mosaik.errors import ConfigError, JoinConflict, StoragePoisoned
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.acceptor import Acceptor
@@ -14,6 +15,8 @@ from mosaik.groups.bonds.dialer import DialLimits
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.bonds.wire import PROTOCOL
 from mosaik.groups.builder import KeyStage
+from mosaik.groups.clients.acceptor import ClientAcceptor
+from mosaik.groups.clients.wire import PROTOCOL as CLIENT_PROTOCOL
 from mosaik.groups.config import ConsensusConfig, GroupConfig, Observer
 from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
@@ -45,15 +48,23 @@ class Groups:
     Args:
         node: The node that hosts the groups.
         auth: The ticket validators of the node's configuration. They apply to every group.
+        clients: The node's limits for clients.
     """
 
-    def __init__(self, node: HostNode, auth: Sequence[TicketValidator] = ()) -> None:
+    def __init__(
+        self,
+        node: HostNode,
+        auth: Sequence[TicketValidator] = (),
+        clients: ClientsSection | None = None,
+    ) -> None:
         self._node = node
         self._auth = tuple(auth)
         self._active: dict[Digest, RunningGroup] = {}
         self._dial_limits = DialLimits()
         self._acceptor = Acceptor(self._find_mesh, self._count_refusal)
+        self._clients = ClientAcceptor(node, clients or ClientsSection(), self._active.values)
         self._closed = False
+        node.accept(CLIENT_PROTOCOL, self._clients.accept)
         node.accept(PROTOCOL, self._acceptor.accept)
 
     def with_key(self, key: GroupKey) -> KeyStage:
@@ -151,6 +162,7 @@ class Groups:
         self._acceptor.close()
         await asyncio.gather(*(running.close() for running in list(self._active.values())))
         await self._acceptor.wait_closed()
+        await self._clients.close()
 
 
 def _require_unused(machine: StateMachine[Any, Any, Any], previous: RunningGroup | None) -> None:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Generic, TypeVar, cast
 
-from mosaik.groups._watch import Watch
-from mosaik.groups.results import Pending
+from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.state import GroupState
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Cursor, Index, IndexRange
@@ -27,8 +26,7 @@ class _Watcher(Generic[P]):
 
     def changed(self) -> Pending[P]:
         """Wait until the position changes, and return the new position."""
-        before = self._watch.value
-        return self._watch.until(lambda value: value != before)
+        return self._watch.changed()
 
     def advanced(self) -> Pending[P]:
         """Wait until the position is above the current one, and return it."""

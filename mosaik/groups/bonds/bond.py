@@ -9,10 +9,9 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from mosaik.errors import GroupTerminated
-from mosaik.groups._watch import Watch
 from mosaik.groups.bonds.wire import BondMessage, Goodbye, Ping, Pong, Receiving, bond_codec
 from mosaik.groups.config import ConsensusConfig
-from mosaik.groups.results import Pending
+from mosaik.groups.results import Pending, Watch
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link

@@ -365,9 +365,9 @@ class Driver:
             self._push(request(self._register(on_reply)))
         return pending
 
-    def catch_up(self) -> Pending[None]:
-        """Return a future that resolves once this node has applied all earlier commits."""
-        pending: Pending[None] = Pending(loop=self._loop)
+    def catch_up(self) -> Pending[int]:
+        """Return a future for the applied index, once that covers all earlier commits."""
+        pending: Pending[int] = Pending(loop=self._loop)
         self.reads.catch_up(pending)
         self.wake()
         return pending

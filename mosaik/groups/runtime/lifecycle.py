@@ -488,6 +488,7 @@ class RunningGroup:
     async def _close_gracefully(self) -> None:
         if self.has_ended:
             return
+        self.state.draining.set(True)
         try:
             await self._await_promotion()
             await self._drain_requests()
@@ -639,10 +640,12 @@ class RunningGroup:
         """Wait until this replica has applied everything that was committed before the call."""
         while not self.has_ended:
             try:
-                return await self.driver.catch_up()
+                await self.driver.catch_up()
             except QueryOffline:
                 # Poll: the leader that this node knows may be dead, and no event announces that.
                 await asyncio.sleep(self.driver.consensus.heartbeat_interval)
+            else:
+                return
         raise self.terminated()
 
     async def _request_change(

@@ -132,14 +132,10 @@ class ReadQueue:
         batch.index = 0
         self._batches.append(batch)
 
-    def catch_up(self, pending: Pending[None]) -> None:
-        """Queue a barrier: resolve ``pending`` once this node has applied all earlier commits."""
-
-        def do_nothing(_: object) -> None:
-            """Return None without querying the machine."""
-
+    def catch_up(self, pending: Pending[int]) -> None:
+        """Queue a barrier: resolve ``pending`` with the applied index once it covers all earlier commits."""
         self._waiting += 1
-        self._queued.append(_Query(None, pending, do_nothing))
+        self._queued.append(_Query(None, pending, lambda _: self._applied_index))
 
     def start_round(self, token: int, now: float, leadership: object) -> None:
         """Assign the queued and held queries to the read index request ``token``."""

@@ -11,7 +11,7 @@ from typing import Final
 
 from mosaik.consensus import Event, EventKind, View
 from mosaik.errors import GroupTerminated
-from mosaik.groups._watch import Watch
+from mosaik.groups.results import Watch
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor, Index
@@ -31,11 +31,13 @@ class GroupState:
         applied: The index of the last applied entry.
         log: The position of the last entry in the log.
         quorum_lost: True if this node cannot reach a quorum of voters.
+        draining: True once the group is being closed on this node. Clients then go elsewhere.
     """
 
     __slots__ = (
         "applied",
         "commit_index",
+        "draining",
         "leader",
         "log",
         "online",
@@ -53,6 +55,7 @@ class GroupState:
         self.applied: Watch[Index] = Watch(Index(0))
         self.log: Watch[Cursor] = Watch(Cursor())
         self.quorum_lost: Watch[bool] = Watch(value=False)
+        self.draining: Watch[bool] = Watch(value=False)
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
         """Fail all waiters, because the group has ended."""
@@ -62,6 +65,7 @@ class GroupState:
         self.applied.end(error)
         self.log.end(error)
         self.quorum_lost.end(error)
+        self.draining.end(error)
 
 
 log = logging.getLogger("mosaik.groups")

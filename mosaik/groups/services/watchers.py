@@ -41,7 +41,7 @@ class Watchers:
     """
 
     def __init__(
-        self, machine: StateMachine[Any, Any, Any], barrier: Callable[[], Awaitable[None]]
+        self, machine: StateMachine[Any, Any, Any], barrier: Callable[[], Awaitable[object]]
     ) -> None:
         self._machine: Final = machine
         self._barrier: Final = barrier

@@ -1,0 +1,382 @@
+"""`Client`, the handle to a group for a process that holds no replica."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Iterable, Sequence
+from types import TracebackType
+from typing import Any, Final, Generic, Self, TypeVar
+
+from mosaik._util.secret_file import KeyFile
+from mosaik._util.validation import Seconds, seconds
+from mosaik.client.calls import Call
+from mosaik.client.connection import Credentials
+from mosaik.client.dispatcher import Dispatcher
+from mosaik.client.router import Router
+from mosaik.config import Config
+from mosaik.errors import CodecError, ConfigError, GroupTerminated
+from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.groups.clients.wire import MAX_PAYLOAD, Kind, event_page_codec, event_request_codec
+from mosaik.groups.key import GroupKey
+from mosaik.groups.results import Consistency, Pending
+from mosaik.groups.runtime.command_codec import CommandCodec
+from mosaik.machine_factory import create_machine
+from mosaik.machines.events import EventPage, EventRequest
+from mosaik.machines.state_machine import StateMachine
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.peer import SecretKey
+from mosaik.primitives.position import Applied
+from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
+from mosaik.tickets.validator import TicketValidator
+from mosaik.transport.address import HostPort
+from mosaik.transport.contract import Transport
+from mosaik.transport.identity import Identity
+from mosaik.transport.tls import TlsTransport
+
+__all__ = ["Client"]
+
+C = TypeVar("C")
+Q = TypeVar("Q")
+R = TypeVar("R")
+
+_QUERY_KINDS: Final = {Consistency.STRONG: Kind.STRONG_QUERY, Consistency.WEAK: Kind.WEAK_QUERY}
+
+
+class Client(Generic[C, Q, R]):
+    """A client of a group. It has no log, no data directory and no listening port, and never votes.
+
+    Use it in ``async with``, or call `close`. It connects to one member, learns the others from it,
+    and follows the leader. A call starts when its method is called, not when it is awaited, and
+    concurrent calls are pipelined. Each command is applied exactly once, also through a failover.
+
+    A client belongs to the event loop on which it is first used.
+
+    Args:
+        name: The name or id of the members' network.
+        bootstrap: The `host:port` addresses of some members.
+        key: The group key.
+        machine: An instance of the members' state machine. It supplies the signature and the types,
+            and holds no state here.
+        timeout: The default time for connecting and for each call, in seconds or as a ``timedelta``.
+        exactly_once: Retry commands in a session. With False, a command whose member fails raises
+            `OutcomeUnknown` at once, and members keep no results for the client.
+        identity: The client's key, or the path of a key file. Tickets are issued for its peer id. By
+            default, the client has a new random key.
+        tickets: The tickets to present, or a function that returns them. The function is called for
+            every new connection, so it can supply a renewed ticket. It must not block.
+        validators: The validators that a member's tickets must satisfy.
+        transport: Creates the transport, as for `Network`. Defaults to TLS over TCP.
+
+    Raises:
+        ConfigError: An argument is invalid.
+        IdentityError: The key file cannot be used.
+        CodecError: The machine's command or query type cannot be encoded.
+    """
+
+    def __init__(
+        self,
+        name: str | Digest,
+        *,
+        bootstrap: Iterable[str],
+        key: GroupKey,
+        machine: StateMachine[C, Q, R],
+        timeout: Seconds = 10.0,
+        exactly_once: bool = True,
+        identity: SecretKey | str | os.PathLike[str] | None = None,
+        tickets: Sequence[Ticket] | Callable[[], Sequence[Ticket]] = (),
+        validators: Sequence[TicketValidator] = (),
+        transport: Callable[[SecretKey, Digest], Transport] | None = None,
+    ) -> None:
+        if not name:
+            raise ConfigError("the network has no name; pass the members' network name")
+        _require_instance("key", key, GroupKey)
+        _require_instance("machine", machine, StateMachine)
+        self._name = str(name)
+        self._bootstrap = _check_addresses(bootstrap, is_tcp=transport is None)
+        self._timeout = seconds("timeout", timeout, least=0.001)
+        self._exactly_once = exactly_once
+        if identity is None:
+            identity = SecretKey.generate()
+        elif not isinstance(identity, SecretKey):
+            identity = Identity.from_key_file(identity).secret
+        self._credentials = Credentials(
+            network=name if isinstance(name, Digest) else Digest(name),
+            secret=identity,
+            key=key,
+            machine=machine,
+            tickets=tickets if callable(tickets) else lambda: tickets,
+            validators=tuple(validators),
+        )
+        self._make_transport = transport or TlsTransport
+        self._machine = machine
+        self._commands = CommandCodec(machine)
+        self._queries: Codec[Any] = Codec(machine.query_type, limit=MAX_PAYLOAD)
+        self._outcomes = OutcomeCodec(machine)
+        self._running: tuple[asyncio.AbstractEventLoop, Dispatcher, Router] | None = None
+        self._is_closed = False
+        self._pid = os.getpid()
+
+    @classmethod
+    def from_config(
+        cls,
+        path: str | os.PathLike[str] | None = None,
+        *,
+        machine: StateMachine[C, Q, R] | None = None,
+    ) -> Client[C, Q, R]:
+        """Create a client from a configuration file and the environment. A member's file works too.
+
+        It reads ``name`` and ``bootstrap`` from ``[network]``, the key, machine and ticket settings
+        from ``[group]``, and ``timeout`` and ``identity_file`` from ``[clients]``. It also tries the
+        ``advertise`` or ``listen`` address. The ticket file is read for every new connection.
+
+        Args:
+            path: The TOML file. Defaults to the file that `MOSAIK_CONFIG` names.
+            machine: The state machine, instead of the one that the file names.
+
+        Raises:
+            ConfigError: The file cannot be read, or a setting is missing or invalid.
+            IdentityError: The identity file cannot be used.
+        """
+        config = Config.load(path)
+        network, group, identity = config.network, config.group, config.clients.identity_file
+        if network.name is None or group.key_file is None:
+            raise ConfigError("a client needs the settings [network] name and [group] key_file")
+        shared = network.allow_group_access
+        own = network.advertise
+        if not own and network.listen and HostPort.parse(network.listen).port:
+            own = (network.listen,)
+        return cls(
+            network.name,
+            bootstrap=(*own, *network.bootstrap),
+            key=GroupKey.from_file(group.key_file, allow_group_access=shared),
+            machine=create_machine(group.machine) if machine is None else machine,
+            timeout=config.clients.timeout,
+            identity=identity
+            and Identity.from_key_file(identity, allow_group_access=shared).secret,
+            tickets=lambda: _read_ticket(group.ticket_file),
+            validators=_configured_validators(config),
+        )
+
+    @property
+    def peer(self) -> PeerId:
+        """The client's id, for which its tickets are issued."""
+        return self._credentials.secret.peer
+
+    @property
+    def member(self) -> PeerId | None:
+        """The member that the client is connected to, or None."""
+        connection = self._running and self._running[1].connection
+        return connection.link.remote if connection else None
+
+    @property
+    def leader(self) -> PeerId | None:
+        """The leader as that member knows it, or None."""
+        connection = self._running and self._running[1].connection
+        return connection.status.leader if connection else None
+
+    async def connect(self) -> None:
+        """Wait until the client is connected to a member. ``async with`` calls this.
+
+        It is optional, because the first call connects too. A refusal is raised as soon as every known
+        address has refused the client, and otherwise at the timeout.
+
+        Raises:
+            DialError: No member accepted the client within the timeout. It lists each address's reason.
+            WrongKey: No group on the members has this key.
+            MachineMismatch: The members' machine has another signature or schema.
+            InvalidTicket: The client or the member has no valid ticket.
+            GroupTerminated: The client is closed.
+        """
+        await self._dispatcher().wait_connected(self._timeout)
+
+    def execute(self, command: C, *, timeout: Seconds | None = None) -> Pending[Applied[R]]:
+        """Replicate a command exactly once, retrying until its result is known or the timeout expires.
+
+        Commands are applied in the order of the calls, unless a member or the leader fails or is
+        overloaded while they are in flight. Cancelling the wait does not withdraw the command.
+
+        Args:
+            command: A value of the state machine's command type.
+            timeout: The time after which to give up. Defaults to the client's timeout.
+
+        Returns:
+            The command's log index, with the state machine's result as ``.result``.
+
+        Raises:
+            Rejected: The state machine refused the command.
+            CodecError: The command is not of the machine's command type, or is too large.
+            Offline: The command was not applied. Retrying is safe. The call itself raises it if
+                262,144 calls or 256 MiB are already waiting.
+            OutcomeUnknown: The command may have been applied.
+            ResultUnavailable: The command was applied, but its result cannot be sent to a client.
+            WrongKey, MachineMismatch, InvalidTicket: See `connect`. The command was not applied.
+            GroupTerminated: The client is closed.
+        """
+        payloads = self._commands.encode((command,))
+        self._commands.validate((command,), payloads)
+        version = self._machine.required_version(command)
+        decode = self._outcomes.decode_result
+        return self._submit(Kind.COMMAND, command, payloads[0], version, decode, timeout)
+
+    def query(
+        self,
+        query: Q,
+        consistency: Consistency = Consistency.STRONG,
+        *,
+        timeout: Seconds | None = None,
+    ) -> Pending[R]:
+        """Run a read-only query on a member, retrying until it succeeds or the timeout expires.
+
+        Args:
+            query: A value of the state machine's query type.
+            consistency: ``STRONG`` for a linearizable read. ``WEAK`` reads one member's state without
+                a quorum. That state is at least as new as every result that this client has received.
+            timeout: The time after which to give up. Defaults to the client's timeout.
+
+        Returns:
+            The state machine's result.
+
+        Raises:
+            Rejected: The state machine refused the query.
+            CodecError: The query is not of the machine's query type, or the result cannot be sent.
+            QueryOffline: The query did not complete in time. Retrying is safe.
+            QueryError: The machine raised another exception on the member.
+            ConfigError: ``consistency`` is not a `Consistency` value.
+            WrongKey, MachineMismatch, InvalidTicket: See `connect`.
+            GroupTerminated: The client is closed.
+        """
+        kind = _QUERY_KINDS.get(consistency)
+        if kind is None:
+            raise ConfigError(
+                f"unknown consistency {consistency!r}; use Consistency.STRONG or Consistency.WEAK"
+            )
+        payload = self._queries.encode(query)
+        try:
+            self._queries.validate((query,), (payload,))
+        except CodecError as error:
+            name = type(self._machine).__name__
+            raise CodecError(
+                f"{query!r:.200} is not a query of {name}: {error.__cause__}"
+            ) from error
+        version = self._machine.required_version(query)
+        return self._submit(kind, query, payload, version, self._outcomes.decode_result, timeout)
+
+    async def read_events(self, request: EventRequest) -> EventPage:
+        """Return the next events of the state machine, waiting for one; see `Group.read_events`.
+
+        The request moves to another member if necessary. Cancelling it frees it on the member too.
+
+        Raises:
+            Compacted: The events after ``request.since`` are not in the history.
+            QueryOffline: No member with a quorum answered within ``request.wait`` plus the timeout.
+            ConfigError: The machine has no events, or the client has too many watches.
+            GroupTerminated: The client is closed.
+        """
+        payload, timeout = event_request_codec.encode(request), request.wait + self._timeout
+        page: EventPage = await self._submit(
+            Kind.EVENTS, request, payload, 1, event_page_codec.decode, timeout
+        )
+        return page
+
+    def _submit(
+        self,
+        kind: Kind,
+        value: object,
+        payload: bytes,
+        version: int,
+        decode: Callable[[bytes], Any],
+        timeout: Seconds | None,
+    ) -> Pending[Any]:
+        limit = self._timeout if timeout is None else seconds("timeout", timeout)
+        dispatcher = self._dispatcher()
+        call = Call(kind, value, payload, version, decode)
+        dispatcher.submit(call, limit)
+        return call.pending
+
+    def _dispatcher(self) -> Dispatcher:
+        """Return the dispatcher, and start connecting if this is the first use."""
+        if self._is_closed:
+            raise GroupTerminated("the client is closed; create a new one")
+        loop = asyncio.get_running_loop()
+        if self._running is None:
+            credentials = self._credentials
+            dispatcher = Dispatcher(self._outcomes, exactly_once=self._exactly_once)
+            transport = self._make_transport(credentials.secret, credentials.network)
+            router = Router(transport, credentials, self._bootstrap, dispatcher)
+            self._running, self._pid = (loop, dispatcher, router), os.getpid()
+        if self._running[0] is not loop:
+            raise RuntimeError("this client belongs to another event loop; create one per loop")
+        return self._running[1]
+
+    async def close(self) -> None:
+        """Close the client's session and its connection. A second call does nothing.
+
+        Unfinished commands get up to two seconds. The remaining calls then fail as at their timeout.
+        """
+        was_closed, self._is_closed = self._is_closed, True
+        # In a forked child, the session and the connection still belong to the parent.
+        if was_closed or self._running is None or self._pid != os.getpid():
+            return
+        _, dispatcher, router = self._running
+        try:
+            await dispatcher.close()
+        finally:
+            await router.close()
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self.connect()
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        await self.close()
+
+    def __repr__(self) -> str:
+        member = self.member
+        state = "not connected" if member is None else f"connected to {member.short}"
+        return f"<Client {self._name!r} {'closed' if self._is_closed else state}>"
+
+
+def _require_instance(name: str, value: object, cls: type[object]) -> None:
+    if not isinstance(value, cls):
+        raise ConfigError(f"{name} must be a {cls.__name__} instance, not {type(value).__name__}")
+
+
+def _check_addresses(bootstrap: Iterable[str], *, is_tcp: bool) -> tuple[str, ...]:
+    if isinstance(bootstrap, str):
+        raise ConfigError(f"bootstrap takes a list of addresses, such as [{bootstrap!r}]")
+    addresses = tuple(bootstrap)
+    if not addresses:
+        raise ConfigError("bootstrap is empty; list the address of at least one member")
+    for address in addresses:
+        if is_tcp and HostPort.parse(address).port == 0:
+            raise ConfigError(f"{address!r} cannot be dialed; specify the member's port")
+    return addresses
+
+
+def _read_ticket(path: str | None) -> list[Ticket]:
+    if path is None:
+        return []
+    from mosaik.tickets import Jwt
+
+    return [Ticket(Jwt.class_, KeyFile(path, "ticket", limit=MAX_TICKET_SIZE).content.strip())]
+
+
+def _configured_validators(config: Config) -> list[TicketValidator]:
+    if not config.group.has_tickets:
+        return []
+    # Imported lazily, because most clients need neither discovery nor tickets.
+    from mosaik.discovery.node_tickets import build_validator
+
+    validator = build_validator(config.group, allow_group_access=config.network.allow_group_access)
+    return [] if validator is None else [validator]

@@ -1,0 +1,231 @@
+"""A client's connection to one member: the handshake, and the detection of a silent member."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+from mosaik.errors import (
+    CodecError,
+    DialCause,
+    DialError,
+    InvalidTicket,
+    LinkClosed,
+    MachineMismatch,
+    MosaikError,
+    WrongKey,
+)
+from mosaik.groups.clients.wire import (
+    IDLE_TIMEOUT,
+    PROTOCOL,
+    Hello,
+    Member,
+    Refusal,
+    RefusalCause,
+    Replies,
+    Requests,
+    Welcome,
+    answer_codec,
+    hello_codec,
+    prove,
+    replies_codec,
+    requests_codec,
+)
+from mosaik.groups.key import GroupKey
+from mosaik.machines.state_machine import StateMachine
+from mosaik.primitives.ids import Digest
+from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
+from mosaik.primitives.ticket import Ticket
+from mosaik.tickets.validator import TicketValidator, valid_until
+from mosaik.transport.contract import CloseReason, Link, Transport
+
+__all__ = ["Connection", "Credentials", "MemberUnavailable", "connect"]
+
+#: Seconds for dialling a member, and again for its answer to the handshake.
+_CONNECT_TIMEOUT: Final = 3.0
+#: A member is given up after this many checks without a sign of life. They take an election timeout.
+_SILENT_CHECKS: Final = 4
+#: The shortest and the longest time between two checks, in seconds.
+_MIN_CHECK_INTERVAL: Final = 0.1
+_MAX_CHECK_INTERVAL: Final = 2.0
+_PING: Final = requests_codec.encode(Requests(b"", 0, []))
+
+
+class Credentials(NamedTuple):
+    """What a client presents to a member, and what it requires of the member."""
+
+    network: Digest
+    secret: SecretKey
+    key: GroupKey
+    machine: StateMachine[Any, Any, Any]
+    tickets: Callable[[], Sequence[Ticket]]
+    validators: Sequence[TicketValidator]
+
+
+class MemberUnavailable(DialError):
+    """A member is full or shutting down. It has named other members to try."""
+
+    def __init__(self, message: str, members: Sequence[Member]) -> None:
+        super().__init__(message)
+        self.members = members
+
+
+class Connection:
+    """The link to an authenticated member.
+
+    Attributes:
+        address: The address that was dialled.
+        welcome: The member's answer to the handshake, with its limits.
+        status: The member's latest status.
+    """
+
+    def __init__(self, link: Link, address: str, welcome: Welcome, expires: float) -> None:
+        self.link: Final = link
+        self.address: Final = address
+        self.welcome: Final = welcome
+        self.status = welcome.status
+        self._expires = expires
+        self._loop = asyncio.get_running_loop()
+        interval = welcome.election_timeout / _SILENT_CHECKS
+        self._interval = min(max(interval, _MIN_CHECK_INTERVAL), _MAX_CHECK_INTERVAL)
+        self._timer: asyncio.TimerHandle | None = None
+        self._silent_checks = 0
+        self._progress = (0, 0)
+        self._pinged_at = self._loop.time()
+
+    @property
+    def is_leader(self) -> bool:
+        """True if the member believes that it is the leader."""
+        return self.status.leader == self.link.remote
+
+    def start(
+        self,
+        on_replies: Callable[[Replies], None],
+        on_close: Callable[[str], None],
+        is_waiting: Callable[[], bool],
+    ) -> None:
+        """Start receiving.
+
+        Args:
+            on_replies: Called with each frame, after `status` has been updated.
+            on_close: Called once with the reason why the link closed.
+            is_waiting: Returns True if the client has unfinished calls.
+        """
+
+        def on_frame(frame: bytes) -> None:
+            replies = replies_codec.decode(frame)
+            self._silent_checks = -1  # The current interval was not silent.
+            self.status = replies.status or self.status
+            on_replies(replies)
+
+        def on_link_close(code: int, reason: str, died: bool) -> None:
+            if self._timer is not None:
+                self._timer.cancel()
+            on_close(reason)
+
+        def check() -> None:
+            self._timer = self._loop.call_later(self._interval, check)
+            self._check(is_waiting=is_waiting())
+
+        self._timer = self._loop.call_later(self._interval, check)
+        self.link.on_frame = on_frame
+        self.link.on_close = on_link_close
+
+    def _check(self, *, is_waiting: bool) -> None:
+        """Ping a quiet member, and close the link of a silent one.
+
+        Silence is counted in checks, not in seconds. A pause of this process is then not mistaken
+        for a failure of the member.
+        """
+        link, now = self.link, self._loop.time()
+        progress = (link.missing_bytes, link.backlog)
+        if progress[0] != self._progress[0] or progress[1] < self._progress[1]:
+            self._silent_checks = -1  # A large frame is in transit.
+        self._progress = progress
+        if is_waiting or self._silent_checks != 0:
+            self._silent_checks += 1
+        if self._silent_checks > _SILENT_CHECKS:
+            link.close(CloseReason.TIMEOUT, "the member stopped responding")
+        elif time.time() >= self._expires:
+            link.close(CloseReason.NOT_ALLOWED, "the member's ticket has expired")
+        elif self._silent_checks > 0 or now - self._pinged_at > IDLE_TIMEOUT / 4:
+            self._silent_checks = max(self._silent_checks, 1)
+            self._pinged_at = now
+            link.send(_PING)
+
+
+async def connect(transport: Transport, address: str, credentials: Credentials) -> Connection:
+    """Connect to the member at an address. Both sides prove that they know the group key.
+
+    Raises:
+        DialError: No member answered, or it cannot serve the client now.
+        WrongKey, MachineMismatch, InvalidTicket: One side refused the other.
+    """
+    network, secret, key, machine, tickets, validators = credentials
+    entry = PeerEntry(
+        network=network, version=PeerVersion(0, 0), peer=secret.peer, tickets=tuple(tickets())
+    ).sign(secret)
+    link = await transport.dial(address, PROTOCOL, timeout=_CONNECT_TIMEOUT)
+    try:
+        proof = prove(key, link, secret.peer, network, by_client=True)
+        link.send(hello_codec.encode(Hello(proof, machine.signature(), machine.version, entry.raw)))
+        answer = await _receive_answer(link, address)
+        expected = prove(key, link, secret.peer, network, by_client=False)
+        if not hmac.compare_digest(answer.proof, expected):
+            raise DialError(f"{address} did not prove the group key", DialCause.WRONG_PEER)
+        if isinstance(answer, Refusal):
+            raise _refusal_error(address, answer, secret)
+        expires = _check_member(link, address, answer, validators)
+    except BaseException:  # includes cancellation
+        link.close(CloseReason.CANCELLED, "the client ended the handshake")
+        raise
+    return Connection(link, address, answer, expires)
+
+
+async def _receive_answer(link: Link, address: str) -> Welcome | Refusal:
+    try:
+        return answer_codec.decode(await link.receive(_CONNECT_TIMEOUT))
+    except TimeoutError as error:
+        raise DialError(f"{address} did not answer the handshake", DialCause.TIMEOUT) from error
+    except CodecError as error:
+        raise DialError(f"{address} sent an invalid handshake: {error}") from error
+    except LinkClosed as error:
+        if error.code == CloseReason.INVALID_PROOF:
+            raise WrongKey(
+                f"no group at {address} has this key; use the members' key file"
+            ) from error
+        if error.code == CloseReason.INVALID_PROTOCOL:
+            raise DialError(
+                f"{address} has joined no group, or its version of mosaik does not speak {PROTOCOL}"
+            ) from error
+        raise DialError(f"{address} closed the connection: {error.reason}") from error
+
+
+def _refusal_error(address: str, refusal: Refusal, secret: SecretKey) -> MosaikError:
+    message = f"{address} refused the client: {refusal.reason}"
+    if refusal.cause is RefusalCause.MACHINE:
+        return MachineMismatch(message)
+    if refusal.cause is RefusalCause.TICKET:
+        return InvalidTicket(
+            f"{message}. Present a ticket for the peer {secret.peer}; the member's log has the details"
+        )
+    return MemberUnavailable(message, refusal.members)
+
+
+def _check_member(
+    link: Link, address: str, welcome: Welcome, validators: Sequence[TicketValidator]
+) -> float:
+    """Check the member's tickets, and return the Unix time at which they expire."""
+    try:
+        entry = SignedPeerEntry.peek(welcome.entry)  # The link has authenticated the peer.
+    except CodecError as error:
+        raise DialError(f"{address} sent an invalid handshake: {error}") from error
+    if entry.peer != link.remote:
+        raise DialError(f"{address} sent the entry of another peer", DialCause.WRONG_PEER)
+    try:
+        return valid_until(validators, entry, time.time()).seconds
+    except InvalidTicket as error:
+        raise InvalidTicket(f"the member at {address} has no valid ticket: {error}") from error

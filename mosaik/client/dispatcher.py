@@ -1,0 +1,450 @@
+"""The sending and retrying of a client's calls.
+
+Theory of operation
+-------------------
+A call is *queued* or *sent* until it has an outcome or its timeout expires. Queued calls are sent in
+the order in which they were made, in one frame per turn of the event loop, within the member's
+limits. Commands and reads have separate queues, because commands also wait for a leader and for the
+session. When a member fails or does not serve a call, the call returns to its place in the queue.
+
+**Exactly once.** A command keeps its session and sequence number in all attempts, so replicas apply
+it at most once. It is *in doubt* once an attempt has ended without a definite answer. At its timeout,
+a command that is sent or in doubt fails with `OutcomeUnknown`, and any other with `Offline`. If the
+group has discarded the session, a command that is not in doubt moves to a new session.
+
+The first command opens the session, so a client that only reads writes nothing to the log. Every
+attempt to open a session uses a new id, and no command is sent until one has succeeded. Otherwise a
+paused member could deliver an old attempt after the session was closed. That would open the session
+again, without its results, and an old copy of a command would be applied a second time.
+
+**Monotonic reads.** Every frame carries the highest index of any reply. A member that is behind that
+index catches up before it runs a query.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from copy import copy
+from functools import partial
+from heapq import heapify, heappop, heappush
+from itertools import count
+from typing import Final
+
+import msgspec
+
+from mosaik.client.calls import Call, ClientSession
+from mosaik.client.connection import Connection
+from mosaik.errors import (
+    CodecError,
+    ConfigError,
+    DialError,
+    MosaikError,
+    Offline,
+    OutcomeUnknown,
+    ProtocolViolation,
+    QueryOffline,
+    Rejected,
+    ResultUnavailable,
+)
+from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.groups.clients.wire import (
+    BATCH_BYTES,
+    MAX_BATCH,
+    Kind,
+    Outcome,
+    Replies,
+    Reply,
+    Request,
+    Requests,
+    event_request_codec,
+    requests_codec,
+)
+from mosaik.primitives.position import Applied
+from mosaik.primitives.session_header import SessionOp
+
+__all__ = ["Dispatcher"]
+
+#: Limits on a client's unfinished calls. Further calls are refused.
+MAX_CALLS: Final = 256 * 1024
+MAX_CALL_BYTES: Final = 256 * 1024 * 1024
+#: Seconds for which nothing is sent after a member did not serve a call.
+_RETRY_DELAY: Final = 0.02
+#: Seconds that closing waits for unfinished commands, and then for the session to close.
+_CLOSE_TIMEOUT: Final = 2.0
+_CLOSE_SESSION_TIMEOUT: Final = 0.5
+
+
+class Dispatcher:
+    """The unfinished calls of one client.
+
+    Args:
+        outcomes: Decodes the members' errors.
+        exactly_once: Send commands in a session, and retry those that are in doubt.
+
+    Attributes:
+        connection: The member in use, if any.
+        dial_error: Why no member could be connected, since the last connection.
+    """
+
+    def __init__(self, outcomes: OutcomeCodec, *, exactly_once: bool) -> None:
+        self.connection: Connection | None = None
+        self.dial_error: MosaikError | None = None
+        self._outcomes = outcomes
+        self._exactly_once = exactly_once
+        self._loop = asyncio.get_running_loop()
+        self._ids = count(1)
+        self._calls: dict[int, Call] = {}
+        self._call_bytes = 0
+        #: Heaps of the ids of queued calls. They may also hold ids of calls that have finished.
+        self._commands: list[int] = []
+        self._reads: list[int] = []
+        #: The kind and size of each request that the member has not answered, and the total size.
+        self._sent: dict[int, tuple[Kind, int]] = {}
+        self._sent_bytes = 0
+        #: The ids of the sent requests for events, and the cancellations that are yet to be sent.
+        self._polls: set[int] = set()
+        self._cancels: list[Request] = []
+        self._session: ClientSession | None = None
+        #: The request that is opening a session, and that session.
+        self._opening: tuple[int, ClientSession] | None = None
+        self._cluster, self._seen = b"", 0
+        #: Why the last attempt failed.
+        self._reason = ""
+        self._flusher: asyncio.Handle | None = None
+        self._is_draining = False
+        self._connecting = 0
+        self._refusal: MosaikError | None = None
+        #: Conditions that tasks wait for, and the events that wake them.
+        self._waiters: list[tuple[Callable[[], bool], asyncio.Event]] = []
+
+    # -- calls --------------------------------------------------------------------------------------
+
+    def submit(self, call: Call, timeout: float) -> None:
+        """Queue a call, which fails after ``timeout`` seconds.
+
+        Raises:
+            Offline, QueryOffline: Too many calls are unfinished.
+        """
+        if len(self._calls) >= MAX_CALLS or self._call_bytes >= MAX_CALL_BYTES:
+            raise self._failure(
+                call,
+                f"{len(self._calls)} calls of {self._call_bytes} bytes are already waiting in this "
+                "client. Await earlier calls before making more",
+            )
+        call.id, call.started = next(self._ids), self._loop.time()
+        call.timer = self._loop.call_at(call.started + timeout, self._expire, call, timeout)
+        self._calls[call.id] = call
+        self._call_bytes += len(call.payload)
+        if call.kind is Kind.EVENTS:
+            call.pending.add_done_callback(lambda _: self._cancel_poll(call))
+        self._enqueue(call)
+        self._notify()
+
+    def is_waiting(self) -> bool:
+        """Return True if the application is waiting for a member."""
+        return bool(self._calls or self._connecting)
+
+    def _enqueue(self, call: Call) -> None:
+        heappush(self._commands if call.kind is Kind.COMMAND else self._reads, call.id)
+        self._flush_soon()
+
+    def _finish(self, call: Call, outcome: object) -> None:
+        if self._calls.pop(call.id, None) is None:
+            return
+        self._call_bytes -= len(call.payload)
+        if call.timer is not None:
+            call.timer.cancel()
+        if call.session is not None:
+            call.session.remove(call)
+        if call.pending.done():
+            return
+        if isinstance(outcome, BaseException):
+            call.pending.set_exception(outcome)
+        else:
+            call.pending.set_result(outcome)
+
+    def _cancel_poll(self, call: Call) -> None:
+        self._finish(call, None)
+        if call.id in self._sent:
+            self._cancels.append(Request(call.id, Kind.CANCEL))
+            self._flush_soon()
+
+    def _expire(self, call: Call, timeout: float) -> None:
+        error = self._failure(call, f"timed out after {timeout:g} s ({self._describe_delay()})")
+        error.__cause__ = self.dial_error
+        self._finish(call, error)
+        for queue in (self._commands, self._reads):
+            if len(queue) > 2 * len(self._calls) + MAX_BATCH:
+                queue[:] = [id_ for id_ in queue if id_ in self._calls]
+                heapify(queue)
+        self._flush_soon()
+        self._notify()
+
+    def _describe_delay(self) -> str:
+        connection = self.connection
+        if connection is None:
+            return str(self.dial_error or self._reason or "no member has answered")
+        if connection.status.problem:
+            return f"the member at {connection.address} reports that {connection.status.problem}"
+        return self._reason or f"the member at {connection.address} has not answered"
+
+    def _failure(self, call: Call, reason: str) -> MosaikError:
+        """Return the error for a call that is given up now."""
+        if call.kind is not Kind.COMMAND:
+            return QueryOffline(f"query not served: {reason}. Retrying is safe", call.value)
+        if call.is_in_doubt or call.id in self._sent:
+            return OutcomeUnknown(
+                f"outcome unknown: {reason}. The command may have been applied; check before retrying",
+                [call.value],
+            )
+        return Offline(f"not applied: {reason}. Retrying is safe", [call.value])
+
+    # -- sending ------------------------------------------------------------------------------------
+
+    def _flush_soon(self) -> None:
+        if self._flusher is None and self.connection is not None:
+            self._flusher = self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._flusher = None
+        connection = self.connection
+        if connection is None or connection.link.closed:
+            return
+        items, self._cancels = self._cancels[:MAX_BATCH], self._cancels[MAX_BATCH:]
+        limits = connection.welcome
+        max_bytes = min(limits.max_bytes, self._sent_bytes + BATCH_BYTES)
+        # Take from both queues in turn, so that neither starves the other.
+        sources: list[Callable[[], Request | None]] = [
+            partial(self._next_read, limits.max_requests // 2)
+        ]
+        if not connection.status.problem:
+            sources.append(self._next_command)
+        while (
+            sources
+            and not self._is_draining
+            and len(items) < MAX_BATCH
+            and len(self._sent) < limits.max_requests
+            and self._sent_bytes < max_bytes
+        ):
+            source = sources.pop()
+            if (request := source()) is not None:
+                sources.insert(0, source)
+                items.append(request)
+                self._sent[request.id] = (request.kind, len(request.payload))
+                self._sent_bytes += len(request.payload)
+        if items:
+            connection.link.send(requests_codec.encode(Requests(self._cluster, self._seen, items)))
+            if sources or self._cancels:
+                self._flush_soon()
+
+    def _next_read(self, max_polls: int) -> Request | None:
+        while self._reads:
+            call = self._calls.get(heappop(self._reads))
+            if call is None:
+                continue
+            if call.kind is not Kind.EVENTS:
+                return Request(call.id, call.kind, call.payload, call.version)
+            if len(self._polls) < max_polls:  # Long polls must leave room for other calls.
+                self._polls.add(call.id)
+                wait = max(0.0, call.value.wait - (self._loop.time() - call.started))
+                request = msgspec.structs.replace(call.value, wait=wait)
+                return Request(call.id, call.kind, event_request_codec.encode(request))
+            error = ConfigError(
+                f"a client may have {max_polls} watches at once; watch a prefix instead, or "
+                "raise [clients] max_requests on the members"
+            )
+            self._finish(call, error)
+        return None
+
+    def _next_command(self) -> Request | None:
+        queue = self._commands
+        while queue and queue[0] not in self._calls:
+            heappop(queue)
+        if not queue:
+            return None
+        call = self._calls[queue[0]]
+        if self._exactly_once and call.session is None and call.value is not _CLOSE_SESSION:
+            if self._session is None:
+                return self._open_session()
+            if self._session.is_full:
+                return None
+            self._session.add(call)
+        heappop(queue)
+        payload = call.payload if call.session is None else call.session.wrap(call)
+        return Request(call.id, Kind.COMMAND, payload, call.version)
+
+    def _open_session(self) -> Request | None:
+        if self._opening is not None:
+            return None
+        id_, session = self._opening = next(self._ids), ClientSession()
+        return Request(id_, Kind.COMMAND, session.entry(SessionOp.OPEN))
+
+    # -- receiving ----------------------------------------------------------------------------------
+
+    def on_replies(self, replies: Replies) -> None:
+        """Handle a frame from the member. An error closes the link."""
+        for reply in replies.items:
+            if reply.id not in self._sent:
+                raise ProtocolViolation(f"a reply to the unknown request {reply.id}")
+            if reply.index and replies.cluster:
+                if replies.cluster != self._cluster:
+                    self._cluster, self._seen = replies.cluster, 0
+                self._seen = max(self._seen, reply.index)
+            self._sent_bytes -= self._sent.pop(reply.id)[1]
+            self._polls.discard(reply.id)
+            self._on_reply(reply)
+        if self._commands or self._reads:
+            self._flush_soon()
+        self._notify()
+
+    def _on_reply(self, reply: Reply) -> None:
+        outcome = reply.outcome
+        if reply.data and (outcome is Outcome.NOT_SERVED or outcome is Outcome.UNKNOWN):
+            self._reason = reply.data.decode(errors="replace")
+            self._pause()
+        call = self._calls.get(reply.id)
+        if call is None:
+            if self._opening is not None and self._opening[0] == reply.id:
+                self._session = self._opening[1] if outcome is Outcome.RESULT else None
+                self._opening = None
+        elif outcome is Outcome.RESULT or outcome is Outcome.ERROR:
+            self._reason = ""
+            self._complete(call, reply)
+        elif outcome is Outcome.NO_SESSION:
+            self._replace_session(call)
+        else:
+            self._retry(call, is_unknown=outcome is Outcome.UNKNOWN)
+
+    def _complete(self, call: Call, reply: Reply) -> None:
+        is_command = call.kind is Kind.COMMAND
+        try:
+            if reply.outcome is Outcome.RESULT:
+                result = call.decode(reply.data)
+                is_applied = is_command and not isinstance(result, Rejected)
+                self._finish(call, Applied(reply.index, result) if is_applied else result)
+                return
+            error = self._outcomes.decode_error(reply.data)
+        except CodecError as invalid:
+            error = invalid
+        if is_command and reply.index and isinstance(error, CodecError):
+            error = ResultUnavailable(
+                f"the command was applied at index {reply.index}; do not repeat it. But {error}",
+                index=reply.index,
+            )
+        elif call.is_in_doubt and not reply.index:
+            # This member refused the command, but another may have accepted an earlier attempt.
+            error = self._failure(call, str(error))
+        self._finish(call, error)
+
+    def _replace_session(self, call: Call) -> None:
+        if call.session is self._session:
+            self._session = None
+        if call.is_in_doubt:
+            self._finish(call, self._failure(call, "the group has discarded the client's session"))
+            return
+        if call.session is not None:
+            call.session.remove(call)
+        self._enqueue(call)
+
+    def _retry(self, call: Call, *, is_unknown: bool) -> None:
+        call.is_in_doubt |= is_unknown and call.kind is Kind.COMMAND
+        if call.is_in_doubt and call.session is None:
+            self._finish(call, self._failure(call, self._reason))
+        else:
+            self._enqueue(call)
+
+    def _pause(self) -> None:
+        if self._flusher is not None:
+            self._flusher.cancel()
+        self._flusher = self._loop.call_later(_RETRY_DELAY, self._flush)
+
+    # -- connections --------------------------------------------------------------------------------
+
+    def attach(self, connection: Connection) -> None:
+        """Start sending to a member."""
+        self.connection, self.dial_error, self._reason = connection, None, ""
+        self._flush_soon()
+        self._notify()
+
+    def detach(self, reason: str) -> None:
+        """Stop using the member, and queue the calls that it has not answered."""
+        sent, self._sent, self._sent_bytes = self._sent, {}, 0
+        self.connection = self._opening = None
+        self._polls.clear()
+        self._cancels, self._is_draining, self._reason = [], False, reason
+        for id_ in sent:
+            if (call := self._calls.get(id_)) is not None:
+                self._retry(call, is_unknown=True)
+        self._notify()
+
+    def on_refused(self, refusal: MosaikError) -> None:
+        """Fail all calls, because every known member has refused the client."""
+        self._refusal = refusal
+        for call in list(self._calls.values()):
+            error = self._failure(call, str(refusal)) if call.is_in_doubt else copy(refusal)
+            self._finish(call, error)
+        self._commands, self._reads = [], []
+        self._notify()
+
+    async def wait_connected(self, timeout: float) -> None:
+        """Wait until a member is connected. See `Client.connect` for the errors."""
+        self._refusal = None
+        self._connecting += 1
+        self._notify()
+        try:
+            await self._until(lambda: bool(self.connection or self._refusal), timeout)
+        finally:
+            self._connecting -= 1
+        if self.connection is None:
+            raise copy(self.dial_error or DialError(f"no member answered within {timeout:g} s"))
+
+    async def drain(self, timeout: float) -> None:
+        """Send nothing more to the member, and wait until it has answered all commands."""
+        self._is_draining = self.connection is not None
+        await self._until(
+            lambda: all(kind is not Kind.COMMAND for kind, _ in self._sent.values()), timeout
+        )
+
+    async def wait_for_call(self, interrupt: asyncio.Event) -> None:
+        """Wait until `is_waiting` is true or ``interrupt`` is set, which is checked after each frame."""
+        await self._until(lambda: self.is_waiting() or interrupt.is_set(), None)
+
+    async def _until(self, condition: Callable[[], bool], timeout: float | None) -> None:
+        if condition():
+            return
+        waiter = (condition, asyncio.Event())
+        self._waiters.append(waiter)
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout):
+                    await waiter[1].wait()
+        finally:
+            self._waiters.remove(waiter)
+
+    def _notify(self) -> None:
+        for condition, event in self._waiters:
+            if condition():
+                event.set()
+
+    async def close(self) -> None:
+        """Give unfinished commands a moment, fail the remaining calls, and close the session."""
+        try:
+            await self._until(
+                lambda: all(call.kind is not Kind.COMMAND for call in self._calls.values()),
+                _CLOSE_TIMEOUT,
+            )
+        finally:
+            for call in list(self._calls.values()):
+                self._finish(call, self._failure(call, "the client was closed"))
+        if self._session is not None and self.connection is not None:
+            payload = self._session.entry(SessionOp.CLOSE)
+            call = Call(Kind.COMMAND, _CLOSE_SESSION, payload, 1, bytes)
+            self.submit(call, _CLOSE_SESSION_TIMEOUT)
+            with suppress(MosaikError):  # The session then expires.
+                await call.pending
+
+
+#: The value of the call that closes the session.
+_CLOSE_SESSION: Final = object()

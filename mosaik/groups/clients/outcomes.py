@@ -1,0 +1,76 @@
+"""The encoding of the results and errors that a member sends to a client."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from mosaik import errors
+from mosaik.errors import CodecError, FrameTooLarge, MosaikError, QueryError
+from mosaik.groups.clients.wire import MAX_PAYLOAD
+from mosaik.machines.result_codec import ResultCodec, UnavailableResult
+from mosaik.machines.state_machine import StateMachine
+from mosaik.primitives.encoding.codec import Codec
+
+__all__ = ["OutcomeCodec"]
+
+_MAX_MESSAGE: Final = 4096
+_REMEDY: Final = "declare its classes in the machine's result_type"
+
+_error_codec: Final[Codec[tuple[str, str]]] = Codec(tuple[str, str])
+
+
+class OutcomeCodec:
+    """The encoder and decoder of one machine's results and errors. Results keep their exact types.
+
+    A `Rejected` counts as a result.
+    """
+
+    def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
+        self._results = ResultCodec((machine.command_type, machine.query_type, machine.result_type))
+
+    def encode_result(self, result: Any) -> bytes:
+        """Encode the result of a command or query.
+
+        Raises:
+            CodecError: The result would not arrive as it is, or is too large.
+        """
+        data = self._results.encode(result)
+        if not data:
+            raise CodecError(f"a {type(result).__name__} cannot be sent to a client; {_REMEDY}")
+        if len(data) > MAX_PAYLOAD:
+            raise FrameTooLarge(
+                f"the result takes {len(data)} bytes; the limit is {MAX_PAYLOAD}. Read it in parts"
+            )
+        return data
+
+    def decode_result(self, data: bytes) -> Any:
+        """Decode a result.
+
+        Raises:
+            CodecError: The result has a class that this side's machine does not declare.
+        """
+        result = self._results.decode(data)
+        if isinstance(result, UnavailableResult):
+            raise CodecError(f"the client cannot decode the result; {_REMEDY}")
+        return result
+
+    def encode_error(self, error: BaseException) -> bytes:
+        """Encode an error. One that mosaik does not define becomes a `QueryError` that names it."""
+        name, message = type(error).__name__, str(error)[:_MAX_MESSAGE]
+        if getattr(errors, name, None) is not type(error):
+            name, message = QueryError.__name__, f"the query raised {name}: {message}"
+        return _error_codec.encode((name, message.encode(errors="replace").decode()))
+
+    def decode_error(self, data: bytes) -> MosaikError:
+        """Decode an error.
+
+        Raises:
+            CodecError: The bytes are not an encoded error.
+        """
+        name, message = _error_codec.decode(data)
+        cls: Any = getattr(errors, name, None)
+        try:
+            error: object = cls(message)
+        except (TypeError, ValueError):  # A newer member's class, or one with more arguments.
+            error = None
+        return error if isinstance(error, MosaikError) else MosaikError(f"{name}: {message}")

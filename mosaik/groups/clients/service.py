@@ -1,0 +1,211 @@
+"""The clients of one group on this member: their admission, scheduling and supervision."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import OrderedDict
+from contextlib import suppress
+from typing import Any, Final
+
+from mosaik._util.logging import RateLimitedLog
+from mosaik.config import ClientsSection
+from mosaik.errors import CodecError, InvalidTicket
+from mosaik.groups.bonds.admission import NO_TICKET
+from mosaik.groups.clients.connection import ClientConnection, ServedGroup
+from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.groups.clients.wire import (
+    MAX_PAYLOAD,
+    Hello,
+    Member,
+    Refusal,
+    RefusalCause,
+    Status,
+    Welcome,
+    answer_codec,
+)
+from mosaik.groups.runtime.apply import SLICE
+from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.peer import PeerEntry, SignedPeerEntry
+from mosaik.tickets.validator import watch
+from mosaik.transport.contract import CloseReason, Link
+
+__all__ = ["ClientService", "refuse"]
+
+_limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
+
+#: Seconds between checks for stalled clients, expired tickets and changed addresses.
+_CHECK_INTERVAL: Final = 1.0
+
+
+def refuse(link: Link, refusal: Refusal) -> None:
+    """Send a refusal to a client that has proved the key, and close the link."""
+    link.send(answer_codec.encode(refusal))
+    link.close(CloseReason.NOT_ALLOWED, refusal.reason)
+
+
+class ClientService:
+    """The server for the clients of one running group. It ends with the group.
+
+    Args:
+        running: The group.
+        limits: The node's limits for clients.
+    """
+
+    def __init__(self, running: RunningGroup, limits: ClientsSection) -> None:
+        machine = running.machine
+        self._running = running
+        self._loop = asyncio.get_running_loop()
+        queries: Codec[Any] = Codec(machine.query_type, limit=MAX_PAYLOAD)
+        self._group = ServedGroup(running, limits, queries, OutcomeCodec(machine), self._schedule)
+        #: An ordered set, so that a simulation is deterministic.
+        self._connections: dict[ClientConnection, None] = {}
+        #: The connections that have steps to run, in the order of their turns.
+        self._ready: OrderedDict[ClientConnection, None] = OrderedDict()
+        self._is_scheduled = False
+        self._status = self._read_status()
+        self.task: Final = self._loop.create_task(self._supervise(), name="mosaik clients")
+
+    def __len__(self) -> int:
+        return len(self._connections)
+
+    def admit(self, link: Link, hello: Hello, proof: bytes, *, is_full: bool) -> None:
+        """Serve or refuse a client that has proved the key.
+
+        Args:
+            link: The client's link.
+            hello: Its first frame.
+            proof: This member's proof for the link.
+            is_full: The node has reached its limit of clients.
+
+        Raises:
+            CodecError: The client's entry is invalid.
+        """
+        running, limits = self._running, self._group.limits
+        entry = self._read_entry(link, hello)
+        try:
+            expires = running.config.authorize_peer(entry, time.time()).seconds
+        except InvalidTicket as error:
+            client = link.remote.short
+            _limited_log.warning("%s: the client %s is refused: %s", running.config, client, error)
+            refuse(link, Refusal(proof, RefusalCause.TICKET, NO_TICKET))
+            return
+        status = self._publish_status()
+        if is_full or status.draining:
+            reason = status.problem
+            if is_full:
+                reason = f"it serves at most {limits.max_clients} clients ([clients] max_clients)"
+            refuse(link, Refusal(proof, RefusalCause.UNAVAILABLE, reason, status.members))
+            return
+        version = min(hello.version, running.machine.version)
+        welcome = Welcome(
+            proof=proof,
+            entry=running.node.entry().raw,
+            status=status,
+            version=version,
+            schema={},
+            heartbeat_interval=running.driver.consensus.heartbeat_interval,
+            election_timeout=running.driver.consensus.election_timeout,
+            max_requests=limits.max_requests,
+            max_bytes=limits.max_bytes,
+        )
+        link.send(answer_codec.encode(welcome))
+        connection = ClientConnection(self._group, link, entry, expires)
+        self._connections[connection] = None
+
+        def on_close(code: int, reason: str, died: bool) -> None:
+            del self._connections[connection]
+            connection.release()
+
+        link.on_frame = connection.on_frame
+        link.on_close = on_close
+
+    def _read_entry(self, link: Link, hello: Hello) -> PeerEntry:
+        # The link has authenticated the peer, so the entry's signature would prove nothing more.
+        entry = SignedPeerEntry.peek(hello.entry)
+        if entry.peer != link.remote or entry.network != self._running.node.network_id:
+            raise CodecError("the entry belongs to another peer or another network")
+        return entry
+
+    # -- scheduling ---------------------------------------------------------------------------------
+
+    def _schedule(self, connection: ClientConnection) -> None:
+        self._ready[connection] = None
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._run_slice)
+
+    def _run_slice(self) -> None:
+        until = time.perf_counter() + SLICE
+        try:
+            while self._ready:
+                connection, _ = self._ready.popitem(last=False)
+                if connection.run(until):
+                    self._ready[connection] = None
+                if time.perf_counter() > until:
+                    break
+        finally:
+            self._is_scheduled = bool(self._ready)
+            if self._is_scheduled:
+                self._loop.call_soon(self._run_slice)
+
+    # -- supervision --------------------------------------------------------------------------------
+
+    async def _supervise(self) -> None:
+        running = self._running
+        unwatch = watch(running.config.auth, self._recheck_tickets)
+        try:
+            while not running.has_ended:
+                self._publish_status()
+                for connection in self._connections:
+                    connection.supervise()
+                await self._wait_for_change()
+        finally:
+            unwatch()
+            for connection in self._connections:
+                connection.run(float("inf"))  # Send the outcomes that are already known.
+                connection.link.close(CloseReason.GRACEFUL_SHUTDOWN, "the group has ended here")
+
+    async def _wait_for_change(self) -> None:
+        state, changed = self._running.state, asyncio.Event()
+        waiters = [each.changed() for each in (state.leader, state.online, state.draining)]
+        for waiter in waiters:
+            waiter.add_done_callback(lambda _: changed.set())
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_CHECK_INTERVAL):
+                    await changed.wait()
+        finally:
+            for waiter in waiters:
+                waiter.cancel()
+
+    def _recheck_tickets(self) -> None:
+        for connection in self._connections:
+            connection.expires = 0.0
+            self._schedule(connection)
+
+    def _publish_status(self) -> Status:
+        status = self._read_status()
+        if status != self._status:
+            self._status = status
+            for connection in self._connections:
+                connection.send_status(status)
+        return status
+
+    def _read_status(self) -> Status:
+        running = self._running
+        state, view = running.state, running.driver.view
+        entries = (running.node.entry(), *(bond.peer() for bond in running.bonds))
+        members = tuple(Member(each.entry.peer, each.entry.addresses) for each in entries)
+        problem = ""
+        if state.draining.value:
+            problem = "it is shutting down"
+        elif view is not None and (view.lost or view.quarantined):
+            problem = "it accepts no commands, because acknowledged entries were lost"
+        elif state.leader.value is None:
+            problem = "it knows no leader"
+        elif not state.online.value:
+            problem = "it is catching up with the leader"
+        return Status(state.leader.value, members, problem, state.draining.value)

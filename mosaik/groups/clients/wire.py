@@ -1,0 +1,263 @@
+"""The protocol between a client and a member.
+
+Theory of operation
+-------------------
+The client sends `Hello` with its proof of the group key. The member answers with `Welcome` or
+`Refusal`, and both carry the member's own proof. A peer without the key gets only a close code.
+
+The proof does not cover the group id, which depends on consensus parameters that a client does not
+know. The key and the machine's signature select the group.
+
+After the handshake, the client sends `Requests` and the member sends `Replies`. Each frame holds
+everything that became ready in one turn of the event loop. The member answers every request exactly
+once, in any order, and answers an empty frame with a possibly empty frame.
+
+The version is part of the protocol's name. Within a version, a message may gain trailing fields with
+defaults, which older code ignores.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from mosaik.groups.key import GroupKey
+from mosaik.machines.events import EventPage, EventRequest
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.position import MAX_COUNT
+from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, Link
+
+__all__ = [
+    "BATCH_BYTES",
+    "IDLE_TIMEOUT",
+    "MAX_BATCH",
+    "MAX_PAYLOAD",
+    "PROTOCOL",
+    "Hello",
+    "Kind",
+    "Member",
+    "Outcome",
+    "Refusal",
+    "RefusalCause",
+    "Replies",
+    "Reply",
+    "Request",
+    "Requests",
+    "Status",
+    "Welcome",
+    "answer_codec",
+    "event_page_codec",
+    "event_request_codec",
+    "hello_codec",
+    "prove",
+    "replies_codec",
+    "requests_codec",
+]
+
+PROTOCOL: Final = "mosaik/clients/1"
+#: A frame ends with the request or reply that takes it to this many bytes, or this many items.
+BATCH_BYTES: Final = 256 * 1024
+MAX_BATCH: Final = 512
+#: The largest query or result, in bytes.
+MAX_PAYLOAD: Final = 16 * 1024 * 1024
+#: Seconds after which a member disconnects a client that sends nothing, or reads nothing.
+IDLE_TIMEOUT: Final = 30.0
+
+_SCOPE: Final = Digest.hash(b"mosaik client 1")
+
+_Count = Annotated[int, Meta(ge=0, le=MAX_COUNT)]
+_Short = Annotated[bytes, Meta(max_length=64)]
+_Seconds = Annotated[float, Meta(gt=0)]
+
+
+def prove(key: GroupKey, link: Link, me: PeerId, network: Digest, *, by_client: bool) -> bytes:
+    """Compute the proof of the key that the client or the member must present on this link."""
+    client, member = (me, link.remote) if link.initiator else (link.remote, me)
+    return key.proof(
+        binding=link.binding,
+        initiator=client,
+        acceptor=member,
+        by_initiator=by_client,
+        network=network,
+        group=_SCOPE,
+    )
+
+
+class Hello(msgspec.Struct, frozen=True, array_like=True):
+    """The client's first frame.
+
+    Attributes:
+        proof: See `prove`.
+        machine: The signature of the client's state machine.
+        version: The newest machine version that the client implements.
+        entry: A signed peer entry with the client's tickets.
+    """
+
+    proof: _Short
+    machine: _Short
+    version: Annotated[int, Meta(ge=1, le=MAX_COUNT)]
+    entry: bytes
+
+
+class Member(msgspec.Struct, frozen=True, array_like=True):
+    """A member's id and the addresses at which it accepts connections."""
+
+    peer: PeerId
+    addresses: tuple[str, ...]
+
+
+class Status(msgspec.Struct, frozen=True, array_like=True):
+    """A member's view of the group. The member sends it whenever it changes.
+
+    Attributes:
+        leader: The leader, if the member knows one.
+        members: The member itself and the members that it is bonded with.
+        problem: Why the member cannot serve commands now, or empty if it can.
+        draining: The member is shutting down. It still answers the requests that it has.
+    """
+
+    leader: PeerId | None
+    members: tuple[Member, ...]
+    problem: str
+    draining: bool
+
+
+class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=0):
+    """The member's answer to an accepted `Hello`.
+
+    Attributes:
+        proof: See `prove`.
+        entry: The member's signed peer entry, with its tickets.
+        status: The member's current status.
+        version: The newest machine version that both sides implement.
+        schema: The member's `StateMachine.schema` for that version.
+        heartbeat_interval: The group's parameter of that name, in seconds.
+        election_timeout: The group's parameter of that name, in seconds.
+        max_requests: The most unanswered requests that the client may have.
+        max_bytes: The client may send a request only while its unanswered ones hold fewer bytes.
+    """
+
+    proof: _Short
+    entry: bytes
+    status: Status
+    version: Annotated[int, Meta(ge=1)]
+    schema: dict[str, str]
+    heartbeat_interval: _Seconds
+    election_timeout: _Seconds
+    max_requests: Annotated[int, Meta(ge=1)]
+    max_bytes: Annotated[int, Meta(ge=1)]
+
+
+class RefusalCause(IntEnum):
+    """Why a member refused a client that knows the key."""
+
+    #: The member has reached its limit of clients, or is shutting down.
+    UNAVAILABLE = 0
+    MACHINE = 1
+    TICKET = 2
+
+
+class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """The member's answer to a `Hello` that has a valid proof but is not accepted.
+
+    Attributes:
+        members: Other members that the client can try, if the cause is ``UNAVAILABLE``.
+    """
+
+    proof: _Short
+    cause: RefusalCause
+    reason: str
+    members: tuple[Member, ...] = ()
+
+
+class Kind(IntEnum):
+    """The kind of a request."""
+
+    #: The payload is that of a log entry: a command, with or without a session header.
+    COMMAND = 0
+    STRONG_QUERY = 1
+    WEAK_QUERY = 2
+    #: The payload is an `EventRequest`.
+    EVENTS = 3
+    #: Ends the ``EVENTS`` request with the same id. It has no reply of its own.
+    CANCEL = 4
+
+
+class Request(msgspec.Struct, array_like=True, gc=False):
+    """One request.
+
+    Attributes:
+        id: A number that no other unanswered request of the link has.
+        version: The oldest machine version that understands the payload.
+    """
+
+    id: _Count
+    kind: Kind
+    payload: bytes = b""
+    version: _Count = 1
+
+
+class Requests(msgspec.Struct, array_like=True):
+    """A frame from the client.
+
+    Attributes:
+        cluster: The id of the cluster that ``seen`` refers to.
+        seen: The highest log index that the client has seen. No query may read an older state.
+    """
+
+    cluster: _Short
+    seen: _Count
+    items: Annotated[list[Request], Meta(max_length=MAX_BATCH)]
+
+
+class Outcome(IntEnum):
+    """The outcome of a request, which determines the meaning of `Reply.data`."""
+
+    #: The data is the result, which may be a `Rejected`.
+    RESULT = 0
+    #: The data is an error for the caller.
+    ERROR = 1
+    #: This attempt had no effect and may be repeated. The data is the reason, as text.
+    NOT_SERVED = 2
+    #: The command may have been applied. The data is the reason, as text.
+    UNKNOWN = 3
+    #: The group does not know the session, so this attempt had no effect.
+    NO_SESSION = 4
+
+
+class Reply(msgspec.Struct, array_like=True, gc=False):
+    """The answer to one request.
+
+    Attributes:
+        index: The index at which the command was applied, or that of the state that the query read.
+    """
+
+    id: _Count
+    outcome: Outcome
+    data: bytes = b""
+    index: _Count = 0
+
+
+class Replies(msgspec.Struct, array_like=True):
+    """A frame from the member.
+
+    Attributes:
+        cluster: The id of the cluster that the replies' indices refer to.
+        status: The member's status, if it has changed.
+    """
+
+    cluster: _Short
+    items: list[Reply]
+    status: Status | None = None
+
+
+event_request_codec: Final[Codec[EventRequest]] = Codec(EventRequest, limit=MAX_FIRST_FRAME)
+event_page_codec: Final[Codec[EventPage]] = Codec(EventPage, limit=MAX_FRAME - 2 * BATCH_BYTES)
+hello_codec: Final[Codec[Hello]] = Codec(Hello, limit=MAX_FIRST_FRAME)
+answer_codec: Final[Codec[Welcome | Refusal]] = Codec(Welcome | Refusal, limit=MAX_FRAME)
+requests_codec: Final[Codec[Requests]] = Codec(Requests, limit=MAX_FRAME)
+replies_codec: Final[Codec[Replies]] = Codec(Replies, limit=MAX_FRAME)
