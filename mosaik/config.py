@@ -173,6 +173,7 @@ class ConsensusSection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     dead_voter_timeout: float | None = None
     on_state_loss: Literal["block", "reset"] | None = None
     leadership: Literal["normal", "reluctant", "observer"] | None = None
+    auto_upgrade: bool | None = None
 
     def settings(self) -> dict[str, Any]:
         """Return the parameters that are set, by name."""

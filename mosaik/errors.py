@@ -42,6 +42,9 @@ MosaikError
 │   ├── LockUnavailable           the lock was not acquired in time
 │   ├── LeaseLost                 the lease has ended, or may have
 │   ├── VersionNotInForce         the request needs a newer machine version; it was not applied
+│   ├── UpgradeBlocked            a member does not run the newer machine version yet
+│   ├── MachineTooOld             this node's code is older than the machine version in force
+│   ├── SchemaMismatch            the commands changed without a new machine version
 │   ├── ApplyError                the state machine raised an exception
 │   ├── JoinConflict              the group already runs here with another store or machine
 │   ├── GroupMismatch             a peer uses other parameters or validators
@@ -67,6 +70,9 @@ from typing import Any
 
 __all__ = [
     "ApplyError",
+    "MachineTooOld",
+    "SchemaMismatch",
+    "UpgradeBlocked",
     "BatchRejected",
     "BindError",
     "ClusterLost",
@@ -441,6 +447,34 @@ class LeaseLost(GroupError):
 
 class VersionNotInForce(GroupError):
     """A command, query or argument is newer than the machine version in force. Nothing was applied."""
+
+
+class UpgradeBlocked(GroupError):
+    """`Group.upgrade` found members that are not known to run a newer machine version.
+
+    Attributes:
+        lagging: The version of each such member by its peer id, or None if it is not connected.
+    """
+
+    def __init__(self, message: str, *, lagging: Mapping[Any, int | None] | None = None) -> None:
+        super().__init__(message)
+        self.lagging: dict[bytes, int | None] = dict(lagging or {})
+
+
+class MachineTooOld(GroupError):
+    """This node's code is older than the machine version in force. The group stops on this node."""
+
+
+class SchemaMismatch(GroupError):
+    """This node's commands differ from those of the log or of a peer, in the same machine version."""
+
+    @classmethod
+    def at(cls, version: int, difference: str) -> SchemaMismatch:
+        """Return the error for a difference between two schemas of ``version``."""
+        return cls(
+            f"the commands of machine version {version} were changed: {difference}. Undo the "
+            "change, or raise the machine's version and mark each addition with Since or since="
+        )
 
 
 class ApplyError(GroupError):

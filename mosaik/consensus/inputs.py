@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from mosaik.consensus.messages import Envelope
-from mosaik.primitives.entry import Entry
+from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.membership import Configuration, GroupSettings
 
@@ -77,10 +77,11 @@ class Received(msgspec.Struct, frozen=True, gc=False):
 
 
 class Submit(msgspec.Struct, frozen=True, gc=False):
-    """Commands to append consecutively and in order. The result is `Accepted` or `Refused`."""
+    """Commands, or a machine version, to append in order. The result is `Accepted` or `Refused`."""
 
     token: int
     payloads: Sequence[bytes]
+    kind: EntryKind = EntryKind.COMMAND
 
 
 class Persisted(msgspec.Struct, frozen=True, gc=False):
@@ -210,10 +211,12 @@ class BootstrapGate(msgspec.Struct, frozen=True):
         closed: An unbonded peer may be running this group, so neither propose nor accept a
             bootstrap.
         isolated: No bootstrap address has answered, so do not bootstrap alone.
+        record: The payload for the ``BOOTSTRAPPED`` entry, should this replica append it.
     """
 
     closed: bool = False
     isolated: bool = False
+    record: bytes = b""
 
 
 Input = (

@@ -185,7 +185,7 @@ class KeyStage(_Stage):
         """
         if not isinstance(machine, StateMachine):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
             raise ConfigError(f"with_state_machine takes a StateMachine, not {machine!r}")
-        for method in ("apply", "apply_batch", "query", "reset", "snapshot", "restore"):
+        for method in ("apply", "apply_batch", "query", "reset", "snapshot", "restore", "migrate"):
             function = getattr(machine, method)
             if iscoroutinefunction(function) or isasyncgenfunction(function):
                 name = f"{type(machine).__name__}.{method}()"

@@ -144,6 +144,8 @@ class ConsensusConfig:
             ``"block"``, the default, refuses writes until an operator restarts the remaining nodes.
             ``"reset"`` starts a new, empty cluster, which suits a cache.
         leadership: How willing this node is to lead. Default: `Normal`.
+        auto_upgrade: Whether a newer machine version comes into force as soon as every member runs
+            it. If any member sets False, the group waits for `Group.upgrade`. Default: True.
 
     Raises:
         ConfigError: A value is out of range, or two values contradict each other. The message names
@@ -163,6 +165,7 @@ class ConsensusConfig:
     dead_voter_timeout: float
     on_state_loss: Literal["block", "reset"]
     leadership: LeadershipPreference
+    auto_upgrade: bool
 
     def __init__(
         self,
@@ -180,6 +183,7 @@ class ConsensusConfig:
         dead_voter_timeout: Seconds = 60.0,
         on_state_loss: Literal["block", "reset"] = "block",
         leadership: LeadershipPreference | None = None,
+        auto_upgrade: bool = True,
     ) -> None:
         interval = seconds("heartbeat_interval", heartbeat_interval, least=0.001)
         jitter = _default_jitter(interval) if heartbeat_jitter is None else heartbeat_jitter
@@ -199,6 +203,7 @@ class ConsensusConfig:
             "dead_voter_timeout": seconds("dead_voter_timeout", dead_voter_timeout, least=0.001),
             "on_state_loss": on_state_loss,
             "leadership": _preference(leadership),
+            "auto_upgrade": auto_upgrade,
         }
         for name, value in values.items():
             object.__setattr__(self, name, value)
@@ -232,6 +237,8 @@ class ConsensusConfig:
                 f"({self.max_voters}), because every node that bootstraps the group is a "
                 "voter"
             )
+        if type(self.auto_upgrade) is not bool:
+            raise ConfigError(f"auto_upgrade must be True or False, not {self.auto_upgrade!r}")
         if self.on_state_loss not in ("block", "reset"):
             raise ConfigError(
                 f'on_state_loss must be "block" or "reset", not {self.on_state_loss!r}'
@@ -416,6 +423,10 @@ class ConsensusConfigBuilder:
     def with_on_state_loss(self, value: Literal["block", "reset"]) -> Self:
         """Set what a volatile group does when a majority has lost the log. Default: ``"block"``."""
         return self._with("on_state_loss", value)
+
+    def with_auto_upgrade(self, value: bool) -> Self:
+        """Set whether a newer machine version comes into force without `Group.upgrade`. Default: True."""
+        return self._with("auto_upgrade", value)
 
     def build(self) -> ConsensusConfig:
         """Return the configuration with these settings, and defaults for the others.

@@ -140,6 +140,11 @@ class Group(Generic[C, Q, R]):
         """The term and index of the last entry in this node's log, committed or not."""
         return self._running.state.log.value
 
+    @property
+    def machine_version(self) -> int:
+        """The machine version in force, as of the last entry that this node has applied."""
+        return self._running.state.machine_version.value
+
     def when(self) -> When:
         """Return the conditions that can be awaited, as in ``await group.when().online()``."""
         return When(self._running.state, self._running.node.peer)
@@ -161,6 +166,7 @@ class Group(Generic[C, Q, R]):
 
         Raises:
             Rejected: The state machine refused the command.
+            VersionNotInForce: The command needs a newer machine version. It was not applied.
             CodecError: The command is not of the machine's command type, is too large, or is nested
                 too deeply.
             Offline: The command was not applied. Retrying is safe. The call itself raises it if
@@ -270,8 +276,7 @@ class Group(Generic[C, Q, R]):
         request = CommandRequest(
             commands, payloads, pending, many=many, feed=feed, validate=validate
         )
-        self._driver.pipeline.submit(request)
-        self._driver.wake()
+        self._driver.propose(request)
         return pending
 
     async def session(
@@ -359,6 +364,7 @@ class Group(Generic[C, Q, R]):
         Raises:
             QueryOffline: The query did not complete within ``query_timeout``. Retrying is safe. The
                 call itself raises it if 262,144 queries are already waiting on this node.
+            VersionNotInForce: The query needs a newer machine version.
             ConfigError: ``consistency`` is not a `Consistency` value.
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
@@ -458,6 +464,23 @@ class Group(Generic[C, Q, R]):
         """
         async with aclosing(self.stream_backup()) as pieces:
             return await write_backup(Path(path), pieces)
+
+    async def upgrade(self) -> int:
+        """Put the newest machine version that every member runs in force. Any member may call this.
+
+        It is needed only if a member sets ``auto_upgrade=False``; see `ConsensusConfig`. It cannot
+        be undone: afterwards, older code stops with `MachineTooOld`. Calling it again is harmless.
+
+        Returns:
+            The version in force.
+
+        Raises:
+            UpgradeBlocked: Some members run older code or are not connected. The error names them.
+            OutcomeUnknown: No leader confirmed the upgrade in time. It may still happen.
+            GroupTerminated: The group has ended on this node, or this handle is closed.
+        """
+        self._require_open()
+        return await self._running.upgrade()
 
     # -- membership ---------------------------------------------------------------------------------
 

@@ -23,6 +23,7 @@ from mosaik.errors import (
     SequenceConflict,
     SessionExpired,
     SessionFull,
+    VersionNotInForce,
 )
 from mosaik.groups.runtime.session_table import (
     MAX_RESULTS,
@@ -159,6 +160,7 @@ class Session(Generic[C, Q, R]):
             SessionExpired: The session is closed, or the replicas have discarded it.
             SessionFull: A much lower reserved number is still unused. The command was not
                 submitted.
+            VersionNotInForce: The command needs a newer machine version. It was not applied.
             CodecError: The command is not of the machine's command type, or is too large.
             ConfigError: ``sequence`` is out of range.
             ClusterLost: This node accepts no more commands.
@@ -272,6 +274,9 @@ class Session(Generic[C, Q, R]):
                 is_new = is_new and isinstance(error, Offline)  # Offline: still in no log.
                 await _wait_before_retry(self._proposer)
                 continue
+            except VersionNotInForce:
+                self._unanswered.discard(sequence)
+                raise
             outcome = applied.result
             if isinstance(outcome, CachedResult):
                 if isinstance(outcome.result, UnavailableResult):

@@ -35,6 +35,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
         volatile: True if the member loses its log when its process ends.
         bonded: True if the member is this node or is connected to it.
         is_leader: True if this node considers the member the leader.
+        machine_version: The version of its code, or None if it is not connected.
     """
 
     peer: str
@@ -44,6 +45,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     volatile: bool = False
     bonded: bool
     is_leader: bool
+    machine_version: int | None = None
 
 
 class LogReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -128,6 +130,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         commit_index: The highest index known to be committed.
         applied: The index of the last applied entry.
         last_index: The index of the last entry in the log, committed or not.
+        machine_version: The machine version in force after the last applied entry.
         kind: ``"durable"`` or ``"volatile"``, as decided at bootstrap. None until this node has a
             configuration.
         members: The members of the latest configuration.
@@ -154,6 +157,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     commit_index: int
     applied: int
     last_index: int
+    machine_version: int = 1
     kind: Literal["durable", "volatile"] | None = None
     members: tuple[MemberReport, ...]
     bonds: tuple[str, ...]
@@ -177,6 +181,8 @@ async def build_report(running: RunningGroup) -> GroupReport:
     if view is None:
         raise running.store_unavailable()
     peers = {bond.remote for bond in running.bonds}
+    versions = {bytes(bond.remote): bond.machine.version for bond in running.bonds}
+    versions[running.node.peer] = running.driver.applier.code.version
     members = tuple(
         MemberReport(
             peer=member.replica.peer.hex(),
@@ -186,6 +192,7 @@ async def build_report(running: RunningGroup) -> GroupReport:
             volatile=member.volatile,
             bonded=member.replica.peer in peers or member.replica.peer == running.node.peer,
             is_leader=member.replica == view.leader,
+            machine_version=versions.get(member.replica.peer),
         )
         for member in view.configuration.members
     )
@@ -206,6 +213,7 @@ async def build_report(running: RunningGroup) -> GroupReport:
         commit_index=running.state.commit_index,
         applied=running.driver.applier.applied,
         last_index=view.last_index,
+        machine_version=running.driver.applier.version,
         kind=("durable" if view.configuration.durable else "volatile") if members else None,
         members=members,
         bonds=tuple(sorted(peer.hex() for peer in peers)),

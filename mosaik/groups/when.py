@@ -150,6 +150,10 @@ class When:
         """Wait until this node can reach a quorum. Resolves at once if the quorum is not lost."""
         return self._state.quorum_lost.until(lambda lost: not lost)
 
+    def machine_version(self, version: int) -> Pending[int]:
+        """Wait until this machine version or a later one is in force here, and return it."""
+        return self._state.machine_version.until(lambda in_force: in_force >= version)
+
     def committed(self) -> CommittedWatcher:
         """Return conditions on the committed entries that this node has applied.
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import lru_cache
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from mosaik.errors import Rejected
 from mosaik.machines.events import EventHistory
 from mosaik.machines.rejections import detach
 from mosaik.machines.timers import Timers
+from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
@@ -57,6 +59,11 @@ class Hasher(Protocol):
     def digest(self) -> bytes:
         """Return the hash of all chunks."""
         ...
+
+
+@lru_cache(maxsize=256)
+def _measure(of: Any) -> Callable[[Any], int]:
+    return required_version_of(of) or (lambda _: 1)
 
 
 class StateMachine(ABC, Generic[C, Q, R]):
@@ -153,15 +160,34 @@ class StateMachine(ABC, Generic[C, Q, R]):
     def required_version(self, request: C | Q) -> int:
         """Return the oldest version that understands a command or query, including its arguments.
 
-        A request is refused while an older version is in force.
+        A request is refused while an older version is in force. By default, the `Since` marks in
+        the command and query types decide.
         """
-        return 1
+        commands, queries = _measure(self.command_type), _measure(self.query_type)
+        return max(commands(request), queries(request))
+
+    def schema(self, version: int) -> Mapping[str, str]:
+        """Describe the commands of one version, as the shape of each part by its path.
+
+        Members compare it with each other and with the log, so it must never change for a version
+        that has been deployed. By default, it describes the command type without the parts that
+        `Since` marks as newer. Returning an empty mapping switches the check off.
+        """
+        return describe_schema(self.command_type, version)
 
     def migrate(self, version: int) -> None:
         """Convert the state from `version - 1` to `version`. Optional.
 
         Every member calls it at the log position where `version` comes into force, once for each
-        version in order. Like `apply`, it must be deterministic.
+        version in order. Like `apply`, it must be deterministic. The state after `reset` is that of
+        version 1, so a new group that starts at version 3 migrates its empty state twice.
+
+        A machine that overrides `last_applied` must store its version with its state, and ignore a
+        version that it has reached. A migration that no command has followed is repeated after a
+        restart.
+
+        Raises:
+            Exception: Any exception stops the group on this node with an `ApplyError`.
         """
 
     @property

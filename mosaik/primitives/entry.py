@@ -75,9 +75,11 @@ class EntryKind(IntEnum):
     Attributes:
         CONFIG: A new membership configuration.
         BOOTSTRAPPED: Marks the end of the bootstrap: every initial voter has accepted the cluster.
+            It may hold the first `MachineRecord`.
         NOOP: An empty entry, such as the one that a new leader appends.
         COMMAND: A command for the state machine.
         ABANDON: Ends a cluster that holds no commands, so that its members can join another one.
+        VERSION: Puts a version of the state machine in force; see `MachineRecord`.
     """
 
     CONFIG = 1
@@ -85,6 +87,7 @@ class EntryKind(IntEnum):
     NOOP = 3
     COMMAND = 4
     ABANDON = 5
+    VERSION = 6
 
 
 _KINDS: dict[int, EntryKind] = {int(kind): kind for kind in EntryKind}

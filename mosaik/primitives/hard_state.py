@@ -13,6 +13,7 @@ import msgspec
 
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.membership import BootstrapProposal, Configuration, Replica
 from mosaik.primitives.position import Count, Cursor
 
@@ -64,6 +65,7 @@ class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
         bootstrapped: The index of the `BOOTSTRAPPED` entry, or 0.
         first_command: The index of the first `COMMAND` entry, or 0.
         abandon: The index of the `ABANDON` entry, or 0.
+        machine: The machine version in force, with its command schema.
     """
 
     cluster_id: bytes = b""
@@ -72,6 +74,7 @@ class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
     bootstrapped: Count = 0
     first_command: Count = 0
     abandon: Count = 0
+    machine: MachineRecord = MachineRecord()
 
 
 class SnapshotRef(msgspec.Struct, frozen=True, array_like=True):

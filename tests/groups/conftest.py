@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from mosaik.groups.runtime import bootstrap_guard
+from mosaik.groups.bonds import bootstrap_guard
 from tests.groups.fakes import World
 
 

@@ -404,7 +404,7 @@ def decide(core: Core) -> None:
         return
     since = max(core.bootstrap.accepted_at, core.leader.elected_at)
     if _have_all_accepted(core, proposal):
-        core.append(EntryKind.BOOTSTRAPPED, [b""])
+        core.append(EntryKind.BOOTSTRAPPED, [core.bootstrap.gate.record])
     elif core.now >= since + core.parameters.bootstrap_timeout:
         core.append(EntryKind.ABANDON, [NO_SUCCESSOR])
 

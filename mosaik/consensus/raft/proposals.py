@@ -7,7 +7,6 @@ from mosaik.consensus.inputs import Submit
 from mosaik.consensus.raft import leader
 from mosaik.consensus.state.core import Core
 from mosaik.errors import CodecError
-from mosaik.primitives.entry import EntryKind
 
 __all__ = ["on_submit", "retry_deferred"]
 
@@ -25,7 +24,7 @@ def on_submit(core: Core, submit: Submit) -> None:
         core.respond(Refused(submit.token, None, "a leadership transfer is in progress"))
     else:
         try:
-            first = core.append(EntryKind.COMMAND, list(submit.payloads))
+            first = core.append(submit.kind, list(submit.payloads))
         except CodecError as error:
             core.respond(Refused(submit.token, core.leader_id, str(error)))
             return

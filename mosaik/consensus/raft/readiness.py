@@ -6,7 +6,8 @@ A replica is ready once it has applied everything that was committed when it fir
 commit index in the leader's first message is not enough. A new leader does not know what earlier leaders
 committed until it has committed an entry of its own term (thesis §6.4), and after a restart of all nodes it
 starts at zero. So the target is the replica's first commit index that both reaches the one in the first
-message and belongs to the leader's term.
+message and belongs to the leader's term. It also covers the ``BOOTSTRAPPED`` entry, which holds the first
+machine version.
 
 The target is fixed once per leader. Under steady writes, a moving target might never be reached.
 """
@@ -20,7 +21,7 @@ __all__ = ["is_committed_voter", "update_catch_up_index"]
 
 def update_catch_up_index(core: Core) -> None:
     """Set the catch-up index as soon as it is known."""
-    if core.readiness.catch_up_index:
+    if core.readiness.catch_up_index or not core.is_bootstrap_committed:
         return
     first = 0 if core.is_leader else core.follower.first_leader_commit
     index = core.commit_index

@@ -8,6 +8,8 @@ group requires tickets, hold valid ones. Each pair of members has one bond per g
 * `acceptor` routes an incoming link to the mesh of its group.
 * `handshake` proves the group key, and `admission` checks tickets.
 * `comparison` detects peers whose settings differ from this node's.
+* `schemas` detects peers whose commands differ.
+* `bootstrap_guard` keeps a new node from bootstrapping a second cluster.
 * `bond` is an established bond with its heartbeat, and `wire` defines the messages.
 """
 

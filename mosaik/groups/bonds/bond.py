@@ -9,7 +9,15 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from mosaik.errors import GroupTerminated
-from mosaik.groups.bonds.wire import BondMessage, Goodbye, Ping, Pong, Receiving, bond_codec
+from mosaik.groups.bonds.wire import (
+    BondMessage,
+    Goodbye,
+    MachineInfo,
+    Ping,
+    Pong,
+    Receiving,
+    bond_codec,
+)
 from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.results import Pending, Watch
 from mosaik.primitives.ids import Digest, PeerId
@@ -139,6 +147,7 @@ class Bond:
         remote: The peer's id.
         formed_at: The event loop's time at which the bond was established.
         protocol_version: The version of mosaik's wire protocol that the two ends negotiated.
+        machine: What the peer said about its state machine. ``machine.version`` is its code's version.
     """
 
     __slots__ = (
@@ -152,6 +161,7 @@ class Bond:
         "_termination",
         "_waiters",
         "formed_at",
+        "machine",
         "protocol_version",
         "remote",
     )
@@ -161,6 +171,7 @@ class Bond:
         link: Link,
         entry: SignedPeerEntry,
         protocol_version: int,
+        machine: MachineInfo,
         config: ConsensusConfig,
         on_message: Callable[[Bond, BondEvent], None],
         on_end: Callable[[Bond, BondTermination], None],
@@ -174,6 +185,7 @@ class Bond:
         self.remote: PeerId = link.remote
         self.formed_at = self._loop.time()
         self.protocol_version = protocol_version
+        self.machine = machine
         self._awaited = 0
         self._heartbeat = Heartbeat(config, self._tick, self._ping, self._on_timeout)
 

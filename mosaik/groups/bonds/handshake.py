@@ -15,6 +15,7 @@ The same two frames negotiate the protocol version; see `versions`.
 from __future__ import annotations
 
 import hmac
+from typing import Final
 
 from mosaik.errors import CodecError, GroupError
 from mosaik.groups.bonds.versions import SUPPORTED, VersionRange
@@ -22,15 +23,19 @@ from mosaik.groups.bonds.wire import (
     MAX_HANDSHAKE,
     HandshakeEnd,
     HandshakeStart,
+    MachineInfo,
     end_codec,
     start_codec,
 )
 from mosaik.groups.config import GroupConfig
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.machine_record import Schema
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
 __all__ = ["Handshake", "HandshakeFailed", "read_start"]
+
+_NO_MACHINE: Final = MachineInfo()
 
 
 class HandshakeFailed(GroupError):
@@ -78,11 +83,13 @@ class Handshake:
             group=group,
         )
 
-    def start(self, link: Link, entry: SignedPeerEntry) -> None:
+    def start(self, link: Link, entry: SignedPeerEntry, machine: MachineInfo = _NO_MACHINE) -> None:
         """Send the initiator's first frame."""
         own, proof = self._config.group_id, self.proof(link, by_initiator=True)
         if self._other is None:
-            start = HandshakeStart(self._network, own, proof, entry.raw, None, self._versions)
+            start = HandshakeStart(
+                self._network, own, proof, entry.raw, None, self._versions, machine
+            )
         else:
             start = HandshakeStart(
                 self._network, self._other, proof, entry.raw, own, self._versions
@@ -90,7 +97,7 @@ class Handshake:
         link.send(start_codec.encode(start))
 
     async def initiate(
-        self, link: Link, entry: SignedPeerEntry, timeout: float
+        self, link: Link, entry: SignedPeerEntry, machine: MachineInfo, timeout: float
     ) -> tuple[SignedPeerEntry, HandshakeEnd]:
         """Send this node's proof to a dialled peer, and verify the reply.
 
@@ -104,7 +111,7 @@ class Handshake:
             TimeoutError: The acceptor did not reply.
         """
         link.limit_frames(MAX_HANDSHAKE, once=True)
-        self.start(link, entry)
+        self.start(link, entry, machine)
         try:
             end = end_codec.decode(await link.receive(timeout))
         except CodecError as error:
@@ -124,13 +131,22 @@ class Handshake:
         self.check(link, start.proof, by_initiator=True)
         return self._entry_of(link, start.entry)
 
-    def answer(self, link: Link, entry: SignedPeerEntry, bonds: list[SignedPeerEntry]) -> None:
+    def answer(
+        self,
+        link: Link,
+        entry: SignedPeerEntry,
+        bonds: list[SignedPeerEntry],
+        machine: MachineInfo = _NO_MACHINE,
+        schema: Schema = (),
+    ) -> None:
         """Send this node's proof to an initiator that `verify` has accepted.
 
         The reply includes as many entries of bonded peers as fit. Discovery supplies the others.
         """
         proof = self.proof(link, by_initiator=False)
-        end = HandshakeEnd(proof, entry.raw, _fitting(entry, bonds), self._versions)
+        end = HandshakeEnd(
+            proof, entry.raw, _fitting(entry, bonds), self._versions, machine, schema
+        )
         link.send(end_codec.encode(end))
 
     def negotiate(self, link: Link, theirs: VersionRange) -> int:

@@ -40,14 +40,28 @@ from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 from mosaik._util.logging import RateLimitedLog
-from mosaik.errors import CodecError, GroupTerminated, LinkClosed, NetworkError
+from mosaik.errors import (
+    CodecError,
+    GroupMismatch,
+    GroupTerminated,
+    LinkClosed,
+    NetworkError,
+    SchemaMismatch,
+)
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.admission import NO_TICKET, Admission
 from mosaik.groups.bonds.bond import Bond, BondEvent, BondTable, BondTermination
 from mosaik.groups.bonds.comparison import Comparisons
 from mosaik.groups.bonds.dialer import IDLE_FACTOR, DialLimit, DialLimits, PeerSearch
 from mosaik.groups.bonds.handshake import Handshake, HandshakeFailed
-from mosaik.groups.bonds.wire import BondFormed, EntryUpdate, HandshakeStart
+from mosaik.groups.bonds.schemas import SchemaCheck
+from mosaik.groups.bonds.wire import (
+    BondFormed,
+    EntryUpdate,
+    HandshakeEnd,
+    HandshakeStart,
+    MachineInfo,
+)
 from mosaik.groups.config import GroupConfig
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerVersion, SignedPeerEntry
@@ -89,6 +103,10 @@ class BondListener(Protocol):
         """Return the peers that the log names as members."""
         ...
 
+    def wake(self) -> None:
+        """Schedule a turn, because a schema comparison has a new result."""
+        ...
+
     def on_bonded(self, bond: Bond) -> None: ...
 
     def on_unbonded(self, bond: Bond, termination: BondTermination) -> None: ...
@@ -106,11 +124,13 @@ class Mesh:
         bonds: BondTable,
         listener: BondListener,
         dial_limits: DialLimits,
+        schemas: SchemaCheck,
     ) -> None:
         self._node = node
         self._dial_limits = dial_limits
         self._config = config
         self._listener = listener
+        self._schemas = schemas
         self._handshake = Handshake(config, node.peer, node.network_id)
         self.comparisons: Final = Comparisons(node, config, HANDSHAKE_TIMEOUT)
         #: The entries whose peers answered but did not prove the key.
@@ -251,6 +271,12 @@ class Mesh:
             if self._disproved.get(entry.entry.peer) != entry
         ]
 
+    def mismatch(self) -> GroupMismatch | SchemaMismatch | None:
+        """Return a verified difference from a peer that runs this machine under this key, or None."""
+        return self.comparisons.mismatch() or self._schemas.mismatch(
+            lambda peer: self._listed(peer) is not None
+        )
+
     def _admit_candidate(self, entry: SignedPeerEntry) -> bool:
         allowed = self._admission.allows(entry)
         self._schedule_reconcile()
@@ -322,8 +348,7 @@ class Mesh:
                 link.close(CloseReason.ALREADY_BONDED, "another link is already bonded")
                 return True
             self._handshaking.add(peer)
-            entry, end = await self._handshake.initiate(link, self._node.entry(), HANDSHAKE_TIMEOUT)
-            version = self._handshake.negotiate(link, end.versions)
+            entry, end, version = await self._initiate(link)
         except HandshakeFailed as error:
             _limited_log.warning("%s: %s at %r: %s", self._config, peer.short, address, error)
             self.bonds.refused[error.code.name] += 1
@@ -360,11 +385,25 @@ class Mesh:
                 self.bonds.refused[CloseReason.NOT_ALLOWED.name] += 1
                 link.close(CloseReason.NOT_ALLOWED, NO_TICKET)
             else:
-                self._form_bond(link, entry, version)
+                self._form_bond(link, entry, version, end.machine)
                 await self._learn_peers(link, end.bonds)
         finally:
             self._handshaking.discard(peer)
         return self.bonds.contains_peer(peer)
+
+    async def _initiate(self, link: Link) -> tuple[SignedPeerEntry, HandshakeEnd, int]:
+        """Handshake with a dialled peer. Return its entry, its reply and the protocol version."""
+        ours = self._schemas.info()
+        entry, end = await self._handshake.initiate(
+            link, self._node.entry(), ours, HANDSHAKE_TIMEOUT
+        )
+        version = self._handshake.negotiate(link, end.versions)
+        differing = self._schemas.first_difference(ours, end.machine)
+        if differing and self._admission.allows(self._newest(entry)):
+            error = self._schemas.record(link.remote, end.machine, differing, end.schema)
+            self._listener.wake()
+            raise HandshakeFailed(CloseReason.SCHEMA_MISMATCH, str(error))
+        return entry, end, version
 
     async def _compare(self, link: Link, entry: SignedPeerEntry, other: Digest) -> None:
         # Check again: the redial may have started for an older entry, which listed this group.
@@ -401,9 +440,24 @@ class Mesh:
             _log_failure(error.code, "%s: refused %s: %s", self._config, link.remote.short, error)
             link.close(error.code, str(error))
             return
-        bonded = [bond.peer() for bond in self.bonds]
-        self._handshake.answer(link, self._node.entry(), bonded)
-        self._form_bond(link, entry, version)
+        self._answer(link, entry, version, start.machine)
+
+    def _answer(
+        self, link: Link, entry: SignedPeerEntry, version: int, theirs: MachineInfo
+    ) -> None:
+        """Reply to an admitted initiator, and bond with it unless the schemas differ."""
+        ours = self._schemas.info()
+        differing = self._schemas.first_difference(ours, theirs)
+        if not differing:
+            bonded = [bond.peer() for bond in self.bonds]
+            self._handshake.answer(link, self._node.entry(), bonded, ours)
+            self._form_bond(link, entry, version, theirs)
+            return
+        self._handshake.answer(link, self._node.entry(), [], ours, self._schemas.schema(differing))
+        reason = f"its commands of machine version {differing} differ"
+        _limited_log.warning("%s: refused %s: %s", self._config, link.remote.short, reason)
+        self.bonds.refused[CloseReason.SCHEMA_MISMATCH.name] += 1
+        link.close(CloseReason.SCHEMA_MISMATCH, reason)
 
     def _admit_initiator(self, entry: SignedPeerEntry) -> None:
         """Check an incoming peer's tickets, and delay the next check in proportion to the time taken.
@@ -441,17 +495,26 @@ class Mesh:
 
     # -- established bonds --------------------------------------------------------------------------
 
-    def _form_bond(self, link: Link, entry: SignedPeerEntry, version: int) -> None:
+    def _form_bond(
+        self, link: Link, entry: SignedPeerEntry, version: int, machine: MachineInfo
+    ) -> None:
         if self._stopped:  # The mesh stopped in the turn in which the handshake completed.
             link.close(CloseReason.CANCELLED, "the group was closed")
             return
         bond = Bond(
-            link, entry, version, self._config.consensus, self._on_message, self._on_bond_ended
+            link,
+            entry,
+            version,
+            machine,
+            self._config.consensus,
+            self._on_message,
+            self._on_bond_ended,
         )
         formed = BondFormed(entry.raw)
         for other in self.bonds:
             other.send(formed)
         self.bonds.add(bond)
+        self._schemas.forget(bond.remote)
         self._known[bond.remote] = None
         log.info("%s: bonded with %s", self._config, bond.remote.short)
         self._node.feed(entry)

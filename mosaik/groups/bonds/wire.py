@@ -11,6 +11,7 @@ from mosaik.consensus import Envelope
 from mosaik.groups.bonds.versions import FIRST, VersionRange
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.primitives.machine_record import MAX_MACHINE_VERSION, MachineVersion, Schema
 from mosaik.primitives.position import MAX_COUNT, Count
 
 __all__ = [
@@ -28,6 +29,7 @@ __all__ = [
     "Goodbye",
     "HandshakeEnd",
     "HandshakeStart",
+    "MachineInfo",
     "Ping",
     "Pong",
     "Raft",
@@ -42,6 +44,7 @@ __all__ = [
     "SnapshotQuery",
     "SnapshotRefused",
     "SnapshotRequest",
+    "UpgradeRequest",
     "bond_codec",
     "comparison_codec",
     "end_codec",
@@ -66,6 +69,24 @@ _Text = Annotated[str, Meta(max_length=64, pattern=r"\A[ -~]*\Z")]
 _Entries = Annotated[tuple[_Entry, ...], Meta(max_length=256)]
 
 
+class MachineInfo(msgspec.Struct, frozen=True, array_like=True):
+    """What a node says about its state machine when it bonds; see `mosaik.groups.bonds.schemas`.
+
+    Attributes:
+        version: The newest machine version that its code implements.
+        auto_upgrade: False if it wants newer versions to wait for `Group.upgrade`.
+        digests: The digest of its command schema in each version, starting with version 1.
+        in_force: The version that it has applied and verified against its log, or 0.
+        cluster_id: The cluster of that log.
+    """
+
+    version: MachineVersion = 1
+    auto_upgrade: bool = True
+    digests: Annotated[tuple[bytes, ...], Meta(max_length=MAX_MACHINE_VERSION)] = ()
+    in_force: Count = 0
+    cluster_id: Annotated[bytes, Meta(max_length=32)] = b""
+
+
 class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
     """The initiator's first frame.
 
@@ -77,6 +98,7 @@ class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
         own_group: The initiator's group id, if it runs another group of the same family and
             requests a `Comparison` instead of a bond.
         versions: The protocol versions that the initiator speaks.
+        machine: The initiator's state machine.
     """
 
     network: _Id
@@ -85,15 +107,21 @@ class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
     entry: _Entry
     own_group: _Id | None = None
     versions: VersionRange = FIRST
+    machine: MachineInfo = MachineInfo()
 
 
 class HandshakeEnd(msgspec.Struct, frozen=True, array_like=True):
-    """The acceptor's reply: its proof, its entry, the entries of its bonded peers, and its versions."""
+    """The acceptor's reply: its proof, its entry, the entries of its bonded peers, and its versions.
+
+    ``schema`` is its command schema of the first machine version in which the two differ, if any.
+    """
 
     proof: _Id
     entry: _Entry
     bonds: _Entries = ()
     versions: VersionRange = FIRST
+    machine: MachineInfo = MachineInfo()
+    schema: Schema = ()
 
 
 class Comparison(msgspec.Struct, frozen=True, array_like=True):
@@ -245,6 +273,10 @@ class SnapshotAvailable(_Message, frozen=True, tag=19):
     snapshot: SnapshotRef
 
 
+class UpgradeRequest(_Message, frozen=True, tag=30):
+    """A request that the leader activate the newest machine version that every member runs."""
+
+
 SnapshotMessage = (
     SnapshotRequest
     | SnapshotCredit
@@ -268,6 +300,7 @@ BondMessage = (
     | RepairRequest
     | RepairResponse
     | Receiving
+    | UpgradeRequest
     | SnapshotMessage
 )
 

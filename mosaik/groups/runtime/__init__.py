@@ -26,9 +26,9 @@ The rest
 --------
 * `reads` serves strong queries with the read index protocol.
 * `lifecycle` opens the store, builds the core, reopens the store after a failure, and shuts down.
-* `bootstrap_guard` keeps a new node from bootstrapping a second cluster.
 * `log` opens, writes and repairs the log.
 * `snapshots` takes and restores snapshots, and has the log pruned.
+* `versions` puts new versions of the state machine in force, and refuses requests that are too new.
 * `backup` streams a backup of a running group.
 
 Everything here runs on the event loop. Only the store's blocking calls run on another thread.

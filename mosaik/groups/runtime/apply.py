@@ -19,6 +19,7 @@ restored from a snapshot, the applier is *suspended*.
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -28,7 +29,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from mosaik.consensus import advance_metadata
-from mosaik.errors import ApplyError, CodecError, Rejected
+from mosaik.errors import ApplyError, CodecError, Rejected, VersionNotInForce
 from mosaik.groups.runtime.command_codec import preview
 from mosaik.groups.runtime.session_table import (
     SEQUENCE_REUSED,
@@ -40,15 +41,19 @@ from mosaik.groups.runtime.session_table import (
     UnknownSession,
     fingerprint,
 )
+from mosaik.groups.services.machine_code import MachineCode
 from mosaik.machines.rejections import detach
 from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
+from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SESSION_MARK, SessionOp, unwrap
 
 __all__ = ["READ_BYTES", "Applier", "EntrySource", "apply_session_entry", "is_session_entry"]
+
+log = logging.getLogger("mosaik.groups")
 
 AnyMachine = StateMachine[Any, Any, Any]
 
@@ -72,7 +77,7 @@ def is_session_entry(entry: Entry[Any]) -> bool:
 
 def apply_session_entry(
     sessions: SessionTable, entry: Entry[Any], apply: Callable[[Entry[Any], bytes], Any]
-) -> CachedResult | ResultDiscarded | UnknownSession | SequenceReused | None:
+) -> CachedResult | ResultDiscarded | UnknownSession | SequenceReused | VersionNotInForce | None:
     """Update the table with a session entry. Call ``apply`` unless the table already has its outcome."""
     try:
         header, payload = unwrap(entry.payload)
@@ -87,7 +92,10 @@ def apply_session_entry(
         return None
     cached = sessions.find(header, entry.time_ms)
     if cached is None:
-        cached = CachedResult(entry.index, apply(entry, payload), fingerprint(payload))
+        result = apply(entry, payload)
+        if isinstance(result, VersionNotInForce):
+            return result  # Not cached, so the command may be retried after the upgrade.
+        cached = CachedResult(entry.index, result, fingerprint(payload))
         sessions.store(header, cached)
     elif isinstance(cached, CachedResult) and cached.command != fingerprint(payload):
         return SEQUENCE_REUSED
@@ -129,6 +137,7 @@ class Applier:
         guard: Callable[[Callable[[], None]], None],
     ) -> None:
         self._machine = machine
+        self.code: Final = MachineCode(machine)
         self.sessions: Final = SessionTable()
         self._group = group
         self._on_applied = on_applied
@@ -160,6 +169,16 @@ class Applier:
     def last_id(self) -> LogId:
         """The last applied entry."""
         return LogId(self._term, self.applied, self.checksum)
+
+    @property
+    def machine_record(self) -> MachineRecord:
+        """The newest applied record of the machine's version and schema."""
+        return self._metadata.machine
+
+    @property
+    def version(self) -> int:
+        """The machine version in force after the last applied entry."""
+        return self._metadata.machine.version
 
     def metadata(self, cluster_id: bytes) -> SnapshotMetadata:
         """Return the metadata for a snapshot of the applied state."""
@@ -313,6 +332,14 @@ class Applier:
             ApplyError: The machine raised, or a command cannot be decoded.
         """
         commands = [entry for entry in entries if entry.kind is EntryKind.COMMAND]
+        if len(commands) < len(entries):
+            # A version record is a chunk of its own, so that one version holds for a whole chunk.
+            for count, entry in enumerate(entries):
+                if (record := machine_record_of(entry)) is not None:
+                    if count:
+                        return self._apply(entries[:count], until)
+                    self._activate(record, entry.index)
+                    return [None]
         if not commands:
             return [None] * len(entries)
         results: list[Any] = []
@@ -331,6 +358,13 @@ class Applier:
             commands[len(results)].index if len(results) < len(commands) else self._target + 1
         )
         return [by_index.get(entry.index) for entry in entries if entry.index < first_unapplied]
+
+    def _activate(self, record: MachineRecord, index: int) -> None:
+        self.code.require(record, f"in the log at index {index}")
+        self.code.migrate(self.version, record.version, index)
+        if record.version > self.version:
+            message = "%s: machine version %d is in force from index %d"
+            log.info(message, type(self._machine).__name__, record.version, index)
 
     def _apply_run(self, entries: Sequence[Entry[Any]], until: float) -> list[Any]:
         """Apply commands without a session, and return the results of the applied prefix."""
@@ -352,12 +386,22 @@ class Applier:
     def _apply_payloads(
         self, entries: Sequence[Entry[Any]], payloads: Sequence[bytes], until: float
     ) -> list[Any]:
-        group = self._group
+        group, version = self._group, self.version
         decoded = self._decode_all(entries, payloads)
+        if version < self.code.version:
+            # No correct member proposes a command that is too new. Every replica skips it.
+            for count, command in enumerate(decoded):
+                if (refusal := self.code.refusal(command, version)) is not None:
+                    if not count:
+                        return [refusal]
+                    entries, decoded = entries[:count], decoded[:count]
+                    break
         work = [
             (
                 command,
-                ApplyContext(Cursor(entry.term, entry.index), entry.time_ms, group, entry.checksum),
+                ApplyContext(
+                    Cursor(entry.term, entry.index), entry.time_ms, group, entry.checksum, version
+                ),
             )
             for command, entry in zip(decoded, entries, strict=True)
         ]
@@ -372,8 +416,7 @@ class Applier:
             index = entries[len(commands)].index
             raise ApplyError(
                 f"entry {index} is not a valid command of {type(self._machine).__name__}: "
-                f"{error}. A machine's signature() must change whenever its commands "
-                "change.",
+                f"{error}. A machine's version must rise whenever its commands change.",
                 index=index,
             ) from error
         return commands

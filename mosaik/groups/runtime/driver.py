@@ -69,6 +69,7 @@ from mosaik.errors import (
     StorageError,
 )
 from mosaik.groups.bonds.bond import Bond, BondEvent, Bonds, BondTermination, PartialMessage
+from mosaik.groups.bonds.bootstrap_guard import BootstrapGuard
 from mosaik.groups.bonds.wire import (
     Forward,
     ForwardAccepted,
@@ -78,11 +79,11 @@ from mosaik.groups.bonds.wire import (
     RepairRequest,
     RepairResponse,
     SnapshotMessage,
+    UpgradeRequest,
 )
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.apply import Applier
-from mosaik.groups.runtime.bootstrap_guard import BootstrapGuard
 from mosaik.groups.runtime.command_codec import CommandCodec
 from mosaik.groups.runtime.forwarding import ForwardQueue
 from mosaik.groups.runtime.log.io import AsyncLog, LogIO
@@ -95,10 +96,11 @@ from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.resume import ResumePoint
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState, StatePublisher
+from mosaik.groups.runtime.versions.manager import VersionManager
 from mosaik.groups.services.timers import LeaderClock
 from mosaik.groups.services.watchers import Watchers
 from mosaik.machines.state_machine import StateMachine
-from mosaik.primitives.entry import Entry
+from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import GroupSettings, Timeouts
@@ -172,7 +174,12 @@ class Driver:
         self.codec = CommandCodec(machine)
         self.pipeline = ProposalPipeline(self, config.consensus.forward_timeout)
         self._loop = asyncio.get_running_loop()
-        self.reads = ReadQueue(machine.query, config.consensus.query_timeout, self._loop.call_soon)
+        self.versions: Final = VersionManager(
+            machine, bonds, self, auto_upgrade=config.consensus.auto_upgrade
+        )
+        self.reads = ReadQueue(
+            self.versions.gate.query, config.consensus.query_timeout, self._loop.call_soon
+        )
         self.watchers: Final = Watchers(machine, self.catch_up)
         self._machine_timers: Final = machine.leader_timers
         #: Runs the machine's timers while this node is the leader.
@@ -187,7 +194,7 @@ class Driver:
         self._core_due = float("inf")
         self._reply_handlers: dict[int, Callable[[_Reply], None]] = {}
         self._next_token = 1
-        self._forwarded = ForwardQueue(self.codec.check)
+        self._forwarded = ForwardQueue(self.codec.check, self.versions.check_forwarded)
         #: Pending transfers and removals. Their outcome is unknown if the core is detached.
         self._pending_changes: set[Pending[Done | Refused]] = set()
         #: The cluster id of the core that was detached last.
@@ -283,6 +290,16 @@ class Driver:
         self._inbox.append(item)
         self.wake()
 
+    def propose(self, request: CommandRequest) -> None:
+        """Queue this node's commands. Raise `Offline` if the queue is full."""
+        self.versions.gate.submit(request, self.pipeline, self.reads)
+        self.wake()
+
+    def append_version(self, record: bytes, on_refused: Callable[[], None]) -> None:
+        """Ask the core to append a ``VERSION`` entry."""
+        token = self._register(lambda reply: on_refused() if isinstance(reply, Refused) else None)
+        self._push(Submit(token, [record], EntryKind.VERSION))
+
     def submit(self, item: Compact | SnapshotReceived) -> None:
         """Pass a durable snapshot to the core. It may make room for a refused write."""
         self._push(item)
@@ -346,6 +363,8 @@ class Driver:
             self.repair_fetcher.on_message(bond, message)
         elif isinstance(message, SnapshotMessage):
             self.transfers.on_message(bond, message)
+        elif isinstance(message, UpgradeRequest):
+            self.versions.poll(is_requested=True)
 
     def request_change(
         self, request: Callable[[int], TransferLeadership | Leave]
@@ -421,6 +440,7 @@ class Driver:
         core, log_io = self._core, self._log
         # A turn that only forwards commands to another node does not need a step.
         if core is not None and log_io is not None and (self._inbox or now >= self._core_due):
+            self.versions.require_compatible(core.view)
             inputs = self._with_gate(self._take_inbox())
             effects = core.step(inputs, now, wall_ms)
             self._core_due = effects.deadline
@@ -432,6 +452,7 @@ class Driver:
                 self.wake()
         if self._can_admit_forwarded():
             self.wake()
+        self.versions.poll()
         self.snapshots.poll()
         apply_at = self.pipeline.apply_from(leadership, now)
         if apply_at > now:
@@ -465,8 +486,7 @@ class Driver:
         pending: Pending[Any] = Pending(loop=self._loop)
         payloads = self.codec.encode([command])
         self.codec.validate([command], payloads)
-        self.pipeline.submit(CommandRequest([command], payloads, pending, many=False, feed=False))
-        self.wake()
+        self.propose(CommandRequest([command], payloads, pending, many=False, feed=False))
         return pending
 
     def _leadership(self) -> LeaderTerm | None:
@@ -479,7 +499,8 @@ class Driver:
         """Prepend the bootstrap gate if it changed, so that the core never acts on a stale one."""
         if self.guard is None or self.view is None or self.view.cluster_id:
             return inputs
-        before, self._gate = self._gate, self.guard.gate()
+        gate = replace(self.guard.gate(), record=self.versions.activation.initial_record())
+        before, self._gate = self._gate, gate
         return inputs if self._gate == before else [self._gate, *inputs]
 
     def _take_inbox(self) -> list[Input]:
@@ -667,6 +688,7 @@ class Driver:
 
     def resume_machine(self, point: ResumePoint, recorded: SnapshotRef | None) -> None:
         """Continue after the last command in the machine's own durable state."""
+        self.applier.code.require(point.metadata.machine, "in the log")
         self.applier.resume(point.last, point.metadata, point.sessions)
         self.applier.applied_bytes += point.size
         self.snapshots.on_machine_resumed(recorded)
@@ -676,7 +698,7 @@ class Driver:
     def on_restored(self, index: int) -> None:
         """Resolve the commands and queries that were waiting for entries that a snapshot replaced."""
         self.pipeline.on_restored(index)
-        self._publisher.on_applied(index)
+        self._publisher.on_applied(index, self.applier.version)
         self._set_suspended(is_suspended=False)
         self.reads.on_applied(index)
 
@@ -686,7 +708,7 @@ class Driver:
         index = entries[-1].index
         self.reads.on_applied(index)
         self.watchers.on_applied()
-        self._publisher.on_applied(index)
+        self._publisher.on_applied(index, self.applier.version)
         self.snapshots.poll()
         if self._clock is not None:
             self._arm(self._clock.poll())

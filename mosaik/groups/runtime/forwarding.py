@@ -33,12 +33,12 @@ class ForwardQueue:
     """Forwarded batches, in the order of their arrival.
 
     Args:
-        check: Raises `CodecError` for an invalid payload, which would stop every replica if it were
-            committed.
+        checks: Each raises `CodecError` for an invalid payload, which would stop replicas if it
+            were committed.
     """
 
-    def __init__(self, check: Callable[[bytes], None]) -> None:
-        self._check = check
+    def __init__(self, *checks: Callable[[bytes], None]) -> None:
+        self._checks = checks
         self._queue: deque[_Arrival] = deque()
         self._commands = 0
         self._bytes = 0
@@ -94,7 +94,8 @@ class ForwardQueue:
     def _validate(self, bond: Bond, forward: Forward) -> bool:
         try:
             for payload in forward.payloads:
-                self._check(payload)
+                for check in self._checks:
+                    check(payload)
         except CodecError as error:
             bond.send(ForwardRefused(forward.token, f"{error!s:.200}"))
             return False

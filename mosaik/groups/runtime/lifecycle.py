@@ -58,10 +58,10 @@ from mosaik.errors import (
 )
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.bond import BondTable
+from mosaik.groups.bonds.bootstrap_guard import BootstrapGuard
 from mosaik.groups.bonds.dialer import DialLimits
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.config import GroupConfig
-from mosaik.groups.runtime.bootstrap_guard import BootstrapGuard
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
 from mosaik.groups.runtime.log.repair import discard_covered, repair
@@ -74,6 +74,7 @@ from mosaik.groups.runtime.snapshots.resume import (
 )
 from mosaik.groups.runtime.snapshots.store_choice import choose_store
 from mosaik.groups.runtime.state import GroupState
+from mosaik.groups.runtime.versions.stored import require_stored_record
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Role
@@ -183,7 +184,9 @@ class RunningGroup:
         self._unverified: LogId | None = None
         if may_be_durable(machine):
             self.driver.suspend_machine()
-        self.mesh = Mesh(node, config, self.bonds, self.driver, dial_limits)
+        self.mesh = Mesh(
+            node, config, self.bonds, self.driver, dial_limits, self.driver.versions.schemas
+        )
         self._guard = self.driver.guard = BootstrapGuard(node, config, self.mesh)
         name = f"mosaik group {config.group_id.short}"
         self.task = self._loop.create_task(self._run(after), name=name)
@@ -290,6 +293,8 @@ class RunningGroup:
             self._corruption,
         )
         try:
+            if not self._served:
+                await require_stored_record(self.driver.applier.code, opened)
             if not self._can_keep_machine(opened):
                 self.driver.reset_machine()
             await self._resume_machine(opened)
@@ -634,6 +639,28 @@ class RunningGroup:
         """Transfer leadership to ``peer``, or to a voter of the core's choice."""
         await self._request_change(
             lambda token: TransferLeadership(token, peer), "transfer_leadership"
+        )
+
+    async def upgrade(self) -> int:
+        """Put the newest machine version that every member runs in force, and return it."""
+        target = 0
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self.leader_timeout):
+                await self.caught_up()
+                while (view := self.driver.view) is None:
+                    await self.caught_up()
+                target = self.driver.versions.activation.target(view)
+                while self.state.machine_version.value < target:
+                    # Repeat the request: the leader may change, or lack a bond for a moment.
+                    self.driver.versions.request_upgrade()
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(self.driver.consensus.heartbeat_interval):
+                            await self.state.machine_version.until(lambda now: now >= target)
+                return self.state.machine_version.value
+        reason = "the leader is not connected to every member" if target else "no leader replied"
+        raise OutcomeUnknown(
+            f"upgrade: not confirmed within {self.leader_timeout:g} s, probably because {reason}. "
+            "Calling it again is safe"
         )
 
     async def caught_up(self) -> None:

@@ -205,6 +205,20 @@ class ProposalPipeline:
         self._queued += len(request.commands)
         self._queued_bytes += sum(map(len, request.payloads))
 
+    def withdraw(self, request: CommandRequest) -> None:
+        """Remove a paused request, if it is still queued. The commands behind it proceed."""
+        if request in self._queue:
+            self._queue.remove(request)
+            self._queued -= len(request.commands)
+            self._queued_bytes -= sum(map(len, request.payloads))
+            if not self._queued:
+                self._hold.end()
+
+    def reject_waiting(self, request: CommandRequest, reason: str) -> None:
+        """Reject all queued commands, if this paused request is still among them."""
+        if request in self._queue:
+            self._reject_queued(reason)
+
     def advance(self, leadership: LeaderTerm | None, now: float, write_error: str = "") -> bool:
         """Check the timeouts and send at most one batch. Return True if another turn could send more.
 
@@ -233,6 +247,8 @@ class ProposalPipeline:
         if leadership is None:
             self._hold.reason = reason
         if (self._hold.reason and self._must_wait(leadership, now)) or leadership is None:
+            return False
+        if self._queue[0].is_paused:
             return False
         if self._sent and self._sent[-1].must_fail:
             return False  # The queued commands will fail with that batch.
@@ -322,7 +338,7 @@ class ProposalPipeline:
         owners: list[CommandRequest] = []
         payloads: list[bytes] = []
         size = 0
-        while queue and queue[0].is_validated:
+        while queue and queue[0].is_validated and not queue[0].is_paused:
             request = queue[0]
             if owners and not request.sent and not _can_join_batch(request, len(owners), size):
                 break

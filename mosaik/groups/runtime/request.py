@@ -5,7 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from mosaik.errors import BatchRejected, CodecError, MosaikError, Offline, OutcomeUnknown, Rejected
+from mosaik.errors import (
+    BatchRejected,
+    CodecError,
+    MosaikError,
+    Offline,
+    OutcomeUnknown,
+    Rejected,
+    VersionNotInForce,
+)
 from mosaik.groups.results import AppliedRange, Pending
 from mosaik.primitives.position import Applied, Index, IndexRange
 
@@ -41,6 +49,7 @@ class CommandRequest:
         "commands",
         "feed",
         "first",
+        "is_paused",
         "many",
         "payloads",
         "pending",
@@ -68,6 +77,8 @@ class CommandRequest:
         #: The number of commands sent to a leader, and how many of those will never be applied.
         self.sent = 0
         self.rejected = 0
+        #: True while the request, and so all behind it, waits to learn the machine version in force.
+        self.is_paused = False
         self.pending = pending
         self.many = many
         self.feed = feed
@@ -108,7 +119,7 @@ class CommandRequest:
         if self.feed or self.pending.done():
             return
         if not self.many:
-            if isinstance(result, Rejected):
+            if isinstance(result, Rejected | VersionNotInForce):
                 self.pending.set_exception(result)
             else:
                 self.pending.set_result(Applied(index, result))

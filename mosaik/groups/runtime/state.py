@@ -32,6 +32,7 @@ class GroupState:
         log: The position of the last entry in the log.
         quorum_lost: True if this node cannot reach a quorum of voters.
         draining: True once the group is being closed on this node. Clients then go elsewhere.
+        machine_version: The machine version in force after the last applied entry.
     """
 
     __slots__ = (
@@ -40,6 +41,7 @@ class GroupState:
         "draining",
         "leader",
         "log",
+        "machine_version",
         "online",
         "quorum_lost",
         "term",
@@ -53,6 +55,7 @@ class GroupState:
         self.term = 0
         self.commit_index = 0
         self.applied: Watch[Index] = Watch(Index(0))
+        self.machine_version: Watch[int] = Watch(1)
         self.log: Watch[Cursor] = Watch(Cursor())
         self.quorum_lost: Watch[bool] = Watch(value=False)
         self.draining: Watch[bool] = Watch(value=False)
@@ -64,6 +67,7 @@ class GroupState:
         self.voter.end(error)
         self.applied.end(error)
         self.log.end(error)
+        self.machine_version.end(error)
         self.quorum_lost.end(error)
         self.draining.end(error)
 
@@ -121,15 +125,16 @@ class StatePublisher:
         """Record that ``index`` is committed, although the core has yet to learn that."""
         self._state.commit_index = max(self._state.commit_index, index)
 
-    def on_applied(self, index: int) -> None:
+    def on_applied(self, index: int, machine_version: int) -> None:
         """Record that the state machine has applied the log up to ``index``."""
+        self._state.machine_version.set(machine_version)
         self._state.applied.set(Index(index))
         self._update_online()
 
     def on_machine_reset(self) -> None:
         """Reset the indices. The log that is applied next may belong to another cluster."""
         self._state.commit_index = self._catch_up_index = 0
-        self.on_applied(0)
+        self.on_applied(0, 1)
 
     def set_suspended(self, *, is_suspended: bool) -> None:
         """Report the node as offline while its machine is being restored."""

@@ -1,3 +1,3 @@
-"""What a member does for its state machine besides applying commands: watches and timers."""
+"""What a member does for its state machine besides applying commands: watches, timers, migrations."""
 
 __all__: list[str] = []

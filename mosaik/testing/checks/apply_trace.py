@@ -143,6 +143,20 @@ class TracingMachine(StateMachine[Any, Any, Any]):
     def signature(self) -> Digest:
         return self._machine.signature()
 
+    @property
+    def version(self) -> int:
+        return self._machine.version
+
+    def required_version(self, request: Any) -> int:
+        return self._machine.required_version(request)
+
+    def schema(self, version: int) -> Mapping[str, str]:
+        return self._machine.schema(version)
+
+    def migrate(self, version: int) -> None:
+        self._machine.migrate(version)
+        self._last_state = self._describe_state()
+
     def query(self, query: Any) -> Any:
         """Return the wrapped machine's result.
 

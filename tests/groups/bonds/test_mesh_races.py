@@ -9,7 +9,7 @@ import pytest
 
 from mosaik.groups import Bond
 from mosaik.groups.bonds.bond import BondEvent
-from mosaik.groups.bonds.wire import PROTOCOL, RepairRequest, bond_codec
+from mosaik.groups.bonds.wire import PROTOCOL, MachineInfo, RepairRequest, bond_codec
 from mosaik.groups.runtime.driver import Driver
 from mosaik.transport import CloseReason, Link
 from tests.groups.bonds.test_bond import GROUP, join, start
@@ -104,6 +104,6 @@ async def test_stopped_mesh_forms_no_bond(world: World) -> None:
     mesh = group._running.mesh
     await group.close()
     link = await node.dial(other.transport.address, other.peer, 1.0)
-    mesh._form_bond(link, other.entry())
+    mesh._form_bond(link, other.entry(), 1, MachineInfo())
     assert link.closed
     assert not list(mesh.bonds)

@@ -190,7 +190,7 @@ async def test_undecodable_command_reports_entry_index() -> None:
     error = await harness.failed
     assert isinstance(error, ApplyError)
     assert error.index == 4
-    assert "signature()" in str(error)
+    assert "version must rise" in str(error)
 
 
 async def test_applier_ignores_pending_read_after_source_is_replaced() -> None:

@@ -572,6 +572,8 @@ class SnapshotManager:
         self, inventory: Inventory, snapshot: SnapshotRef
     ) -> InvalidSnapshot | SnapshotUnavailable | None:
         started_at = self._loop.time()
+        where = f"in the snapshot at index {index_of(snapshot)}"
+        self._applier.code.require(snapshot.metadata.machine, where)
         try:
             await inventory.archive.verify(snapshot)
             restored = await contents.restore(self._machine, inventory.archive, snapshot)

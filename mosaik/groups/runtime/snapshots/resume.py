@@ -180,6 +180,8 @@ async def _has_command(opened: OpenedLog, first: int, last: int) -> bool:
             partial(opened.storage.get_range, first, last, limit=READ_BYTES)
         )
         for entry in entries:
+            if entry.kind is EntryKind.VERSION:
+                return True
             if entry.kind is EntryKind.COMMAND:
                 header, _ = unwrap(entry.payload)
                 if header is None or header.op is SessionOp.COMMAND:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from itertools import chain
 from typing import Any, Final
 
@@ -40,6 +40,10 @@ class RecordingMap(Map[str, int]):
     def apply(self, command: Any, context: ApplyContext) -> Any:
         self.contexts.append(context)
         return super().apply(command, context)
+
+    def schema(self, version: int) -> Mapping[str, str]:
+        """Record no schema. Only a scenario with upgrades does."""
+        return {}
 
     def reset(self) -> None:
         self.restored, self.contexts = ContextSummary(), []

@@ -20,8 +20,8 @@ from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.store.maintenance import reset_log
 from mosaik.tickets import Ticket
+from tests.groups.bonds.test_bootstrap_guard import AnyGroup, Nodes, nodes
 from tests.groups.fakes import fast
-from tests.groups.runtime.test_bootstrap_guard import AnyGroup, Nodes, nodes
 from tests.groups.test_config import KIND
 from tests.storage.backends.user.stores import DictStore
 from tests.storage.stores import require

@@ -16,8 +16,8 @@ summarizes what else the node knows in a gate:
   node that lacks the group's tickets, so that node waits for all claimants until it has the
   tickets.
 * *Closed permanently*: a peer has proved that it runs the same machine under the same key with
-  other parameters or validators. The node may still join its own group. If no peer offers that, the
-  group ends with `GroupMismatch`.
+  other parameters, validators or commands. The node may still join its own group. If no peer offers
+  that, the group ends with `GroupMismatch` or `SchemaMismatch`.
 
 The guard never stops a node that has a log. For such a node it logs each mismatch once, and each
 setting that differs from the one recorded in the log.
@@ -32,7 +32,7 @@ from typing import Final
 
 from mosaik.consensus import BootstrapGate, BootstrapProgress, View
 from mosaik.discovery import BootstrapStatus
-from mosaik.errors import GroupMismatch, InvalidTicket
+from mosaik.errors import GroupMismatch, InvalidTicket, SchemaMismatch
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.config import GroupConfig, Observer
@@ -60,7 +60,7 @@ class BootstrapGuard:
         self._started_at = self._loop.time()
         #: When the node first connected to its network. The catalog is empty before that.
         self._connected_at: float | None = None
-        self._mismatch: GroupMismatch | None = None
+        self._mismatch: GroupMismatch | SchemaMismatch | None = None
         self._gate = BootstrapGate()
         self._claimants: list[PeerId] = []
         self._had_no_log = False
@@ -88,7 +88,7 @@ class BootstrapGuard:
         if self._connected_at is None and not unreached:
             self._connected_at = now
         early = now < max(self._started_at, self._connected_at or self._started_at) + CLAIM_TIMEOUT
-        self._mismatch = self._mismatch or self._mesh.comparisons.mismatch()
+        self._mismatch = self._mismatch or self._mesh.mismatch()
         self._claimants = self._blocking_claimants(status, early=early)
         dialling = early and unreached and status.is_dialling
         self._gate = BootstrapGate(

@@ -1,0 +1,112 @@
+"""The comparison of command schemas in the bond handshake.
+
+Theory of operation
+-------------------
+Two nodes with different commands in the same machine version would read the log differently, so they
+must not bond. Each side sends a digest of its schema for every version that it implements. Versions
+below the one in force are not compared, because no new command uses them.
+
+On a difference, the acceptor adds its schema to its reply and closes the link. Only a peer that has
+proved the key and has the tickets gets that reply. The initiator can then name the command and the
+field. Both peers dial, so both get to name them.
+
+A difference alone does not say which node is wrong, and it never stops a node whose code fits its log:
+
+* A node stops if a peer of its own cluster has verified the other schema against the log.
+* A node without a log does not bootstrap, and stops unless another peer lets it join; see
+  ``BootstrapGuard``.
+* Any other node logs the difference and keeps dialling.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from mosaik.errors import SchemaMismatch
+from mosaik.groups.bonds.wire import MachineInfo
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.machine_record import Schema, describe_difference
+
+__all__ = ["SchemaCheck"]
+
+_DIGEST_SIZE: Final = 8
+_MAX_MISMATCHES: Final = 256
+
+
+class _Mismatch(NamedTuple):
+    """A difference from a peer. ``verified_in`` is the cluster whose log confirms the peer, if any."""
+
+    error: SchemaMismatch
+    verified_in: bytes
+
+
+class SchemaCheck:
+    """This node's side of the schema comparisons of one group, and their results.
+
+    Args:
+        schemas: The command schema of each machine version, starting with version 1.
+        status: Returns the current ``cluster_id`` and ``in_force`` of `MachineInfo`.
+        auto_upgrade: This node's setting; see `ConsensusConfig`.
+    """
+
+    def __init__(
+        self,
+        schemas: Sequence[Schema],
+        status: Callable[[], tuple[bytes, int]],
+        *,
+        auto_upgrade: bool,
+    ) -> None:
+        self._schemas = schemas
+        self._digests = tuple(
+            Digest.hash(msgspec.msgpack.encode(schema))[:_DIGEST_SIZE] for schema in schemas
+        )
+        self._status = status
+        self._auto_upgrade = auto_upgrade
+        self._mismatches: dict[PeerId, _Mismatch] = {}
+
+    def info(self) -> MachineInfo:
+        """Return what this node tells a peer about its machine."""
+        cluster_id, in_force = self._status()
+        return MachineInfo(
+            len(self._schemas), self._auto_upgrade, self._digests, in_force, cluster_id
+        )
+
+    def first_difference(self, ours: MachineInfo, theirs: MachineInfo) -> int:
+        """Return the lowest version in use whose schemas differ, or 0. Both ends get the same result."""
+        in_force = max(ours.in_force, theirs.in_force)
+        pairs = enumerate(zip(ours.digests, theirs.digests, strict=False), 1)
+        return next((at for at, (own, other) in pairs if at >= in_force and own != other), 0)
+
+    def schema(self, version: int) -> Schema:
+        """Return this node's schema of a version that it implements."""
+        return self._schemas[version - 1]
+
+    def record(
+        self, peer: PeerId, theirs: MachineInfo, version: int, schema: Schema
+    ) -> SchemaMismatch:
+        """Remember that a peer has another schema for ``version``, and return the error."""
+        difference = describe_difference(self.schema(version), schema, f"on peer {peer.short}")
+        error = SchemaMismatch.at(version, difference)
+        if peer in self._mismatches or len(self._mismatches) < _MAX_MISMATCHES:
+            verified_in = theirs.cluster_id if theirs.in_force == version else b""
+            self._mismatches[peer] = _Mismatch(error, verified_in)
+        return error
+
+    def forget(self, peer: PeerId) -> None:
+        """Forget a difference from a peer, which now has a bond or has left."""
+        self._mismatches.pop(peer, None)
+
+    def mismatch(self, is_listed: Callable[[PeerId], bool]) -> SchemaMismatch | None:
+        """Return a difference from a peer that still lists the group, or None."""
+        return next(
+            (each.error for peer, each in self._mismatches.items() if is_listed(peer)), None
+        )
+
+    def require_agreement(self, cluster_id: bytes) -> None:
+        """Raise `SchemaMismatch` if a peer has shown that this cluster's log has another schema."""
+        for mismatch in self._mismatches.values():
+            if mismatch.verified_in == cluster_id:
+                raise mismatch.error

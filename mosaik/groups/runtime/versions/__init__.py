@@ -1,0 +1,19 @@
+"""Machine versions: rolling upgrades of the application's state machine.
+
+Theory of operation
+-------------------
+The *version in force* is a function of the log. The ``BOOTSTRAPPED`` entry records the first one, and
+a ``VERSION`` entry raises it. Both hold a `MachineRecord`, and a snapshot's metadata holds the newest
+record. A log without a record is at version 1. Neither entry is a command, so a cluster that holds
+nothing else can still be merged into another.
+
+A record takes effect when it is *applied*, so it is never lost by a truncation. The applier first
+checks that the local code implements it (`MachineCode`), and then migrates the machine.
+
+* `activation` decides when the leader appends a record.
+* `gate` keeps requests that are too new out of the log.
+* `stored` checks the log against the code when the group starts.
+* `manager` connects these to the driver.
+"""
+
+__all__: list[str] = []

@@ -1,0 +1,129 @@
+"""The decision to put a newer machine version in force.
+
+Theory of operation
+-------------------
+A version may come into force once every member of the newest configuration implements it. Learners
+and observers count, because they apply the log too. A member states its version in the bond
+handshake, and its code cannot change without ending the bond. So only current bonds are consulted: a
+member without one may have been rolled back, and blocks the activation.
+
+A member can still be rolled back between the leader's decision and the commit. It then stops at the
+``VERSION`` entry, as any node does that is too old.
+
+The leader proposes only when it has applied everything that earlier leaders committed, and has one
+proposal outstanding at most. A duplicate would be harmless, because the version never decreases.
+"""
+
+from __future__ import annotations
+
+from mosaik.consensus import View
+from mosaik.errors import UpgradeBlocked
+from mosaik.groups.bonds.bond import Bonds
+from mosaik.groups.bonds.wire import MachineInfo
+from mosaik.groups.runtime.apply import Applier
+from mosaik.primitives.ids import PeerId
+
+__all__ = ["Activation"]
+
+
+class Activation:
+    """The activation of machine versions, as one node sees it.
+
+    Args:
+        peer: This node's id.
+        applier: The applier, which knows the version in force.
+        bonds: The connections to the other members.
+        auto_upgrade: This node's setting; see `ConsensusConfig`.
+    """
+
+    def __init__(self, peer: PeerId, applier: Applier, bonds: Bonds, *, auto_upgrade: bool) -> None:
+        self._applier = applier
+        self._code = applier.code
+        self._bonds = bonds
+        self._peer = peer
+        self._own = MachineInfo(self._code.version, auto_upgrade=auto_upgrade)
+        self._has_schema = bool(self._code.schemas[0])
+        #: The cluster and term in which this node has proposed a version, and that version.
+        self._proposed = (b"", 0, 0)
+        #: The version and the encoded record that `initial_record` returned last.
+        self._initial = (0, b"")
+
+    def initial_record(self) -> bytes:
+        """Return the record for a new cluster: the newest version that all bonded peers implement."""
+        version = min([self._code.version, *(bond.machine.version for bond in self._bonds)])
+        if version != self._initial[0]:
+            self._initial = (version, self._code.payload(version))
+        return self._initial[1]
+
+    def require_joinable(self) -> None:
+        """Raise `MachineTooOld` before this node joins a cluster whose log it could not apply."""
+        for bond in self._bonds:
+            self._code.require_version(bond.machine.in_force, f"on peer {bond.remote.short}")
+
+    def members(self, view: View) -> dict[PeerId, MachineInfo | None]:
+        """Return what each member and this node implement. It is None for a member without a bond."""
+        members: dict[PeerId, MachineInfo | None] = {}
+        for member in view.configuration.members:
+            bond = self._bonds.get(member.replica.peer)
+            info = None if bond is None or bond.is_terminated else bond.machine
+            members[PeerId.from_bytes(member.replica.peer)] = info
+        return {**members, self._peer: self._own}
+
+    def target(self, view: View) -> int:
+        """Return the version that `Group.upgrade` must reach. It may be in force already.
+
+        Raises:
+            UpgradeBlocked: A member implements a newer version, but not all of them are known to.
+        """
+        in_force, members = self._applier.version, self.members(view)
+        versions = {peer: info.version if info else None for peer, info in members.items()}
+        known = [version for version in versions.values() if version is not None]
+        if max(known) <= in_force:
+            return in_force
+        lagging = {peer: each for peer, each in versions.items() if (each or 0) <= in_force}
+        if not lagging:
+            return min(known)
+        listed = ", ".join(
+            f"{peer.short} " + (f"runs version {version}" if version else "is not connected")
+            for peer, version in lagging.items()
+        )
+        raise UpgradeBlocked(
+            f"version {in_force} stays in force, because {listed}. Start those members with the "
+            "new code, or remove them from the group",
+            lagging=lagging,
+        )
+
+    def is_current(self, view: View) -> bool:
+        """Return True if this node leads, and no record that it has not applied can be in its log."""
+        cluster_id, term, version = self._proposed
+        is_pending = (cluster_id, term) == (view.cluster_id, view.term) and (
+            version > self._applier.version or not self._is_recorded()
+        )
+        is_caught_up = 0 < view.catch_up_index <= self._applier.applied
+        is_running = view.is_leader and view.bootstrapped and not self._applier.is_suspended
+        return is_running and is_caught_up and not is_pending
+
+    def _is_recorded(self) -> bool:
+        """Return False if the log predates version records or this machine, and so lacks its schema."""
+        return self._code.is_own(self._applier.machine_record) or not self._has_schema
+
+    def propose(self, view: View, *, is_requested: bool = False) -> bytes | None:
+        """Return the record that this node must append now, if any. Call `on_refused` if it cannot."""
+        in_force, is_recorded = self._applier.version, self._is_recorded()
+        if (in_force == self._code.version and is_recorded) or not self.is_current(view):
+            return None
+        members = self.members(view).values()
+        bonded = [info for info in members if info is not None]
+        if len(bonded) < len(members):
+            return None
+        version = in_force
+        if is_requested or all(info.auto_upgrade for info in bonded):
+            version = max(in_force, min(info.version for info in bonded))
+        if version == in_force and is_recorded:
+            return None
+        self._proposed = (view.cluster_id, view.term, version)
+        return self._code.payload(version)
+
+    def on_refused(self) -> None:
+        """Allow another proposal, because the last one was not appended."""
+        self._proposed = (b"", 0, 0)

@@ -1,0 +1,94 @@
+"""The gate that keeps commands and queries from using a machine version that is not in force.
+
+Theory of operation
+-------------------
+The version in force never decreases. A command that fits the version that this node has applied
+therefore fits at any later position in the log, and passes at once.
+
+Any other command may only seem too new, because this node has yet to apply the activation. It keeps
+its place in the proposal queue while a read barrier (thesis §6.4) brings the node up to date, and is
+then judged again. A refusal is thus linearizable. It does not affect the commands behind it.
+
+A query is judged when it runs, which for a strong query is after its own barrier.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from mosaik.errors import CodecError, VersionNotInForce
+from mosaik.groups.results import Pending
+from mosaik.groups.runtime.apply import Applier
+from mosaik.groups.runtime.proposals import ProposalPipeline
+from mosaik.groups.runtime.reads import ReadQueue
+from mosaik.groups.runtime.request import CommandRequest
+from mosaik.machines.state_machine import StateMachine
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.session_header import SessionOp, unwrap
+
+__all__ = ["VersionGate"]
+
+
+class VersionGate:
+    """The comparison of this node's requests with the version in force.
+
+    Args:
+        machine: The state machine.
+        applier: Its applier, which knows the version in force.
+        wake: Schedules a turn of the driver.
+    """
+
+    def __init__(
+        self, machine: StateMachine[Any, Any, Any], applier: Applier, wake: Callable[[], None]
+    ) -> None:
+        self._machine = machine
+        self._decode = Codec[Any](machine.command_type).decode
+        self._applier = applier
+        self._code = applier.code
+        self._wake = wake
+
+    def query(self, query: Any) -> Any:
+        """Run a query on the machine. Raise `VersionNotInForce` if it is too new."""
+        refusal = self._code.refusal(query, self._applier.version)
+        if refusal is not None:
+            raise refusal
+        return self._machine.query(query)
+
+    def refusal(self, payloads: Sequence[bytes]) -> VersionNotInForce | None:
+        """Return the error for the first command that is newer than the applied version, or None."""
+        in_force = self._applier.version
+        if in_force >= self._code.version:
+            return None
+        for payload in payloads:
+            try:
+                header, encoded = unwrap(payload)
+                if header is not None and header.op is not SessionOp.COMMAND:
+                    continue
+                command = self._decode(encoded)
+            except CodecError:
+                continue  # Validation reports it.
+            if (refusal := self._code.refusal(command, in_force)) is not None:
+                return refusal
+        return None
+
+    def submit(self, request: CommandRequest, pipeline: ProposalPipeline, reads: ReadQueue) -> None:
+        """Queue a request. If it seems too new, pause it until this node has caught up."""
+        request.is_paused = self.refusal(request.payloads) is not None
+        pipeline.submit(request)
+        if request.is_paused:
+            barrier: Pending[None] = Pending(loop=request.pending.get_loop())
+            barrier.add_done_callback(partial(self._judge, request, pipeline))
+            reads.catch_up(barrier)
+
+    def _judge(self, request: CommandRequest, pipeline: ProposalPipeline, barrier: Any) -> None:
+        failure, refusal = barrier.exception(), self.refusal(request.payloads)
+        if refusal is None:
+            request.is_paused = False
+        elif failure is None:
+            pipeline.withdraw(request)
+            request.fail(lambda: refusal)
+        else:
+            pipeline.reject_waiting(request, "no leader confirmed the machine version in force")
+        self._wake()

@@ -1,0 +1,120 @@
+"""The versions that this node's code implements, and their comparison with the log's records."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from mosaik.errors import (
+    ApplyError,
+    CodecError,
+    ConfigError,
+    MachineTooOld,
+    SchemaMismatch,
+    VersionNotInForce,
+)
+from mosaik.machines.state_machine import StateMachine
+from mosaik.primitives.machine_record import (
+    MAX_MACHINE_VERSION,
+    MachineRecord,
+    Schema,
+    describe_difference,
+    machine_record_codec,
+)
+
+__all__ = ["MachineCode"]
+
+
+class MachineCode:
+    """The versions of one state machine, as this node's code implements them.
+
+    Attributes:
+        version: The newest of them.
+        schemas: The command schema of each, starting with version 1.
+
+    Raises:
+        ConfigError: The machine's version is out of range, or a schema cannot be recorded.
+    """
+
+    def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
+        self._machine = machine
+        self._name = type(machine).__name__
+        self._signature = bytes(machine.signature())
+        self.version: Final = machine.version
+        if type(self.version) is not int or not 1 <= self.version <= MAX_MACHINE_VERSION:
+            raise ConfigError(
+                f"{self._name}.version is {self.version!r}; it must be an integer from 1 to "
+                f"{MAX_MACHINE_VERSION}"
+            )
+        versions = range(1, self.version + 1)
+        self.schemas: Final[list[Schema]] = [
+            tuple(sorted(machine.schema(version).items())) for version in versions
+        ]
+        for version in versions:
+            try:
+                machine_record_codec.decode(machine_record_codec.encode(self._record(version)))
+            except CodecError as error:
+                raise ConfigError(
+                    f"{self._name}.schema({version}) cannot be recorded in the log: {error}. It "
+                    "must map strings to strings; override it to return a shorter description"
+                ) from error
+
+    def _record(self, version: int) -> MachineRecord:
+        return MachineRecord(version, self._signature, self.schemas[version - 1])
+
+    def payload(self, version: int) -> bytes:
+        """Return the encoded record of a version. It is empty if there is nothing to record."""
+        if version == 1 and not self.schemas[0]:
+            return b""
+        return machine_record_codec.encode(self._record(version))
+
+    def is_own(self, record: MachineRecord) -> bool:
+        """Return True if the record describes this machine, and not an earlier one or none."""
+        return record.signature == self._signature
+
+    def require_version(self, version: int, where: str) -> None:
+        """Raise `MachineTooOld` unless this code implements a version that is in force ``where``."""
+        if version > self.version:
+            raise MachineTooOld(
+                f"version {version} of the state machine is in force {where}, but {self._name} on "
+                f"this node is version {self.version}. Start the node with code of version "
+                f"{version} or later. Its data is intact"
+            )
+
+    def require(self, record: MachineRecord, where: str) -> None:
+        """Check that this code can apply the entries that follow a record.
+
+        Raises:
+            MachineTooOld: The record's version is newer than this code.
+            SchemaMismatch: This code has another schema for that version.
+        """
+        self.require_version(record.version, where)
+        schema = self.schemas[record.version - 1]
+        if self.is_own(record) and record.schema != schema:
+            difference = describe_difference(schema, record.schema, where)
+            raise SchemaMismatch.at(record.version, difference)
+
+    def migrate(self, old: int, new: int, index: int) -> None:
+        """Migrate the machine, one version at a time, for the entry at ``index``."""
+        for version in range(old + 1, new + 1):
+            try:
+                self._machine.migrate(version)
+            except Exception as error:  # Application code may raise anything.
+                raise ApplyError(
+                    f"{self._name} raised {type(error).__name__} in migrate({version}) at entry "
+                    f"{index}: {error}. Fix migrate() on every node and restart them. The log is "
+                    "intact.",
+                    index=index,
+                ) from error
+
+    def refusal(self, request: Any, in_force: int) -> VersionNotInForce | None:
+        """Return the error for a command or query that is newer than ``in_force``, or None."""
+        if in_force >= self.version:
+            return None
+        required = self._machine.required_version(request)
+        if required <= in_force:
+            return None
+        return VersionNotInForce(
+            f"not applied: {type(request).__name__} with these arguments needs version {required} of "
+            f"{self._name}, but version {in_force} is in force. Upgrade every member first; "
+            "group.upgrade() names those that lag"
+        )

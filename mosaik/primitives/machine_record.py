@@ -1,0 +1,77 @@
+"""The log's record of the state machine version in force, and of that version's command schema."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Annotated, Any, Final
+
+import msgspec
+from msgspec import Meta
+
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
+
+__all__ = [
+    "MAX_MACHINE_VERSION",
+    "MachineRecord",
+    "MachineVersion",
+    "Schema",
+    "describe_difference",
+    "machine_record_codec",
+    "machine_record_of",
+]
+
+MAX_MACHINE_VERSION: Final = 1000
+_MAX_RECORD_BYTES: Final = 256 * 1024
+_MAX_LISTED: Final = 5
+
+MachineVersion = Annotated[int, Meta(ge=1, le=MAX_MACHINE_VERSION)]
+#: The items of `StateMachine.schema`, sorted by path.
+Schema = tuple[tuple[str, str], ...]
+
+
+class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
+    """The payload of a `VERSION` entry, and of a `BOOTSTRAPPED` entry that is not empty.
+
+    Attributes:
+        version: The machine version in force from this entry on.
+        signature: The signature of the machine that wrote the record. After a rebind to another
+            machine, the schema no longer applies.
+        schema: The command schema of that version.
+    """
+
+    version: MachineVersion = 1
+    signature: bytes = b""
+    schema: Schema = ()
+
+
+machine_record_codec: Final[Codec[MachineRecord]] = Codec(MachineRecord, limit=_MAX_RECORD_BYTES)
+
+
+def machine_record_of(entry: Entry[Any]) -> MachineRecord | None:
+    """Return the record that an entry holds, if any. Raise `CodecError` if it is malformed."""
+    if (
+        entry.kind in (EntryKind.BOOTSTRAPPED, EntryKind.VERSION)
+        and len(entry.sealed) > HEADER_SIZE
+    ):
+        return machine_record_codec.decode(entry.payload)
+    return None
+
+
+def describe_difference(
+    here: Iterable[tuple[str, str]], there: Iterable[tuple[str, str]], where: str
+) -> str:
+    """List the first few paths at which two schemas differ. ``where`` locates the second one."""
+    ours, theirs = dict(here), dict(there)
+    paths = sorted(path for path in {*ours, *theirs} if ours.get(path) != theirs.get(path))
+    listed = [
+        f"{path!r:.200} is {_shape(ours, path)} here and {_shape(theirs, path)} {where}"
+        for path in paths[:_MAX_LISTED]
+    ]
+    if len(paths) > _MAX_LISTED:
+        listed.append(f"{len(paths) - _MAX_LISTED} more paths differ")
+    return "; ".join(listed)
+
+
+def _shape(schema: dict[str, str], path: str) -> str:
+    return f"{schema[path]!r:.200}" if path in schema else "absent"

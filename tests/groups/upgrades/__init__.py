@@ -1,0 +1,1 @@
+"""Tests of machine versions and rolling upgrades."""

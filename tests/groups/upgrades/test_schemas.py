@@ -1,0 +1,99 @@
+"""Commands that were changed without a new machine version."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any
+
+import pytest
+
+from mosaik.errors import GroupTerminated, SchemaMismatch
+from tests.groups.upgrades.support import (
+    V1,
+    V2,
+    Add,
+    AddChanged,
+    AddV2,
+    Changed,
+    Clear,
+    Nodes,
+    Total,
+)
+
+pytestmark = pytest.mark.asyncio
+
+
+class WithClear(V1):
+    command_type: Any = Add | Clear
+
+
+class ChangedV2(V2):
+    """Version 2 with its own command taken away. Its version 1 is unchanged."""
+
+    command_type: Any = AddV2
+
+
+class Unrecorded(V1):
+    """Writes the log of a release that did not record schemas."""
+
+    def schema(self, version: int) -> Mapping[str, str]:
+        return {}
+
+
+def assert_names(error: BaseException | None, path: str) -> None:
+    assert isinstance(error, SchemaMismatch)
+    assert f"'{path}' is " in str(error)
+
+
+@pytest.mark.parametrize(("machine", "path"), [(Changed, "add.times"), (WithClear, "clear")])
+async def test_new_node_with_changed_commands_stops_and_bootstraps_nothing(
+    nodes: Nodes, machine: type[V1], path: str
+) -> None:
+    (first,) = await nodes.form(V1())
+    second = await nodes.add()
+    assert_names(await second.failure(machine()), path)
+    assert second.group.log_position.index == 0
+    await first.group.execute(Add(1))
+    report = await first.group.inspect()
+    assert (len(report.members), "SCHEMA_MISMATCH" in report.refused) == (1, True)
+    assert await second.total_with(V1()) == 1
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_changed_code_appends_nothing_to_a_stored_log(
+    nodes: Nodes, has_snapshot: bool
+) -> None:
+    (node,) = await nodes.form(V1())
+    await node.group.execute(Add(1))
+    if has_snapshot:
+        await node.group.snapshot()
+    await node.group.close()
+    with pytest.raises(GroupTerminated) as raised:
+        await node.start(Changed()).execute(AddChanged(1, times=2))
+    assert_names(raised.value.__cause__, "add.times")
+    await node.group.close()
+    assert await node.total_with(V1()) == 1
+
+
+async def test_member_with_a_changed_later_version_stops_and_the_others_continue(
+    nodes: Nodes,
+) -> None:
+    first, second, third = await nodes.form(V2(), V2(), V1())
+    await third.restart(V2())
+    await asyncio.gather(*(node.group.when().machine_version(2) for node in nodes))
+    await third.group.close()
+    error = await third.failure(ChangedV2())
+    assert_names(error, "clear")
+    assert "on peer" in str(error)
+    await first.group.execute(AddV2(1))
+    assert await second.group.query(Total()) == 100
+
+
+async def test_log_without_a_record_adopts_the_schema_of_the_running_code(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Unrecorded())
+    await node.group.execute(Add(1))
+    await (await node.restart(V1())).execute(Add(1))
+    await node.group.execute(Add(1))
+    await node.group.close()
+    assert_names(await node.failure(Changed()), "add.times")
