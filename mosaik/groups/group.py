@@ -24,8 +24,9 @@ from mosaik.groups.runtime.request import VALIDATED_PER_TURN, CommandRequest
 from mosaik.groups.session import Session, SharedSession, open_session, skip_ahead
 from mosaik.groups.status import GroupReport, SnapshotReport, build_report, snapshot_report
 from mosaik.groups.when import When
-from mosaik.machines.calls import Command
+from mosaik.machines.calls import Command, Returning
 from mosaik.machines.events import EventPage, EventRequest
+from mosaik.machines.map import MapItems, MapQuery
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
 
@@ -35,6 +36,8 @@ C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
 T = TypeVar("T")
+K = TypeVar("K")
+V = TypeVar("V")
 
 
 @dataclass(frozen=True)
@@ -151,7 +154,11 @@ class Group(Generic[C, Q, R]):
 
     # -- commands and queries -----------------------------------------------------------------------
 
-    def execute(self, command: C) -> Pending[Applied[R]]:
+    @overload
+    def execute(self, command: Returning[C, T]) -> Pending[Applied[T]]: ...
+    @overload
+    def execute(self, command: C) -> Pending[Applied[R]]: ...
+    def execute(self, command: Any) -> Pending[Applied[Any]]:
         """Replicate a command and wait until this node's state machine has applied it.
 
         While no leader accepts the command, for example during a leadership transfer, this node
@@ -178,7 +185,11 @@ class Group(Generic[C, Q, R]):
         """
         return self._propose([command], many=False, feed=False)
 
-    def execute_many(self, commands: Sequence[C]) -> Pending[AppliedRange[R]]:
+    @overload
+    def execute_many(self, commands: Sequence[Returning[C, T]]) -> Pending[AppliedRange[T]]: ...
+    @overload
+    def execute_many(self, commands: Sequence[C]) -> Pending[AppliedRange[R]]: ...
+    def execute_many(self, commands: Sequence[Any]) -> Pending[AppliedRange[Any]]:
         """Replicate commands in order and wait until this node has applied all of them.
 
         A batch of up to 512 commands and 512 KiB occupies consecutive indices. A batch is not a
@@ -346,7 +357,15 @@ class Group(Generic[C, Q, R]):
         _ = self._encode([command])
         return self._codec.encode_canonical(command)
 
-    def query(self, query: Q, consistency: Consistency = Consistency.STRONG) -> Pending[R]:
+    @overload
+    def query(
+        self: Group[Any, MapQuery[K], V | None], query: MapItems, consistency: Consistency = ...
+    ) -> Pending[dict[K, V]]: ...
+    @overload
+    def query(self, query: Returning[Q, T], consistency: Consistency = ...) -> Pending[T]: ...
+    @overload
+    def query(self, query: Q, consistency: Consistency = ...) -> Pending[R]: ...
+    def query(self, query: Any, consistency: Consistency = Consistency.STRONG) -> Pending[Any]:
         """Run a read-only query on this node's state machine.
 
         An exception from the machine's ``query()`` is raised where the result is awaited. It does

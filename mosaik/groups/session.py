@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Final, Generic, Protocol, Self, TypeVar
+from typing import Any, Final, Generic, Protocol, Self, TypeVar, overload
 
 from mosaik.errors import (
     ConfigError,
@@ -34,6 +34,7 @@ from mosaik.groups.runtime.session_table import (
     UnknownSession,
 )
 from mosaik.groups.when import When
+from mosaik.machines.calls import Returning
 from mosaik.primitives.position import MAX_COUNT, Applied
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 
@@ -42,6 +43,7 @@ __all__ = ["Proposer", "Session", "SharedSession", "open_session", "skip_ahead"]
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
+T = TypeVar("T")
 
 #: The limit on concurrent commands in a session. It is half of the results that replicas cache,
 #: which leaves room for commands that finish late.
@@ -132,9 +134,17 @@ class Session(Generic[C, Q, R]):
         self._reserved[sequence] = None
         return sequence
 
+    @overload
     async def execute(
-        self, command: C, *, sequence: int | None = None, timeout: float | None = None
-    ) -> Applied[R]:
+        self, command: Returning[C, T], *, sequence: int | None = ..., timeout: float | None = ...
+    ) -> Applied[T]: ...
+    @overload
+    async def execute(
+        self, command: C, *, sequence: int | None = ..., timeout: float | None = ...
+    ) -> Applied[R]: ...
+    async def execute(
+        self, command: Any, *, sequence: int | None = None, timeout: float | None = None
+    ) -> Applied[Any]:
         """Replicate a command exactly once, retrying until its result is known.
 
         Args:

@@ -2,20 +2,45 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, Protocol, Self, TypeVar
 
-__all__ = ["Command", "Query"]
+__all__ = ["Command", "Query", "Returning"]
 
+C_co = TypeVar("C_co", covariant=True)
 R_co = TypeVar("R_co", covariant=True)
 
 
+class Returning(Protocol[C_co, R_co]):
+    """For type checkers: a value that is a `C_co` and also a `Command[R_co]` or `Query[R_co]`.
+
+    Python has no intersection types. With this protocol, one signature both checks that a request
+    belongs to the machine and infers its result.
+    """
+
+    def __types__(self) -> tuple[C_co, R_co]: ...
+
+
 class Command(Generic[R_co]):
-    """A command whose result has the type `R_co`. Type checkers infer `execute`'s result from it."""
+    """A command whose result has the type `R_co`. Type checkers infer `execute`'s result from it.
+
+    `@command` creates such classes. A struct of a plain `StateMachine` may derive from it too.
+    """
 
     __slots__ = ()
+
+    if TYPE_CHECKING:
+
+        def __types__(self) -> tuple[Self, R_co]: ...
 
 
 class Query(Generic[R_co]):
-    """A query whose result has the type `R_co`. Type checkers infer `query`'s result from it."""
+    """A query whose result has the type `R_co`. Type checkers infer `query`'s result from it.
+
+    `@query` creates such classes. A struct of a plain `StateMachine` may derive from it too.
+    """
 
     __slots__ = ()
+
+    if TYPE_CHECKING:
+
+        def __types__(self) -> tuple[Self, R_co]: ...

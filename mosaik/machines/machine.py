@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
 
 from mosaik.errors import CodecError, ConfigError
@@ -74,6 +74,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             cls.__version = version
         declare_methods(cls, {each for each in dir(Machine) if not each.startswith("_")})
         cls.__definition = cls.__define(())
+        cls.__definition.require_no_later_fields()
+        for base in cls.__bases__:
+            is_generic = bool(getattr(base, "__parameters__", ()))
+            if issubclass(base, Machine) and base.__name == cls.__name != "" and not is_generic:
+                cls.__definition.require_extension_of(base.__definition)
 
     @classmethod
     def __define(cls, types: tuple[Any, ...]) -> Definition:
@@ -87,7 +92,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
                 f'{cls.__name__} has no name; declare it as `class {cls.__name__}(Machine, name="...")`'
             )
         self = super().__new__(cls)
-        self.__definition.state.reset(vars(self))
+        self.__definition.state.reset(self.__dict__)
         return self
 
     def __init__(self, *types: Any) -> None:
@@ -98,10 +103,20 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             raise ConfigError(
                 f"{type(self).__name__} takes {len(variables)} type arguments, not {len(types)}"
             )
-        vars(self)["_Machine__definition"] = self.__define(types)
-        self.__definition.state.reset(vars(self))
+        self.__dict__.update(_Machine__types=types, _Machine__definition=self.__define(types))
+        self.__definition.state.reset(self.__dict__)
 
-    if not TYPE_CHECKING:  # Type checkers would accept assignments to any attribute.
+    def __getstate__(self) -> dict[str, Any]:
+        derived = ("_Machine__definition", "_Machine__context")
+        return {name: value for name, value in self.__dict__.items() if name not in derived}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        Machine.__init__(self, *state.get("_Machine__types", ()))
+        self.__dict__.update(state)
+
+    if TYPE_CHECKING:  # With `__setattr__`, type checkers would accept any assignment.
+        __dict__: dict[str, Any]
+    else:
 
         def __setattr__(self, name: str, value: Any) -> None:
             attribute = self.__definition.state.attributes.get(name)
@@ -110,7 +125,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             else:
                 self.__dict__[name] = attribute.stored(value) if attribute.set_type else value
 
-    def __set_undeclared(self, name: str, value: Any) -> None:
+    def __set_undeclared(self, name: str, value: Any) -> None:  # pyright: ignore[reportUnusedFunction]  # see above
         cls = type(self)
         if name == "__orig_class__":  # `Table[str, int]()` sets it after `__init__`.
             if self.__definition is cls.__definition:
@@ -169,7 +184,13 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     def required_version(self, request: Command[Any] | Query[Any]) -> int:
         definition, cls = self.__definition, type(request)
         handler = definition.commands.get(cls) or definition.queries.get(cls)
-        return 1 if handler is None else handler.method.since
+        if handler is None:
+            return 1
+        since, measure = handler.method.since, handler.arguments_version
+        return since if measure is None else max(since, measure(request))
+
+    def schema(self, version: int) -> Mapping[str, str]:
+        return self.__definition.schema(version)
 
     def apply(self, command: Command[Any], context: ApplyContext) -> Any:
         handler = self.__definition.commands.get(type(command))
@@ -199,15 +220,15 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     def reset(self) -> None:
         """Give every declared attribute its default."""
-        self.__definition.state.reset(vars(self))
+        self.__definition.state.reset(self.__dict__)
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the declared state, and return its chunks. An override may append further chunks."""
-        return self.__definition.state.snapshot(vars(self))
+        return self.__definition.state.snapshot(self.__dict__)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the declared state. Given an iterator, it leaves any appended chunks in it."""
-        self.__definition.state.restore(vars(self), chunks)
+        self.__definition.state.restore(self.__dict__, chunks)
 
     def state_digest(self) -> Hasher | None:
         """Return a hasher for the declared state, or None if the class overrides `snapshot`."""

@@ -9,6 +9,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 import msgspec
 
 from mosaik.errors import CodecError, ConfigError
+from mosaik.machines.calls import Command, Query
 from mosaik.machines.map_snapshot import decode_items, encode_items
 from mosaik.machines.segmented_dict import SegmentedDict
 from mosaik.machines.state_machine import ApplyContext, StateMachine
@@ -19,10 +20,12 @@ from mosaik.primitives.encoding.fingerprint import describe_shape
 from mosaik.primitives.encoding.type_info import find_unhashable
 from mosaik.primitives.ids import Digest
 
-__all__ = ["Map", "MapCommand", "MapQuery"]
+__all__ = ["Map", "MapCommand", "MapItems", "MapQuery"]
 
 K = TypeVar("K")
 V = TypeVar("V")
+K_co = TypeVar("K_co", covariant=True)
+V_co = TypeVar("V_co", covariant=True)
 
 _SIGNATURE: Final = Digest("mosaik.machines.Map")
 #: The attributes that `Map.__init__` sets.
@@ -50,7 +53,13 @@ class _Remove(
 
 
 class _Exchange(
-    msgspec.Struct, Generic[K, V], frozen=True, array_like=True, forbid_unknown_fields=True, tag=3
+    msgspec.Struct,
+    Command[bool],
+    Generic[K_co, V_co],
+    frozen=True,
+    array_like=True,
+    forbid_unknown_fields=True,
+    tag=3,
 ):
     """Compare and swap: store `new` if the current value equals `expected`.
 
@@ -58,12 +67,14 @@ class _Exchange(
     happened.
     """
 
-    key: K
-    expected: V | None
-    new: V | None
+    key: K_co
+    expected: V_co | None
+    new: V_co | None
 
 
-class _Clear(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=4):
+class _Clear(
+    msgspec.Struct, Command[int], frozen=True, array_like=True, forbid_unknown_fields=True, tag=4
+):
     """Remove all keys. The result is the number of keys removed."""
 
 
@@ -73,7 +84,7 @@ class _Get(msgspec.Struct, Generic[K], frozen=True, array_like=True, tag=1):
     key: K
 
 
-class _Size(msgspec.Struct, frozen=True, array_like=True, tag=2):
+class _Size(msgspec.Struct, Query[int], frozen=True, array_like=True, tag=2):
     """Read the number of keys."""
 
 
@@ -83,6 +94,8 @@ class _Items(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 MapCommand = _Insert[K, V] | _Remove[K] | _Exchange[K, V] | _Clear
 MapQuery = _Get[K] | _Size | _Items
+#: Its result is a `dict[K, V]`, which only an overload that knows the map's types can state.
+MapItems: TypeAlias = _Items
 
 
 def _has_hash(key: Any) -> bool:
@@ -113,7 +126,7 @@ def _subscript(generic: Any, *types: Any) -> Any:
     return generic[types]
 
 
-class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
+class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K, V]):
     """A replicated dictionary whose keys and values may be of any supported type.
 
     | Command or query | Result |

@@ -1,5 +1,6 @@
 """Tools for testing applications that use mosaik, including their crash recovery.
 
+- `MachineHarness` runs a state machine in a unit test, without a network.
 - `Cluster` runs real node processes that a test can kill, pause, partition and give failing disks.
   The pytest fixture `cluster` provides one.
 - `Recorder` records client operations, and `assert_nothing_lost` and `assert_replicas_agree` check
@@ -16,6 +17,7 @@ from __future__ import annotations
 from mosaik.testing.checks.agreement import ReplicasDiffer, assert_replicas_agree
 from mosaik.testing.checks.durability import AcknowledgedCommandLost, assert_nothing_lost
 from mosaik.testing.checks.snapshots import SnapshotDiffers, assert_snapshot_equivalent
+from mosaik.testing.harness import MachineHarness, StateChanged
 from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.container import Container, containers
@@ -38,6 +40,7 @@ __all__ = [
     "Cluster",
     "ClusterNode",
     "Container",
+    "MachineHarness",
     "NetworkNamespace",
     "NetworkNamespaces",
     "NodeDisk",
@@ -49,6 +52,7 @@ __all__ = [
     "ReplicasDiffer",
     "RequestFailed",
     "SnapshotDiffers",
+    "StateChanged",
     "StoredLog",
     "assert_nothing_lost",
     "assert_replicas_agree",

@@ -440,7 +440,7 @@ class Applier:
 
     def _apply_many(self, work: list[tuple[Any, ApplyContext]]) -> list[Any]:
         try:
-            results = self._machine.apply_batch(work)
+            results = list(self._machine.apply_batch(work))
             if len(results) != len(work):
                 raise ValueError(
                     f"apply_batch returned {len(results)} results for {len(work)} commands"

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import inspect
 import re
+import sys
 from collections.abc import Callable, Collection, MutableMapping, MutableSequence, MutableSet
 from functools import reduce
-from operator import or_
 from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
 
 from mosaik.errors import ConfigError
+from mosaik.machines.calls import Command
 from mosaik.machines.declarations.annotations import (
     bare,
     bind_variables,
@@ -20,10 +21,11 @@ from mosaik.machines.declarations.annotations import (
     require_supported,
     substitute,
 )
-from mosaik.machines.declarations.methods import NAME_FIELD, CommandMethod, Method
+from mosaik.machines.declarations.methods import NAME_FIELD, Method
 from mosaik.machines.declarations.sets import stable_set_type
 from mosaik.machines.declarations.state import Attribute, DeclaredState
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 
 __all__ = ["MUTABLE", "Definition", "Handler", "declare_methods"]
 
@@ -44,12 +46,14 @@ class Handler(NamedTuple):
         call_type: Its struct, with the machine's type arguments.
         result_type: The type of its result, likewise.
         run: Calls the method of a machine with the arguments of a call, and copies the result.
+        arguments_version: Returns the version that a call's arguments need. None if it is always 1.
     """
 
     method: Method
     call_type: Any
     result_type: Any
     run: Callable[[Any, Any], Any]
+    arguments_version: Callable[[Any], int] | None
 
 
 def declare_methods(cls: type, reserved: Collection[str]) -> None:
@@ -118,7 +122,7 @@ class Definition:
                     f"{self._name}.{attribute} and {self._name}.{other} are both named "
                     f"{method.name!r}; give one of them another name="
                 )
-            table = self.commands if isinstance(method, CommandMethod) else self.queries
+            table = self.commands if method.base is Command else self.queries
             table[method.call] = self._handler(method, f"{self._name}.{attribute}")
         self.command_type: Final = _union([each.call_type for each in self.commands.values()])
         self.query_type: Final = _union([each.call_type for each in self.queries.values()])
@@ -138,7 +142,44 @@ class Definition:
         require_supported(call_type, where)
         result_type = substitute(method.result, bindings)
         arguments = {name: substitute(of, bindings) for name, of in method.arguments.items()}
-        return Handler(method, call_type, result_type, _runner(method, arguments, result_type))
+        run = _runner(method, arguments, result_type)
+        return Handler(method, call_type, result_type, run, required_version_of(call_type))
+
+    def schema(self, version: int) -> dict[str, str]:
+        """Describe the commands of a version. Queries are in no log, so members need not agree on them."""
+        return {
+            path: shape
+            for each in self.commands.values()
+            if each.method.since <= version
+            for path, shape in describe_schema(each.call_type, version).items()
+        }
+
+    def require_no_later_fields(self) -> None:
+        """Raise `ConfigError` if an argument or a field within one is newer than the machine."""
+        for each in (*self.commands.values(), *self.queries.values()):
+            if each.arguments_version is None:
+                continue
+            current = describe_schema(each.call_type, self._version)
+            for path, shape in describe_schema(each.call_type, sys.maxsize).items():
+                if current.get(path) != shape:
+                    raise ConfigError(
+                        f"{self._name}.{path} is marked with a Since above the machine's version, "
+                        f"{self._version}; raise version= in the class statement"
+                    )
+
+    def require_extension_of(self, earlier: Definition) -> None:
+        """Raise `ConfigError` if this version changes the commands of an earlier one."""
+        if earlier._version >= self._version:
+            return
+        old, new = earlier.schema(earlier._version), self.schema(earlier._version)
+        for path in sorted(old.keys() | new.keys()):
+            if old.get(path) != new.get(path):
+                raise ConfigError(
+                    f"{self._name}.{path} is {new.get(path, 'missing')}, but in version "
+                    f"{earlier._version} it is {old.get(path, 'missing')}. Keep the earlier commands "
+                    f"as they are. Mark a new command with since={self._version}, and a new argument "
+                    f"as Annotated[TYPE, Since({self._version})] with a default"
+                )
 
     def _attributes(self, bases: list[type], members: dict[str, Any]) -> dict[str, Attribute]:
         attributes: dict[str, Attribute] = {}
@@ -164,7 +205,7 @@ def _is_constant(annotation: Any) -> bool:
 
 
 def _union(types: list[Any]) -> Any:
-    return reduce(or_, types) if types else _Nothing
+    return reduce(lambda one, other: one | other, types) if types else _Nothing
 
 
 def _runner(method: Method, arguments: dict[str, Any], result: Any) -> Callable[[Any, Any], Any]:

@@ -8,7 +8,8 @@ it from an instance returns the plain method.
 
 A call is encoded as a map: `{"@": "reserve", "seat": "A1", "who": "ann"}`. So only the method's name
 in the log and the names and types of its arguments matter. The struct fills in defaults when the
-caller builds it, so a later change of a default does not change the meaning of stored entries.
+caller builds it, so a later change of a default does not change the meaning of stored entries. The
+codec leaves out only an argument that is marked with `Since` and has its default.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from mosaik.errors import ConfigError
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.declarations.annotations import evaluate, require_supported, variables_of
 from mosaik.primitives.encoding.declared_types import require_encodable
+from mosaik.primitives.encoding.records import since_of
 
 __all__ = ["NAME_FIELD", "CommandMethod", "Method", "QueryMethod", "command", "query"]
 
@@ -55,6 +57,7 @@ class Method:
     arguments: dict[str, Any]
     result: Any
     call: Any
+    _identity: object
 
     def __init__(self, function: Callable[..., Any], name: str | None, since: int) -> None:
         if not inspect.isfunction(function):
@@ -63,8 +66,8 @@ class Method:
                 'name="...", and do not combine them with staticmethod, classmethod or property'
             )
         self.function: Callable[..., Any] = function
-        self.name = function.__name__ if name is None else name
-        self.since = since
+        self.name: str = function.__name__ if name is None else name
+        self.since: int = since
         self.__doc__ = function.__doc__
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
@@ -122,6 +125,11 @@ class Method:
             raise ConfigError(f"{where}: annotate it with its type")
         of = evaluate(parameter.annotation, self.owner, where)
         require_supported(of, where)
+        if since_of(of) > self.since and parameter.default is _EMPTY:
+            raise ConfigError(
+                f"{where} is new in version {since_of(of)} but has no default. Give it one that "
+                "keeps the meaning of earlier calls"
+            )
         return of
 
     @property

@@ -178,7 +178,7 @@ class DeclaredState:
     def restore(self, values: dict[str, Any], chunks: Iterable[bytes]) -> None:
         """Replace the state. It takes no more chunks than `snapshot` produced."""
         for name, attribute in self.attributes.items():
-            if attribute.container:
+            if attribute.container in (dict, list):
                 _free(values[name])  # First, so that memory never holds both states.
         self.reset(values)
         restored: set[str] = set()
@@ -208,10 +208,9 @@ class DeclaredState:
 
 def _free(container: Any) -> None:
     """Empty a large container in small steps, between which other threads can run."""
-    pop = container.popitem if isinstance(container, dict) else container.pop
-    if isinstance(container, dict | list):
-        for _ in range(len(container)):
-            pop()
+    pop = container.popitem if hasattr(container, "popitem") else container.pop
+    for _ in range(len(container)):
+        pop()
 
 
 class StateHasher:

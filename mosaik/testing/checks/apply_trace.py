@@ -275,7 +275,7 @@ class _BatchTracingMachine(TracingMachine):
         for number, ((command, context), result) in enumerate(zip(text, results, strict=True)):
             state = self._describe_state() if number == last else None
             self._write(command, context, result, state)
-        return results
+        return list(results)
 
 
 def trace_machine(

@@ -1,0 +1,183 @@
+"""Run a state machine in a unit test, without a network or an event loop."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, Generic, TypeVar, overload
+
+from mosaik.errors import ConfigError, Rejected, VersionNotInForce
+from mosaik.groups.runtime.command_codec import CommandCodec, preview
+from mosaik.machines.calls import Returning
+from mosaik.machines.state_machine import ApplyContext, StateMachine
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.position import Cursor
+from mosaik.testing.checks.digest import digest_of, parts_of
+from mosaik.testing.checks.snapshots import SnapshotDiffers
+
+__all__ = ["MachineHarness", "StateChanged"]
+
+C = TypeVar("C")
+Q = TypeVar("Q")
+R = TypeVar("R")
+T = TypeVar("T")
+_Factory = Callable[[], StateMachine[Any, Any, Any]]
+
+_START_MS: Final = 1_700_000_000_000
+
+
+class StateChanged(AssertionError):
+    """A query, or a command that raised `Rejected`, changed the machine's state."""
+
+
+class MachineHarness(Generic[C, Q, R]):
+    """Runs a state machine as a group would, and checks it after every call.
+
+    Commands pass through the real codec and the version check. Each is also applied to a second
+    machine, which is restored from a snapshot just before if the machine supports snapshots. The two
+    must agree. The checks read the whole state, so keep it small.
+
+    Args:
+        factory: Returns a new machine on each call, such as the class of a `Machine`.
+        version: The version in force at the start. By default it is the machine's newest.
+
+    Attributes:
+        machine: The machine under test.
+        version: The version in force.
+        time_ms: The log time of the next command, in Unix milliseconds. Only the test changes it.
+    """
+
+    def __init__(
+        self, factory: Callable[[], StateMachine[C, Q, R]], *, version: int | None = None
+    ) -> None:
+        self.version = 1
+        self.time_ms = _START_MS
+        self._index = 0
+        self._load(factory)
+        self.upgrade(version)
+
+    def _load(self, factory: _Factory) -> None:
+        self._factory = factory
+        self.machine: Any = factory()
+        self._twin = factory()
+        self.machine.reset()
+        self._twin.reset()
+        self._codec = CommandCodec(self.machine)
+        self._decode = Codec[Any](self.machine.command_type).decode
+
+    @overload
+    def execute(self, command: Returning[C, T]) -> T: ...
+    @overload
+    def execute(self, command: C) -> R: ...
+    def execute(self, command: Any) -> Any:
+        """Apply a command and return its result. An exception that would stop a node is raised as is.
+
+        Raises:
+            Rejected: The machine refused the command.
+            CodecError: The command is not of the machine's command type.
+            VersionNotInForce: The command needs a later version.
+            StateChanged: The machine refused the command after it changed its state.
+            SnapshotDiffers: The second machine behaved differently.
+        """
+        (payload,) = self._codec.encode([command])
+        self._codec.validate([command], [payload])
+        self._require_in_force(command)
+        self._index += 1
+        context = ApplyContext(Cursor(1, self._index), self.time_ms, bytes(32), 0, self.version)
+        if self.machine.supports_snapshots:
+            self._twin = self._factory()
+            self._twin.restore(iter(list(self.machine.snapshot())))
+        before = _state_of(self.machine)
+        (result,) = self.machine.apply_batch([(self._decode(payload), context)])
+        if isinstance(result, Rejected):
+            self._require_unchanged(before, f"{preview(command)} raised {result!r}, but")
+        (other,) = self._twin.apply_batch([(self._decode(payload), context)])
+        differing = _differing(_state_of(self.machine), _state_of(self._twin))
+        if differing or digest_of(result) != digest_of(other):
+            raise SnapshotDiffers(
+                f"after {preview(command)}, two replicas differ in {differing or 'the result'}. A "
+                "command must be deterministic, the state must have its declared types, and no "
+                "mutable object may be stored in two places"
+            )
+        if isinstance(result, Rejected):
+            raise result
+        return result
+
+    @overload
+    def query(self, query: Returning[Q, T]) -> T: ...
+    @overload
+    def query(self, query: Q) -> R: ...
+    def query(self, query: Any) -> Any:
+        """Return the result of a query.
+
+        Raises:
+            VersionNotInForce: The query needs a later version.
+            StateChanged: The query changed the state.
+        """
+        self._require_in_force(query)
+        before = _state_of(self.machine)
+        try:
+            return self.machine.query(query)
+        finally:
+            self._require_unchanged(before, f"{preview(query)} is a query, but")
+
+    def upgrade(self, version: int | None = None) -> None:
+        """Bring a version into force, by default the machine's newest, and run its migrations.
+
+        Raises:
+            ConfigError: The version is older than the one in force, or newer than the machine.
+        """
+        target = self.machine.version if version is None else version
+        if not self.version <= target <= self.machine.version:
+            raise ConfigError(
+                f"version must be from {self.version} to {self.machine.version}, not {target}"
+            )
+        while self.version < target:
+            self.version += 1
+            self.machine.migrate(self.version)
+            self._twin.migrate(self.version)
+
+    def restart(self, factory: _Factory | None = None) -> None:
+        """Replace the machine with a new one that is restored from its snapshot.
+
+        Args:
+            factory: Other code to continue with, for a deployment or a rollback. The version in
+                force stays until `upgrade` is called.
+
+        Raises:
+            ConfigError: The code is another machine, is older than the version in force, or has
+                other commands in that version.
+        """
+        factory = factory or self._factory
+        old, new = self.machine, factory()
+        name = type(new).__name__
+        if new.signature() != old.signature():
+            raise ConfigError(f"{name} has another name or signature, so it is another machine")
+        if new.version < self.version:
+            raise ConfigError(f"{name} is older than version {self.version}, which is in force")
+        for version in range(1, min(old.version, new.version) + 1):
+            if differing := _differing(dict(old.schema(version)), dict(new.schema(version))):
+                raise ConfigError(
+                    f"{name} changes {differing} in version {version}; add it in a new version"
+                )
+        chunks = list(old.snapshot())
+        self._load(factory)
+        self.machine.restore(iter(chunks))
+
+    def _require_in_force(self, request: Any) -> None:
+        if (required := self.machine.required_version(request)) > self.version:
+            raise VersionNotInForce(
+                f"{preview(request)} needs version {required}, but version {self.version} is in "
+                "force; call upgrade() first"
+            )
+
+    def _require_unchanged(self, before: dict[str, str], subject: str) -> None:
+        if changed := _differing(before, _state_of(self.machine)):
+            raise StateChanged(f"{subject} changed {changed}")
+
+
+def _state_of(machine: object) -> dict[str, str]:
+    return {name: digest_of(part) for name, part in parts_of(machine).items()}
+
+
+def _differing(one: dict[str, str], other: dict[str, str]) -> str:
+    return ", ".join(name for name in one | other if one.get(name) != other.get(name))
