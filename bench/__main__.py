@@ -1,4 +1,4 @@
-"""``make bench``: measures storage backends, three-node groups and snapshots.
+"""``make bench``: measures storage backends, three-node groups, machines and snapshots.
 
 ``make bench ARGS="--only groups --runs 1 --seconds 2"`` is a quick look.
 """
@@ -14,7 +14,7 @@ import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
-from bench import snapshots
+from bench import machines, snapshots
 from bench.chart import draw, draw_disk_usage
 from bench.contestant import Contestant
 from bench.group_etcd import Etcd
@@ -82,7 +82,12 @@ def _snapshots(options: argparse.Namespace) -> str:
     return f"{snapshots.table(runs)}\n\n{joined}"
 
 
-PARTS = {"storage": _storage, "groups": _groups, "snapshots": _snapshots}
+def _machines(options: argparse.Namespace) -> str:
+    logging.getLogger("mosaik").setLevel(logging.ERROR)  # the members warn that they are volatile
+    return run_async(machines.run(options.runs * options.seconds))
+
+
+PARTS = {"storage": _storage, "groups": _groups, "machines": _machines, "snapshots": _snapshots}
 
 
 def _draw_chart(contestants: Sequence[Contestant], results: Results) -> None:

@@ -381,7 +381,7 @@ def test_log_beyond_the_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 class Configured(Journal):
-    made: list[tuple[object, ...]] = []  # noqa: RUF012  # the test reads it from the class
+    made: list[tuple[object, ...]] = []  # the test reads it from the class
 
     def __init__(self, where: str, timeout: float = 1.0, *, token: str = "") -> None:
         self.made.append((where, timeout, token))

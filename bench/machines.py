@@ -1,0 +1,160 @@
+"""Compares a `Machine` with the same state machine written by hand, through a three-member group.
+
+The members share one process and keep their logs in memory. That gives the state machine the largest
+share of the work that it can have: every command is applied three times, and nothing waits for a disk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from statistics import median
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from bench.load import KEYS, VALUE
+from mosaik import (
+    ConsensusConfig,
+    Digest,
+    Group,
+    GroupKey,
+    Machine,
+    Network,
+    SnapshotPolicy,
+    command,
+    query,
+)
+from mosaik.machines import ApplyContext, StateMachine
+
+__all__ = ["run"]
+
+OUTSTANDING: Final = 256
+#: The two groups take turns of this many seconds, so that both see the same background load.
+_TURN: Final = 0.25
+_NAMES: Final = [f"key-{number:012}" for number in range(KEYS)]
+
+
+class Declared(Machine, name="bench"):
+    """Stores values and counts the writes."""
+
+    values: dict[str, str] = {}
+    writes: int = 0
+
+    @command
+    def put(self, key: str, value: str) -> int:
+        self.values[key] = value
+        self.writes += 1
+        return self.writes
+
+    @command
+    def remove(self, key: str) -> int:
+        self.values.pop(key, None)
+        return self.writes
+
+    @query
+    def get(self, key: str) -> str | None:
+        return self.values.get(key)
+
+
+class _Put(msgspec.Struct, frozen=True, tag=True):
+    key: str
+    value: str
+
+
+class _Remove(msgspec.Struct, frozen=True, tag=True):
+    key: str
+
+
+class ByHand(StateMachine[_Put | _Remove, str, int | str | None]):
+    """`Declared`, written against `StateMachine`."""
+
+    def __init__(self) -> None:
+        self.values: dict[str, str] = {}
+        self.writes = 0
+
+    @property
+    def command_type(self) -> Any:
+        return _Put | _Remove
+
+    @property
+    def query_type(self) -> Any:
+        return str
+
+    @property
+    def result_type(self) -> Any:
+        return int | str | None
+
+    def signature(self) -> Digest:
+        return Digest("bench")
+
+    def apply(self, command: _Put | _Remove, context: ApplyContext) -> int:
+        if isinstance(command, _Put):
+            self.values[command.key] = command.value
+            self.writes += 1
+        else:
+            self.values.pop(command.key, None)
+        return self.writes
+
+    def query(self, query: str) -> str | None:
+        return self.values.get(query)
+
+    def reset(self) -> None:
+        self.values, self.writes = {}, 0
+
+
+class _Turn(NamedTuple):
+    rate: float
+    cpu_microseconds: float
+
+
+async def _leader(stack: AsyncExitStack, factory: Callable[[], Any]) -> Group[Any, Any, Any]:
+    key, config = GroupKey.generate(), ConsensusConfig(bootstrap_expect=3, bootstrap_delay=0.2)
+    networks: list[Network] = []
+    groups: list[Group[Any, Any, Any]] = []
+    for _ in range(3):
+        seeds = networks[0].addresses if networks else []
+        network = Network("bench", listen="127.0.0.1:0", bootstrap=seeds)
+        networks.append(await stack.enter_async_context(network))
+        builder = network.groups().with_key(key).with_consensus_config(config)
+        machine: StateMachine[Any, Any, Any] = factory()
+        stage = builder.with_state_machine(machine).with_snapshots(SnapshotPolicy.never())
+        groups.append(await stack.enter_async_context(stage.join()))
+    for group in groups:
+        await group.when().online()
+    return next(group for group in groups if group.is_leader)
+
+
+async def _turn(group: Group[Any, Any, Any], build: Callable[[str], Any]) -> _Turn:
+    count, started, cpu = 0, time.perf_counter(), time.process_time()
+
+    async def write() -> None:
+        nonlocal count
+        while time.perf_counter() < started + _TURN:
+            count += 1
+            await group.execute(build(_NAMES[count % KEYS]))
+
+    await asyncio.gather(*(write() for _ in range(OUTSTANDING)))
+    return _Turn(count / (time.perf_counter() - started), (time.process_time() - cpu) / count * 1e6)
+
+
+async def run(seconds: float) -> str:
+    """Load each machine for ``seconds``, and return a table of the medians."""
+    async with AsyncExitStack() as stack:
+        hand_group, declared_group = await _leader(stack, ByHand), await _leader(stack, Declared)
+        by_hand: list[_Turn] = []
+        declared: list[_Turn] = []
+        for _ in range(1 + max(1, round(seconds / _TURN))):
+            by_hand.append(await _turn(hand_group, lambda key: _Put(key, VALUE)))
+            declared.append(await _turn(declared_group, lambda key: Declared.put(key, VALUE)))
+    # The first turn is the warm-up.
+    base, other = (_Turn(*map(median, zip(*each[1:], strict=True))) for each in (by_hand, declared))
+    return (
+        "| machine | commands/s | CPU µs per command |\n|---|--:|--:|\n"
+        f"| `StateMachine`, by hand | {base.rate:,.0f} | {base.cpu_microseconds:.1f} |\n"
+        f"| `Machine` | {other.rate:,.0f} | {other.cpu_microseconds:.1f} |\n\n"
+        f"`Machine` reaches {other.rate / base.rate:.2f}x the throughput, and "
+        f"{base.cpu_microseconds / other.cpu_microseconds:.2f}x the commands per second of CPU time."
+    )

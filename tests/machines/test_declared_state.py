@@ -1,0 +1,183 @@
+"""The snapshots and digests of a `Machine`'s declared state, and the checks of `MachineHarness`."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterable
+from itertools import count
+from typing import Any
+
+import pytest
+
+from mosaik import Machine, Rejected, command, query
+from mosaik.errors import CodecError
+from mosaik.testing import MachineHarness, SnapshotDiffers, StateChanged, assert_snapshot_equivalent
+from tests.machines.test_machine import Seats, SeatsV2
+
+
+class Mixed(Machine, name="mixed"):
+    flat: dict[int, str] = {0: "default"}
+    nested: dict[str, set[str]] = {}
+    queue: list[tuple[int, str]] = []
+    free: set[str] = set()
+    total: float = 0.0
+
+    @command
+    def fill(self, names: frozenset[str]) -> None:
+        self.flat.pop(0, None)
+        for name in names:
+            self.flat[len(self.flat) + 1] = name
+            self.nested.setdefault(name[0], set()).add(name)
+            self.queue.append((len(self.queue), name))
+        self.free = self.free | names
+        self.total = len(self.free)
+
+    @command
+    def take(self) -> list[str]:
+        return [self.free.pop(), *self.free][:5]
+
+
+def filled(size: int) -> Mixed:
+    machine = Mixed()
+    machine.fill(frozenset(f"n{number}" for number in range(size)))
+    return machine
+
+
+def digest(machine: Machine) -> bytes:
+    hasher = machine.state_digest()
+    assert hasher is not None
+    for chunk in machine.snapshot():
+        hasher.update(chunk)
+    return hasher.digest()
+
+
+def test_snapshot_is_unaffected_by_later_changes_in_place() -> None:
+    add = [Seats.add("A1", extra=extra) for extra in "abc"]
+    assert_snapshot_equivalent(Seats, [Seats.reserve("A1"), *add], [Seats.booking("A1")])
+    fills = [Mixed.fill(frozenset(names)) for names in ((), ("a1", "b1"), ("a2", "c1"))]
+    assert_snapshot_equivalent(Mixed, [*fills, Mixed.take()])
+
+
+def test_large_state_is_restored_in_order_from_bounded_chunks() -> None:
+    source, target = filled(9000), filled(3)
+    source.nested.clear()
+    chunks = list(source.snapshot())
+    target.restore(chunks)
+    assert max(map(len, chunks)) < 30_000
+    assert vars(target) == vars(source)
+    assert list(target.flat) == list(source.flat)
+    assert digest(target) == digest(source)
+
+
+@pytest.mark.parametrize("attribute", ["flat", "nested", "queue", "free"])
+def test_digest_differs_if_one_item_is_missing(attribute: str) -> None:
+    changed = filled(5)
+    container = getattr(changed, attribute)
+    getattr(container, "popitem", container.pop)()
+    assert digest(changed) != digest(filled(5))
+
+
+def test_digest_is_equal_in_both_versions_before_the_upgrade() -> None:
+    old, new = MachineHarness(Seats), MachineHarness(SeatsV2, version=1)
+    old.execute(Seats.reserve("A1"))
+    new.execute(SeatsV2.reserve("A1"))
+    assert digest(old.machine) == digest(new.machine)
+
+
+def replica_output() -> str:
+    mixed = MachineHarness(Mixed)
+    mixed.execute(Mixed.fill(frozenset(f"n{number}" for number in range(40))))
+    return f"{mixed.execute(Mixed.take())} {digest(mixed.machine).hex()}"
+
+
+@pytest.mark.slow
+def test_sets_give_equal_results_and_digests_under_another_hash_seed() -> None:
+    code = f"from {__name__} import replica_output; print(replica_output())"
+    code = code.replace(__name__, "tests.machines.test_declared_state")
+    environment = {**os.environ, "PYTHONHASHSEED": "4711"}
+    output = subprocess.check_output([sys.executable, "-c", code], env=environment, text=True)
+    assert output.strip() == replica_output()
+
+
+def test_restore_refuses_an_unknown_attribute_and_a_truncated_snapshot() -> None:
+    new = SeatsV2()
+    new.count = 1
+    with pytest.raises(CodecError, match="'count', which Seats does not declare"):
+        Seats().restore(new.snapshot())
+    with pytest.raises(CodecError, match="incomplete"):
+        SeatsV2().restore(list(new.snapshot())[:-1])
+
+
+def test_snapshot_fails_if_it_could_not_be_restored() -> None:
+    machine: Any = Mixed()
+    machine.flat[1] = None
+    with pytest.raises(CodecError, match=r"Mixed\.flat does not match its annotation"):
+        list(machine.snapshot())
+
+
+def test_subclass_can_append_its_own_chunks() -> None:
+    class WithBlob(Seats):
+        def __init__(self) -> None:
+            self.blob = bytearray()
+
+        def snapshot(self) -> Iterable[bytes]:
+            return [*super().snapshot(), bytes(self.blob)]
+
+        def restore(self, chunks: Iterable[bytes]) -> None:
+            remaining = iter(chunks)
+            super().restore(remaining)
+            self.blob = bytearray(next(remaining))
+
+        @command
+        def write(self, data: bytes) -> None:
+            self.blob += data
+
+    assert_snapshot_equivalent(WithBlob, [WithBlob.reserve("A1"), WithBlob.write(b"x")])
+
+
+_numbers = count()
+
+
+class Faulty(Machine, name="faulty"):
+    one: list[list[int]] = []
+    other: list[list[int]] = []
+
+    @command
+    def reject_late(self) -> None:
+        self.one.append([])
+        raise Rejected("too late")
+
+    @query
+    def write(self) -> None:
+        self.one.append([])
+
+    @command
+    def share(self) -> None:
+        self.one.append([])
+        self.other.append(self.one[0])
+
+    @command
+    def modify(self) -> None:
+        self.one[0].append(1)
+
+    @command
+    def number(self) -> int:
+        return next(_numbers)
+
+
+def test_harness_reports_a_state_change_by_a_rejected_command_or_a_query() -> None:
+    with pytest.raises(StateChanged, match=r"reject_late.*too late.*changed one"):
+        MachineHarness(Faulty).execute(Faulty.reject_late())
+    with pytest.raises(StateChanged, match="is a query, but changed one"):
+        MachineHarness(Faulty).query(Faulty.write())
+
+
+def test_harness_reports_nondeterminism_and_an_object_in_two_places() -> None:
+    faulty = MachineHarness(Faulty)
+    with pytest.raises(SnapshotDiffers, match="differ in the result"):
+        faulty.execute(Faulty.number())
+    faulty.execute(Faulty.share())
+    with pytest.raises(SnapshotDiffers, match="differ in other"):
+        faulty.execute(Faulty.modify())

@@ -1,0 +1,124 @@
+"""`Rejected` on its way from a state machine to the caller."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from mosaik import (
+    ApplyError,
+    BatchRejected,
+    ConsensusConfig,
+    Group,
+    GroupKey,
+    GroupTerminated,
+    Network,
+    Rejected,
+    query,
+)
+from mosaik.machines import ApplyContext, Command
+from mosaik.machines.result_codec import ResultCodec
+from tests.machines.test_machine import Booking, Guest, Seats, Taken
+
+KEY = GroupKey.generate()
+CONFIG = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01)
+
+
+class Strict(Seats):
+    @query
+    def require_free(self, seat: str) -> None:
+        if seat in self.taken:
+            raise Taken(seat, self.taken[seat])
+
+
+class Batching(Strict):
+    def apply_batch(self, commands: Sequence[tuple[Command[Any], ApplyContext]]) -> Sequence[Any]:
+        return super().apply_batch(commands)
+
+
+def join(network: Network, machine: Seats, storage: str = "memory") -> Group[Any, Any, Any]:
+    builder = network.groups().with_key(KEY).with_consensus_config(CONFIG)
+    return builder.with_state_machine(machine).with_log_storage(storage).join()
+
+
+@pytest.mark.parametrize("machine", [Strict, Batching])
+async def test_rejection_reaches_the_caller_and_the_group_continues(machine: type[Strict]) -> None:
+    async with Network("test") as network, join(network, machine()) as group:
+        await group.when().online()
+        await group.execute(Seats.reserve("A1", "ann"))
+        with pytest.raises(Taken, match="A1 is taken") as caught:
+            await group.execute(Seats.reserve("A1", "bob"))
+        assert (caught.value.seat, caught.value.booking) == ("A1", Booking("ann"))
+        with pytest.raises(Taken):
+            await group.query(Strict.require_free("A1"))
+        await group.feed(Seats.reserve("A1", "bob"))
+
+        with pytest.raises(BatchRejected, match="1 of 3") as batch:
+            await group.execute_many([Seats.reserve(seat) for seat in ("A2", "A1", "A3")])
+        assert list(map(type, batch.value.results)) == [Booking, Taken, Booking]
+        assert await group.query(Seats.booking("A3")) == Booking("guest")
+
+
+async def test_session_repeats_a_rejection_after_a_restart_from_a_snapshot(tmp_path: Path) -> None:
+    async with (
+        Network("test", data_dir=tmp_path) as network,
+        join(network, Seats(), "sqlite") as group,
+    ):
+        session = await group.session()
+        await session.execute(Seats.reserve("A1", "ann"))
+        sequence = session.reserve()
+        with pytest.raises(Taken):
+            await session.execute(Seats.reserve("A1", "bob"), sequence=sequence)
+        await group.execute(Seats.add("A1", extra="after the rejection"))
+        await group.snapshot()
+    async with (
+        Network("test", data_dir=tmp_path) as network,
+        join(network, Seats(), "sqlite") as group,
+    ):
+        session = await group.session(session.id, next_sequence=session.next_sequence)
+        with pytest.raises(Taken, match="A1 is taken") as caught:
+            await session.execute(Seats.reserve("A1", "bob"), sequence=sequence)
+        assert caught.value.booking == Booking("ann")
+
+
+async def test_other_exception_stops_the_node_and_names_entry_command_and_line() -> None:
+    async with Network("test") as network, join(network, Seats()) as group:
+        await group.when().online()
+        with pytest.raises(GroupTerminated) as caught:
+            await group.execute(Seats.add("Z9", extra="tea"))
+    cause = caught.value.__cause__
+    assert isinstance(cause, ApplyError)
+    assert f"entry {cause.index}" in str(cause)
+    assert "Seats.add(seat='Z9', extra='tea')" in str(cause)
+    assert "self.taken[seat].extras" in "".join(traceback.format_exception(cause))
+
+
+class Banned(Rejected):
+    guest: Guest
+
+
+def test_codec_keeps_annotated_data_and_replaces_other_objects_by_text() -> None:
+    rejection = Banned("no", (1, 2), Path("/a"))
+    rejection.guest = Guest(name="ann")
+    decoded = ResultCodec([]).decode(ResultCodec([]).encode(rejection))
+    assert type(decoded) is Banned
+    assert decoded.args == ("no", (1, 2), repr(Path("/a")))
+    assert decoded.guest == Guest(name="ann")
+
+
+@pytest.mark.parametrize(
+    ("names", "expected"),
+    [
+        ([["app", "Unknown"], ["moved", "Banned"]], Banned),
+        ([["builtins", "SystemExit"]], Rejected),
+        ([["antigravity", "Unknown"]], Rejected),
+    ],
+)
+def test_codec_picks_the_nearest_loaded_subclass(names: Any, expected: type) -> None:
+    encoded = msgspec.msgpack.encode(["rejected", names, [], {}])
+    assert type(ResultCodec([]).decode(encoded)) is expected
