@@ -56,6 +56,7 @@ nav:
       - Build:
           - how-to/join-a-group.md
           - how-to/write-a-state-machine.md
+          - how-to/implement-state-machine.md
           - how-to/retry-commands.md
           - how-to/use-collections.md
           - how-to/choose-storage.md

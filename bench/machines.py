@@ -23,7 +23,6 @@ from mosaik import (
     GroupKey,
     Machine,
     Network,
-    SnapshotPolicy,
     command,
     query,
 )
@@ -120,7 +119,7 @@ async def _leader(stack: AsyncExitStack, factory: Callable[[], Any]) -> Group[An
         networks.append(await stack.enter_async_context(network))
         builder = network.groups().with_key(key).with_consensus_config(config)
         machine: StateMachine[Any, Any, Any] = factory()
-        stage = builder.with_state_machine(machine).with_snapshots(SnapshotPolicy.never())
+        stage = builder.with_state_machine(machine).with_snapshots(None)
         groups.append(await stack.enter_async_context(stage.join()))
     for group in groups:
         await group.when().online()

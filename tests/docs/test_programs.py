@@ -66,8 +66,8 @@ def test_readme_program_finds_its_value_on_the_second_run(tmp_path: Path) -> Non
     (text,) = python_blocks(README)
     program = tmp_path / "tally.py"
     program.write_text(text)
-    assert run(program) == "found 0\ncounted to 1\n"
-    assert run(program) == "found 1\ncounted to 2\n"
+    assert run(program) == "counted to 1\n"
+    assert run(program) == "counted to 2\n"
 
 
 def test_readme_fits_two_screens() -> None:

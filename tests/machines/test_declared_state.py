@@ -32,7 +32,7 @@ class Mixed(Machine, name="mixed"):
             self.nested.setdefault(name[0], set()).add(name)
             self.queue.append((len(self.queue), name))
         self.free = self.free | names
-        self.total = len(self.free)
+        self.total = len(self.free) / 2
 
     @command
     def take(self) -> list[str]:
@@ -79,6 +79,14 @@ def test_digest_differs_if_one_item_is_missing(attribute: str) -> None:
     assert digest(changed) != digest(filled(5))
 
 
+@pytest.mark.parametrize("total", [0, 1])
+def test_digest_survives_the_restore_of_an_int_as_a_float(total: int) -> None:
+    source, target = Mixed(), Mixed()
+    source.total = total
+    target.restore(source.snapshot())
+    assert digest(source) == digest(target)
+
+
 def test_digest_is_equal_in_both_versions_before_the_upgrade() -> None:
     old, new = MachineHarness(Seats), MachineHarness(SeatsV2, version=1)
     old.execute(Seats.reserve("A1"))
@@ -94,8 +102,7 @@ def replica_output() -> str:
 
 @pytest.mark.slow
 def test_sets_give_equal_results_and_digests_under_another_hash_seed() -> None:
-    code = f"from {__name__} import replica_output; print(replica_output())"
-    code = code.replace(__name__, "tests.machines.test_declared_state")
+    code = "from tests.machines.test_declared_state import *; print(replica_output())"
     environment = {**os.environ, "PYTHONHASHSEED": "4711"}
     output = subprocess.check_output([sys.executable, "-c", code], env=environment, text=True)
     assert output.strip() == replica_output()

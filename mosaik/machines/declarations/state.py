@@ -96,8 +96,11 @@ class Attribute:
         """Return True if a snapshot may leave the value out."""
         if not equal(value, self._default):
             return False
-        # Equality ignores the order of a dict, for example.
-        return bool(self.set_type) or self._codec.encode(value) == self._encoded_default
+        if self.set_type:
+            return True
+        # Equality ignores the order of a dict. The round trip turns 0 into 0.0, as a restore does.
+        restored = self.decode(self._codec.encode(value))
+        return self._codec.encode(restored) == self._codec.encode(self._default)
 
     def capture(self, value: Any) -> Iterable[bytes]:
         """Return the encoded parts of a value. Later changes to the value do not affect them."""
