@@ -186,7 +186,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         handler = definition.commands.get(cls) or definition.queries.get(cls)
         if handler is None:
             return 1
-        since, measure = handler.method.since, handler.arguments_version
+        since: int = handler.method.since
+        measure = handler.arguments_version
         return since if measure is None else max(since, measure(request))
 
     def schema(self, version: int) -> Mapping[str, str]:

@@ -441,12 +441,12 @@ async def test_query_accepts_consistency_as_text_and_refuses_typo(world: World) 
     await asyncio.gather(*(group.when().online() for group in groups))
     with pytest.raises(ConfigError, match="unknown consistency 'storng'"):
         # Type checkers reject text here, but untyped callers may pass it.
-        groups[0].query(Counter.Value(), "storng")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+        groups[0].query(Counter.Value(), "storng")  # type: ignore[call-overload]  # pyright: ignore[reportArgumentType]
     for other in nodes[1:]:
         await other.groups.close()
     with pytest.raises(QueryOffline):  # A weak query would succeed.
         # As above.
-        await groups[0].query(Counter.Value(), "strong")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+        await groups[0].query(Counter.Value(), "strong")  # type: ignore[call-overload]  # pyright: ignore[reportArgumentType]
     await groups[0].close()
 
 

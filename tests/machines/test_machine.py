@@ -58,7 +58,7 @@ class SeatsV2(Seats, version=2):
     count: int = 0
 
     @command
-    def reserve(  # type: ignore[override]  # pyright: ignore[reportIncompatibleVariableOverride]
+    def reserve(
         self, seat: str, who: str = "guest", meal: Annotated[str, Since(2)] = ""
     ) -> Booking:
         booking = super().reserve(seat, who)

@@ -119,7 +119,7 @@ class OverridesSnapshot(OverridesApply):
 
 
 class OverridesBatchAfterSnapshot(OverridesSnapshot):
-    def apply_batch(self, commands: Any) -> list[int]:
+    def apply_batch(self, commands: Any) -> Sequence[Any]:
         return super().apply_batch(commands)
 
 

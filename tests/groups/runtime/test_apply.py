@@ -170,7 +170,7 @@ async def test_error_in_apply_reports_entry_index_and_stops_applier() -> None:
 @pytest.mark.parametrize("fault", ["raises", "too few"])
 async def test_failure_of_apply_batch_reports_first_index(fault: str) -> None:
     class Batched(Counter):
-        def apply_batch(self, commands: Sequence[tuple[Any, ApplyContext]]) -> list[int]:
+        def apply_batch(self, commands: Sequence[tuple[Any, ApplyContext]]) -> Sequence[Any]:
             if fault == "raises":
                 raise ZeroDivisionError
             return super().apply_batch(commands)[:-1]
