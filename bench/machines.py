@@ -114,7 +114,7 @@ async def _leader(stack: AsyncExitStack, factory: Callable[[], Any]) -> Group[An
     networks: list[Network] = []
     groups: list[Group[Any, Any, Any]] = []
     for _ in range(3):
-        seeds = networks[0].addresses if networks else []
+        seeds = [address for each in networks for address in each.addresses]
         network = Network("bench", listen="127.0.0.1:0", bootstrap=seeds)
         networks.append(await stack.enter_async_context(network))
         builder = network.groups().with_key(key).with_consensus_config(config)

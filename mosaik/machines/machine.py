@@ -92,7 +92,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
                 f'{cls.__name__} has no name; declare it as `class {cls.__name__}(Machine, name="...")`'
             )
         self = super().__new__(cls)
-        self.__definition.state.reset(self.__dict__)
+        self.__definition.state.reset(vars(self))
         return self
 
     def __init__(self, *types: Any) -> None:
@@ -103,20 +103,18 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             raise ConfigError(
                 f"{type(self).__name__} takes {len(variables)} type arguments, not {len(types)}"
             )
-        self.__dict__.update(_Machine__types=types, _Machine__definition=self.__define(types))
-        self.__definition.state.reset(self.__dict__)
+        vars(self).update(_Machine__types=types, _Machine__definition=self.__define(types))
+        self.__definition.state.reset(vars(self))
 
     def __getstate__(self) -> dict[str, Any]:
         derived = ("_Machine__definition", "_Machine__context")
-        return {name: value for name, value in self.__dict__.items() if name not in derived}
+        return {name: value for name, value in vars(self).items() if name not in derived}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         Machine.__init__(self, *state.get("_Machine__types", ()))
-        self.__dict__.update(state)
+        vars(self).update(state)
 
-    if TYPE_CHECKING:  # With `__setattr__`, type checkers would accept any assignment.
-        __dict__: dict[str, Any]
-    else:
+    if not TYPE_CHECKING:  # With `__setattr__`, type checkers would accept any assignment.
 
         def __setattr__(self, name: str, value: Any) -> None:
             attribute = self.__definition.state.attributes.get(name)
@@ -197,7 +195,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         handler = self.__definition.commands.get(type(command))
         if handler is None:
             raise CodecError(f"{command!r} is not a command of {type(self).__name__}")
-        values = self.__dict__
+        values: Any = self.__dict__
         values["_Machine__context"] = context
         try:
             return handler.run(self, command)
@@ -221,15 +219,15 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     def reset(self) -> None:
         """Give every declared attribute its default."""
-        self.__definition.state.reset(self.__dict__)
+        self.__definition.state.reset(vars(self))
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the declared state, and return its chunks. An override may append further chunks."""
-        return self.__definition.state.snapshot(self.__dict__)
+        return self.__definition.state.snapshot(vars(self))
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the declared state. Given an iterator, it leaves any appended chunks in it."""
-        self.__definition.state.restore(self.__dict__, chunks)
+        self.__definition.state.restore(vars(self), chunks)
 
     def state_digest(self) -> Hasher | None:
         """Return a hasher for the declared state, or None if the class overrides `snapshot`."""

@@ -24,6 +24,8 @@ __all__ = ["Map", "MapCommand", "MapItems", "MapQuery"]
 
 K = TypeVar("K")
 V = TypeVar("V")
+_Key = TypeVar("_Key")
+_Value = TypeVar("_Value")
 K_co = TypeVar("K_co", covariant=True)
 V_co = TypeVar("V_co", covariant=True)
 
@@ -162,7 +164,8 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
     Size: TypeAlias = _Size
     Items: TypeAlias = _Items
 
-    def __init__(self, key: type[K], value: type[V]) -> None:
+    # With the class's own variables, pyright infers `V` as `int | None` for `Map(str, int)` in an argument.
+    def __init__(self: Map[_Key, _Value], key: type[_Key], value: type[_Value]) -> None:
         self._key: Any = key
         self._value: Any = value
         self._items: SegmentedDict[K, V] = SegmentedDict()
