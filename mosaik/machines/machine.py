@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.declarations.definition import MUTABLE, Definition, declare_methods
+from mosaik.machines.declarations.shared_dict import SharedDict
 from mosaik.machines.declarations.state import StateHasher
 from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.primitives.ids import Digest
@@ -57,6 +58,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     __version: ClassVar[int] = 1
     __definition: Definition
     __context: ApplyContext | None = None
+    __is_querying = False
 
     def __init_subclass__(
         cls, *, name: str | None = None, version: int | None = None, **options: Any
@@ -107,8 +109,12 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         self.__definition.state.reset(vars(self))
 
     def __getstate__(self) -> dict[str, Any]:
-        derived = ("_Machine__definition", "_Machine__context")
-        return {name: value for name, value in vars(self).items() if name not in derived}
+        derived = ("_Machine__definition", "_Machine__context", "_Machine__is_querying")
+        return {
+            name: value.plain() if isinstance(value, SharedDict) else value
+            for name, value in vars(self).items()
+            if name not in derived
+        }
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         Machine.__init__(self, *state.get("_Machine__types", ()))
@@ -118,6 +124,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
         def __setattr__(self, name: str, value: Any) -> None:
             attribute = self.__definition.state.attributes.get(name)
+            if self.__is_querying and attribute is not None:
+                raise ConfigError(
+                    f"a query assigned {type(self).__name__}.{name}, which would change only this "
+                    "replica; make the method a command"
+                )
             if attribute is None:
                 self.__set_undeclared(name, value)
             else:
@@ -215,7 +226,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             raise CodecError(
                 f"{query!r} is not a query of {type(self).__name__}: {reason}"
             ) from error
-        return handler.run(self, decoded)
+        vars(self)["_Machine__is_querying"] = True
+        try:
+            return handler.run(self, decoded)
+        finally:
+            vars(self)["_Machine__is_querying"] = False
 
     def reset(self) -> None:
         """Give every declared attribute its default."""
@@ -223,7 +238,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the declared state, and return its chunks. An override may append further chunks."""
-        return self.__definition.state.snapshot(vars(self))
+        state = self.__definition.state
+        # A class with its own `restore` may keep references into the state, such as an index.
+        if type(self).restore is Machine.restore:
+            state.share_large_dicts(vars(self), lambda: self.__is_querying)
+        return state.snapshot(vars(self))
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the declared state. Given an iterator, it leaves any appended chunks in it."""

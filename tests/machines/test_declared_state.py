@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import subprocess
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Any
 
 import pytest
 
 from mosaik import Machine, Rejected, command, query
-from mosaik.errors import CodecError
+from mosaik.errors import CodecError, ConfigError
 from mosaik.testing import MachineHarness, SnapshotDiffers, StateChanged, assert_snapshot_equivalent
 from tests.machines.test_machine import Seats, SeatsV2
 
@@ -58,6 +59,64 @@ def test_snapshot_is_unaffected_by_later_changes_in_place() -> None:
     assert_snapshot_equivalent(Seats, [Seats.reserve("A1"), *add], [Seats.booking("A1")])
     fills = [Mixed.fill(frozenset(names)) for names in ((), ("a1", "b1"), ("a2", "c1"))]
     assert_snapshot_equivalent(Mixed, [*fills, Mixed.take()])
+
+
+class Lists(Machine, name="lists"):
+    lists: dict[int, list[int]] = {}
+
+    @query
+    def clear(self) -> None:
+        self.lists = {}
+
+
+def many_lists() -> Lists:
+    machine = Lists()
+    machine.lists = {key: [key] for key in range(300)}
+    return machine
+
+
+ACCESSES: dict[str, Callable[[Any], Any]] = {
+    "subscript": lambda it: it[299],
+    "get": lambda it: it.get(299),
+    "pop": lambda it: it.pop(299),
+    "popitem": lambda it: it.popitem()[1],
+    "setdefault": lambda it: it.setdefault(299, []),
+    "values": lambda it: list(it.values())[-1],
+    "items": lambda it: list(it.items())[-1][1],
+    "copy": lambda it: it.copy()[299],
+    "copy.copy": lambda it: copy.copy(it)[299],
+    "unpacking": lambda it: {**it}[299],
+    "left operand": lambda it: (it | {})[299],
+    "right operand": lambda it: ({0: [0]} | it)[299],
+}
+
+
+@pytest.mark.parametrize("access", ACCESSES)
+def test_snapshot_of_a_large_dict_is_unaffected_by_any_access_to_its_values(access: str) -> None:
+    machine, without_snapshot, restored = many_lists(), many_lists(), Lists()
+    chunks = machine.snapshot()
+    list(machine.snapshot())  # A later snapshot that ends first must not end the protection.
+    for each in (machine, without_snapshot):
+        ACCESSES[access](each.lists).append(-1)
+    restored.restore(chunks)
+    assert restored.lists == many_lists().lists
+    assert machine.lists == without_snapshot.lists
+
+
+def test_large_dict_copies_only_values_that_a_snapshot_still_needs() -> None:
+    machine = many_lists()
+    first, second = machine.lists[1], machine.lists[2]
+    chunks = machine.snapshot()
+    new = machine.lists[0] = [5]
+    assert machine.lists[0] is new
+    assert machine.lists[1] is machine.lists[1] is not first
+    del chunks
+    assert machine.lists[2] is second
+
+
+def test_query_that_assigns_state_fails() -> None:
+    with pytest.raises(ConfigError, match=r"a query assigned Lists\.lists"):
+        Lists().query(Lists.clear())
 
 
 def test_large_state_is_restored_in_order_from_bounded_chunks() -> None:

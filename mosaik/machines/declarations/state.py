@@ -6,6 +6,7 @@ A snapshot must show the state at one log position, while later commands modify 
 So `DeclaredState.snapshot` captures every attribute before it returns:
 
 * A dict, list or set of immutable values is copied shallowly, and encoded later on a worker thread.
+* So is a large dict of mutable values. It becomes a `SharedDict`, which protects them meanwhile.
 * Anything else is encoded at once, which is cheaper than a deep copy.
 
 Each chunk is an attribute's name followed by a *part*: up to `_PART_ITEMS` items of a dict, list or
@@ -28,8 +29,9 @@ from typing import Annotated, Any, Final, get_args, get_origin
 from msgspec import inspect
 
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.declarations.annotations import bare, require_supported
+from mosaik.machines.declarations.annotations import bare, copier, require_supported
 from mosaik.machines.declarations.sets import stable_set_type
+from mosaik.machines.declarations.shared_dict import Image, SharedDict
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.round_trip import equal
 from mosaik.primitives.encoding.type_info import find_unhashable, walk_type
@@ -39,6 +41,8 @@ __all__ = ["Attribute", "DeclaredState", "StateHasher"]
 #: A worker thread holds the interpreter lock while it handles one part, so parts are small.
 _PART_ITEMS: Final = 2000
 _PART_BYTES: Final = 256 << 10
+#: A dict with at most this many mutable values is encoded at once.
+_SMALL_DICT: Final = 256
 _CONTAINERS: Final = (dict, list, set)
 _UNORDERED: Final = (inspect.SetType, inspect.FrozenSetType, inspect.AnyType, inspect.CustomType)
 _NAME_END: Final = b"\0"
@@ -68,6 +72,8 @@ class Attribute:
         self._has_immutable_items = bool(get_args(of)) and not any(
             map(find_unhashable, get_args(of))
         )
+        #: Copies a value of a dict. None for other attributes, and if the values are immutable.
+        self.copy_value: Final = copier((*get_args(of), Any, Any)[1]) if bare(of) is dict else None
         self._may_hold_sets = any(isinstance(part, _UNORDERED) for part in walk_type(of))
         if self.container and type(default) is not self.container:
             raise ConfigError(
@@ -108,9 +114,15 @@ class Attribute:
             return [self._codec.encode(value)]
         if not isinstance(value, self.container):
             raise CodecError(f"it is a {type(value).__name__}, not a {self.container.__name__}")
+        if isinstance(value, SharedDict) and self.copy_value:
+            return self._encode_image(value.image())
         items = list(self.container.__iter__(value))
         parts = self._encode_parts(items, list(value.values()) if self.container is dict else [])
         return parts if self._has_immutable_items else list(parts)
+
+    def _encode_image(self, image: Image) -> Iterator[bytes]:
+        yield from self._encode_parts(list(image.items), list(image.items.values()))
+        _free(image.items)
 
     def _encode_parts(self, items: list[Any], values: list[Any]) -> Iterator[bytes]:
         start, count = 0, 1
@@ -161,6 +173,13 @@ class DeclaredState:
     def reset(self, values: dict[str, Any]) -> None:
         """Give every attribute its default."""
         values.update({name: each.initial() for name, each in self.attributes.items()})
+
+    def share_large_dicts(self, values: dict[str, Any], is_reading: Callable[[], bool]) -> None:
+        """Replace each large dict of mutable values with a `SharedDict`, before a snapshot."""
+        for name, attribute in self.attributes.items():
+            value = values[name]
+            if attribute.copy_value and value.__class__ is dict and len(value) > _SMALL_DICT:
+                values[name] = SharedDict(value, attribute.copy_value, is_reading)
 
     def snapshot(self, values: Mapping[str, Any]) -> Iterator[bytes]:
         """Capture the state now, and return an iterator over its chunks."""
