@@ -17,7 +17,7 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
 
 
-def run(machine: StateMachine[Any, Any, Any], *commands: Any) -> Sequence[Any]:
+def run(machine: StateMachine[Any, Any, Any], *commands: Any) -> Any:
     """Encode, decode and apply commands, as a node does."""
     codec: Codec[Any] = Codec(machine.command_type)
     return machine.apply_batch(

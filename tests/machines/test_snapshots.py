@@ -119,7 +119,7 @@ class OverridesSnapshot(OverridesApply):
 
 
 class OverridesBatchAfterSnapshot(OverridesSnapshot):
-    def apply_batch(self, commands: Any) -> Sequence[Any]:
+    def apply_batch(self, commands: Any) -> Any:
         return super().apply_batch(commands)
 
 
