@@ -3,6 +3,7 @@
 ```text
 MosaikError
 ├── ConfigError                   a setting is missing, misspelled or out of range
+├── WrongEventLoop                a handle was used from another thread or event loop
 ├── CodecError                    bytes cannot be decoded, or a value cannot be encoded
 │   └── FrameTooLarge             a message or value exceeds its size limit
 ├── StorageError
@@ -127,6 +128,7 @@ __all__ = [
     "UnknownScheme",
     "VersionNotInForce",
     "WrongKey",
+    "WrongEventLoop",
 ]
 
 
@@ -144,6 +146,10 @@ def _unpickle(of: type[MosaikError], args: tuple[Any, ...]) -> MosaikError:
 
 class ConfigError(MosaikError, ValueError):
     """A setting is missing, misspelled or out of range. The message names the setting."""
+
+
+class WrongEventLoop(MosaikError, RuntimeError):
+    """A handle was used from another thread or event loop than the one that opened it."""
 
 
 class CodecError(MosaikError, ValueError):

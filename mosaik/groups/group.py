@@ -12,6 +12,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, overload
 
+from mosaik._util.loops import require_loop
 from mosaik.admin.backup import write_backup
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, NoCommands
 from mosaik.groups.bonds.bond import Bonds
@@ -67,8 +68,8 @@ class Group(Generic[C, Q, R]):
 
     Several handles may share one running group, and they compare equal. Closing the last one stops
     the group on this node. A handle that is garbage collected counts as closed and emits a
-    `ResourceWarning`. Handles are not thread-safe; use them on the event loop that joined the
-    group.
+    `ResourceWarning`. Use a handle on the event loop that joined the group. From another thread or
+    loop, its operations raise `WrongEventLoop`.
     """
 
     def __init__(self, running: RunningGroup) -> None:
@@ -150,6 +151,7 @@ class Group(Generic[C, Q, R]):
 
     def when(self) -> When:
         """Return the conditions that can be awaited, as in ``await group.when().online()``."""
+        require_loop(self._loop, self)
         return When(self._running.state, self._running.node.peer)
 
     # -- commands and queries -----------------------------------------------------------------------
@@ -269,6 +271,7 @@ class Group(Generic[C, Q, R]):
             )
 
     def _require_open(self) -> None:
+        require_loop(self._loop, self)
         if self._running.has_ended:
             raise self._running.terminated()
         if self._running.closing:
@@ -342,6 +345,7 @@ class Group(Generic[C, Q, R]):
             OutcomeUnknown: The command was not confirmed in time, and may have been applied. The
                 other errors are those of `execute`.
         """
+        require_loop(self._loop, self)
         return await self._shared_session.execute(command, timeout, self.session)
 
     def _propose_payload(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
@@ -354,6 +358,7 @@ class Group(Generic[C, Q, R]):
 
         A session recognizes a retry by its bytes, and the retry may come from a restarted process.
         """
+        require_loop(self._loop, self)
         _ = self._encode([command])
         return self._codec.encode_canonical(command)
 
@@ -433,6 +438,7 @@ class Group(Generic[C, Q, R]):
         Raises:
             StorageUnavailable: The store is not open.
         """
+        require_loop(self._loop, self)
         return await build_report(self._running)
 
     async def snapshot(self) -> SnapshotReport:
@@ -459,6 +465,7 @@ class Group(Generic[C, Q, R]):
 
     def stream_backup(self) -> AsyncGenerator[bytes, None]:
         """Return the bytes of a backup as a stream of chunks. See `backup` for content and errors."""
+        require_loop(self._loop, self)
         return stream_group(self._running)
 
     async def backup(self, path: str | os.PathLike[str]) -> int:
@@ -618,6 +625,7 @@ class Group(Generic[C, Q, R]):
         """
         if self._pid != os.getpid():
             return  # In a forked child, the replica still belongs to the parent.
+        require_loop(self._loop, self)
         if not self._open:
             if self._running.handles == 0:
                 await self._running.wait_ended()

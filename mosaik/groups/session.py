@@ -334,10 +334,13 @@ class Session(Generic[C, Q, R]):
         after a day without use.
         """
         if not self._closed:
-            self._closed = True
             header = SessionHeader(SessionOp.CLOSE, self.id)
             with suppress(GroupError):
-                await self._proposer.propose(None, wrap(header))
+                # Propose first: a call from the wrong event loop must leave the session open.
+                proposed = self._proposer.propose(None, wrap(header))
+                self._closed = True
+                await proposed
+            self._closed = True
 
     async def __aenter__(self) -> Self:
         return self

@@ -1,0 +1,28 @@
+"""The check that a handle is used on the event loop that it belongs to."""
+
+from __future__ import annotations
+
+import asyncio
+
+from mosaik.errors import WrongEventLoop
+
+__all__ = ["require_loop"]
+
+
+def require_loop(loop: asyncio.AbstractEventLoop, handle: object) -> None:
+    """Raise `WrongEventLoop` unless the caller may touch objects of `loop`.
+
+    The caller may do so while it runs on that loop, or while neither it nor the loop is running one,
+    as in ``loop.run_until_complete(group.execute(command))``.
+    """
+    try:
+        if asyncio.get_running_loop() is loop:
+            return
+    except RuntimeError:
+        if not loop.is_running():
+            return
+    raise WrongEventLoop(
+        f"{handle!r} was used outside the event loop that opened it, and nothing was done. From "
+        "another thread, make the call inside an 'async def' function, and pass that coroutine to "
+        "asyncio.run_coroutine_threadsafe() with the handle's loop"
+    )

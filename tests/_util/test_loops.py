@@ -1,0 +1,69 @@
+"""A handle that is used from another thread or event loop works, or raises at once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import pytest
+
+from mosaik import Network
+from mosaik._util.loops import require_loop
+from mosaik.collections import Cell
+from mosaik.errors import WrongEventLoop
+from mosaik.machines import Counter
+from mosaik.transport import MemoryHub
+from tests.groups.fakes import KEY, fast
+
+ALONE = fast(bootstrap_expect=1, bootstrap_delay=0.01)
+ADD = Counter.Increment(1)
+
+
+def run_on_new_loop(call: Callable[[], Awaitable[object]]) -> None:
+    async def main() -> None:
+        await asyncio.wait_for(call(), 5)
+
+    asyncio.run(main())
+
+
+async def test_calls_from_another_thread_are_refused_and_leave_the_handles_usable() -> None:
+    async with Network("test", transport=MemoryHub().bind) as network:
+        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
+        async with (
+            builder.with_state_machine(Counter()).join() as group,
+            await group.session() as session,
+            Cell.writer(network, "cell", int, key=KEY, consensus=ALONE) as cell,
+        ):
+            at_once: list[Callable[[], Awaitable[object]]] = [
+                lambda: group.execute(ADD),
+                lambda: group.feed(ADD),
+                lambda: group.query(Counter.Value()),
+                lambda: group.when().offline(),
+                lambda: cell.when().updated(),
+            ]
+            when_awaited: list[Callable[[], Awaitable[object]]] = [
+                *(group.inspect, group.session, group.close, session.close),
+                *(cell.sync, cell.wait, cell.close),
+                lambda: group.execute_once(ADD),
+                lambda: session.execute(ADD),
+                lambda: cell.set(5),
+            ]
+            calls: list[Callable[[], object]] = [*at_once]
+            calls += (partial(run_on_new_loop, call) for call in at_once + when_awaited)
+            for call in calls:
+                with pytest.raises(WrongEventLoop, match="run_coroutine_threadsafe"):
+                    await asyncio.to_thread(call)
+
+            assert session.next_sequence == 1
+            assert (await session.execute(ADD)).result == 1
+            loop = asyncio.get_running_loop()
+            bridged = await asyncio.to_thread(
+                lambda: asyncio.run_coroutine_threadsafe(cell.set(1), loop).result(20)
+            )
+            assert (bridged, cell.get()) == (None, 1)
+
+
+def test_call_between_two_runs_of_the_loop_is_allowed() -> None:
+    with asyncio.Runner() as runner:
+        require_loop(runner.get_loop(), "handle")
