@@ -71,7 +71,8 @@ class BootstrapGuard:
         """Record that the store was opened and holds no log."""
         self._started_at = self._loop.time()
         expect = self._config.consensus.bootstrap_expect
-        if volatile or (expect or 1) > 1:
+        is_observer = isinstance(self._config.consensus.leadership, Observer)
+        if volatile or is_observer or (expect or 1) > 1:
             return
         if expect == 1 or not self._node.bootstrap_status().addresses:
             log.warning(
