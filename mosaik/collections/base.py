@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import hmac
 from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
@@ -10,8 +9,8 @@ from typing import Any, Final, Generic, Required, Self, TypedDict, TypeVar, cast
 
 from mosaik._util.validation import Seconds, did_you_mean, seconds
 from mosaik.collections.replica.machine import CollectionMachine, Contents, Write
-from mosaik.errors import ConfigError, Offline, OutcomeUnknown, SessionExpired
-from mosaik.groups import ConsensusConfig, Group, GroupKey, Observer, Session, SnapshotPolicy
+from mosaik.errors import ConfigError
+from mosaik.groups import ConsensusConfig, Group, GroupKey, Observer, SnapshotPolicy
 from mosaik.network import Network
 from mosaik.primitives.ids import Digest
 from mosaik.storage.contract import Store
@@ -105,7 +104,8 @@ class Collection(Generic[S]):
     * `OutcomeUnknown`: the timeout expired, and the write may have been applied.
     * `GroupTerminated`: the handle is closed, or the group has ended on this node.
 
-    Keys and values are equal if their encodings are. Use a handle on the event loop that opened it.
+    Keys and values are equal if their encodings are. Use a handle on the event loop that opened it;
+    elsewhere, awaiting one of its methods raises `WrongEventLoop`.
 
     Attributes:
         name: The collection's name.
@@ -134,8 +134,6 @@ class Collection(Generic[S]):
         self.group: Final = _join(network, name, options, machine, self._is_writer)
         # If the collection was already open on this node, the group runs the earlier machine.
         self._machine = cast("CollectionMachine[S]", self.group._running.machine)  # pyright: ignore[reportPrivateUsage]
-        self._session: Session[Any, Any, Any] | None = None
-        self._session_lock = asyncio.Lock()
 
     @property
     def version(self) -> int:
@@ -166,55 +164,15 @@ class Collection(Generic[S]):
 
     async def _write(self, command: Write[R]) -> R:
         """Apply a command exactly once and return its result."""
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self._timeout
-        while True:
-            session = self._session or await self._open_session(deadline)
-            try:
-                applied = await session.execute(command, timeout=max(0, deadline - loop.time()))
-            except SessionExpired as error:
-                if self._session is session:
-                    self._session = None
-                if not error.may_have_applied:
-                    continue
-                raise OutcomeUnknown(
-                    f"outcome unknown: the session expired during a write to {self.name!r}. "
-                    "Read the collection before retrying",
-                    [command],
-                ) from error
-            except OutcomeUnknown as error:
-                raise OutcomeUnknown(
-                    f"outcome unknown: a write to {self.name!r} was not confirmed within "
-                    f"{self._timeout} s and may still be applied. Read the collection before "
-                    "retrying",
-                    [command],
-                ) from error
-            return cast("R", applied.result)
-
-    async def _open_session(self, deadline: float) -> Session[Any, Any, Any]:
-        try:
-            async with asyncio.timeout_at(deadline), self._session_lock:
-                if self._session is None:
-                    self._session = await self.group.session()
-                return self._session
-        except TimeoutError as error:
-            raise Offline(
-                f"nothing was written to {self.name!r}: no leader was reachable within "
-                f"{self._timeout} s. Check that a majority of its writers is running",
-                [],
-            ) from error
+        applied = await self.group.execute_once(command, timeout=self._timeout)
+        return cast("R", applied.result)
 
     async def close(self) -> None:
         """Close this handle. Closing the last one stops the replica on this node; see `Group.close`.
 
         Reads of a closed handle still work, on a replica that may no longer be updated.
         """
-        session, self._session = self._session, None
-        try:
-            if session is not None:
-                await session.close()
-        finally:
-            await self.group.close()
+        await self.group.close()
 
     async def __aenter__(self) -> Self:
         return self

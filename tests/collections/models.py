@@ -168,7 +168,7 @@ class CellModel:
         return previous
 
     def compare_exchange(self, expected: Any, new: Any) -> bool:
-        if matches := self.get() == expected:
+        if matches := bool(self.get() == expected):
             CellModel.set(self, new)
         return matches
 

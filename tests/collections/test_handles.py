@@ -14,7 +14,17 @@ from typing import Any, assert_type
 import pytest
 
 from mosaik import Group, GroupKey, Network, SnapshotPolicy
-from mosaik.collections import Cell, Map, MapReader, Once, OpenOptions, PriorityQueue, Set, Vec
+from mosaik.collections import (
+    Cell,
+    Collection,
+    Map,
+    MapReader,
+    Once,
+    OpenOptions,
+    PriorityQueue,
+    Set,
+    Vec,
+)
 from mosaik.collections.replica.machine import CollectionMachine
 from mosaik.collections.replica.table import Put, Table
 from mosaik.errors import (
@@ -36,6 +46,7 @@ from mosaik.tickets import Hs256, Jwt
 from mosaik.transport import MemoryHub
 from tests.groups.fakes import KEY, fast
 from tests.groups.test_session import ResultLoss
+from tests.waiting import until
 
 ALONE: OpenOptions = {"key": KEY, "consensus": fast(bootstrap_expect=1, bootstrap_delay=0.01)}
 
@@ -65,7 +76,7 @@ class Nodes:
 async def nodes(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Nodes]:
     # Keep every handle until its node closes, because a dropped handle warns.
     handles: list[object] = []
-    init = Group.__init__
+    init = vars(Group)["__init__"]
 
     def keep(group: Group[Any, Any, Any], running: Any) -> None:
         init(group, running)
@@ -116,6 +127,29 @@ async def test_late_reader_restores_a_snapshot_and_wakes_waiters(
     assert view.version == once.version
 
 
+async def test_lagging_reader_goes_from_its_old_state_straight_to_the_snapshot(
+    nodes: Nodes, node: Network, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options: OpenOptions = {**ALONE, "snapshots": SnapshotPolicy(keep=1)}
+    other, load, seen = await nodes.start(), Table.load, set[int]()
+    members, view = Set.writer(node, "s", int, **options), Set.reader(other, "s", int, **options)
+    await members.insert(-1)
+    await view.when().reaches(members.version)
+
+    def load_and_read(table: Table, rows: list[Any]) -> None:
+        load(table, rows)
+        seen.add(len(view))
+
+    monkeypatch.setattr(Table, "load", load_and_read)
+    nodes.hub.isolate(other.peer)
+    await until(lambda: not members.group.bonds())
+    await members.extend(range(3000))
+    await members.group.snapshot()
+    nodes.hub.heal()
+    await view.when().updated()
+    assert (seen, list(view)) == ({1}, list(members))
+
+
 async def test_updated_ignores_writes_that_change_nothing(node: Network) -> None:
     jobs = Vec.writer(node, "jobs", str, **ALONE)
     updated = asyncio.ensure_future(jobs.when().updated())
@@ -147,7 +181,7 @@ async def test_writer_after_a_reader_on_one_node_is_refused(node: Network) -> No
 async def test_name_key_kind_types_capacity_and_tickets_select_the_group(node: Network) -> None:
     other_key: OpenOptions = {**ALONE, "key": GroupKey.generate()}
     tickets: OpenOptions = {**ALONE, "tickets": [Jwt.with_key(Hs256(b"k" * 32))]}
-    handles = [
+    handles: list[Collection[Any]] = [
         Cell.writer(node, "a", int, **ALONE),
         Cell.writer(node, "b", int, **ALONE),
         Cell.writer(node, "a", str, **ALONE),
@@ -283,7 +317,7 @@ async def test_expired_session_is_replaced_unless_the_write_may_be_applied(
 async def test_write_without_a_leader_raises_offline_at_the_timeout(node: Network) -> None:
     consensus = fast(bootstrap_expect=2, forward_timeout=0.05)
     cell = Cell.writer(node, "c", int, key=KEY, consensus=consensus, timeout=0.02)
-    with pytest.raises(Offline, match="nothing was written to 'c'"):
+    with pytest.raises(Offline, match="not applied"):
         await cell.set(1)
 
 
@@ -296,11 +330,11 @@ def filled(count: int, value: bytes) -> CollectionMachine[Table]:
 
 async def test_restored_contents_become_visible_only_between_callbacks() -> None:
     machine, source = filled(3, b"old"), filled(5000, b"new")
-    before = dict(machine.visible.items)
+    before = machine.visible.items.copy()
     thread = threading.Thread(target=machine.restore, args=[source.snapshot()])
     thread.start()
     thread.join()
-    assert (machine.visible.items, machine.visible.version) == (before, 3)
+    assert (machine.visible.items.copy(), machine.visible.version) == (before, 3)
     await asyncio.sleep(0)
     assert (machine.visible.items, machine.visible.version) == (source.visible.items, 5000)
 

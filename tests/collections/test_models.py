@@ -39,7 +39,7 @@ def scripts(case: Case, length: int) -> st.SearchStrategy[list[Step]]:
 
 
 class DirectGroup:
-    """A stand-in for a group and its session: a log in a list, applied at once."""
+    """A stand-in for a group: a log in a list, applied at once."""
 
     def __init__(self, case: Case) -> None:
         self.case = case
@@ -69,10 +69,7 @@ class DirectGroup:
         result = self.machine.apply(command, ApplyContext(Cursor(1, index), 0, b""))
         return self.results.decode(self.results.encode(result))
 
-    async def session(self) -> DirectGroup:
-        return self
-
-    async def execute(self, command: Any, timeout: float) -> Applied[Any]:
+    async def execute_once(self, command: Any, timeout: float) -> Applied[Any]:
         self.log.append(self.commands.encode(command))
         return Applied(len(self.log), self.apply(len(self.log)))
 
