@@ -24,5 +24,5 @@ def require_loop(loop: asyncio.AbstractEventLoop, handle: object) -> None:
     raise WrongEventLoop(
         f"{handle!r} was used outside the event loop that opened it, and nothing was done. From "
         "another thread, make the call inside an 'async def' function, and pass that coroutine to "
-        "asyncio.run_coroutine_threadsafe() with the handle's loop"
+        "asyncio.run_coroutine_threadsafe() with the handle's loop. Or open a handle on each loop"
     )

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar
 
+from mosaik._util.loops import require_loop
 from mosaik._util.secret_file import KeyFile
 from mosaik._util.validation import Seconds, seconds
 from mosaik.client.calls import Call
@@ -299,15 +300,14 @@ class Client(Generic[C, Q, R]):
         """Return the dispatcher, and start connecting if this is the first use."""
         if self._is_closed:
             raise GroupTerminated("the client is closed; create a new one")
-        loop = asyncio.get_running_loop()
         if self._running is None:
+            loop = asyncio.get_running_loop()
             credentials = self._credentials
             dispatcher = Dispatcher(self._outcomes, exactly_once=self._exactly_once)
             transport = self._make_transport(credentials.secret, credentials.network)
             router = Router(transport, credentials, self._bootstrap, dispatcher)
             self._running, self._pid = (loop, dispatcher, router), os.getpid()
-        if self._running[0] is not loop:
-            raise RuntimeError("this client belongs to another event loop; create one per loop")
+        require_loop(self._running[0], self)
         return self._running[1]
 
     async def close(self) -> None:
@@ -315,6 +315,8 @@ class Client(Generic[C, Q, R]):
 
         Unfinished commands get up to two seconds. The remaining calls then fail as at their timeout.
         """
+        if not self._is_closed and self._running is not None and self._pid == os.getpid():
+            require_loop(self._running[0], self)
         was_closed, self._is_closed = self._is_closed, True
         # In a forked child, the session and the connection still belong to the parent.
         if was_closed or self._running is None or self._pid != os.getpid():

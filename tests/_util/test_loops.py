@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from mosaik import Network
+from mosaik import Client, Network
 from mosaik._util.loops import require_loop
 from mosaik.collections import Cell
 from mosaik.errors import WrongEventLoop
@@ -62,6 +62,24 @@ async def test_calls_from_another_thread_are_refused_and_leave_the_handles_usabl
                 lambda: asyncio.run_coroutine_threadsafe(cell.set(1), loop).result(20)
             )
             assert (bridged, cell.get()) == (None, 1)
+
+
+async def test_client_refuses_calls_from_another_thread() -> None:
+    hub = MemoryHub()
+    async with Network("test", transport=hub.bind) as network:
+        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
+        client = Client(
+            "test", bootstrap=network.addresses, key=KEY, machine=Counter(), transport=hub.bind
+        )
+        async with builder.with_state_machine(Counter()).join(), client:
+            calls: list[Callable[[], object]] = [
+                lambda: client.execute(ADD),
+                lambda: run_on_new_loop(client.close),
+            ]
+            for call in calls:
+                with pytest.raises(WrongEventLoop):
+                    await asyncio.to_thread(call)
+            assert (await client.execute(ADD)).result == 1
 
 
 def test_call_between_two_runs_of_the_loop_is_allowed() -> None:
