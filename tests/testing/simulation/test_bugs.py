@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 from mosaik.testing.simulation import Property, Simulation
 from mosaik.testing.simulation.runner import scenario_for_seed
 from tests.testing.simulation.bugs import BUGS, Bug
-from tests.testing.simulation.bugs.search import detecting_seed, recorded_seeds, scenario
+from tests.testing.simulation.bugs.search import (
+    detecting_seed,
+    record_seed,
+    recorded_seeds,
+    scenario,
+)
 from tests.testing.simulation.test_seeds import PARTS, SEEDS
 
 
@@ -17,6 +24,8 @@ from tests.testing.simulation.test_seeds import PARTS, SEEDS
 def test_planted_bug_is_detected(bug: Bug) -> None:
     seed = detecting_seed(bug)
     assert seed is not None, f"not detected: {bug.name}"
+    if os.environ.get("MOSAIK_RECORD_SEEDS"):
+        record_seed(bug, seed)
 
     # The correct code must pass the same run. `test_seeds` already covers the unmodified scenarios.
     if scenario(bug, seed) != scenario_for_seed(seed) or seed >= PARTS * SEEDS:

@@ -1,11 +1,12 @@
 """Find a seed that detects a planted bug, and record it so that the next search starts there.
 
 A change to the runtime can change what every seed does. The search then takes longer, but still
-succeeds. ``python -m tests.testing.simulation.bugs`` records the seeds again.
+succeeds. A test run with ``MOSAIK_RECORD_SEEDS=1`` records the seeds again.
 """
 
 from __future__ import annotations
 
+import fcntl
 import json
 from dataclasses import replace
 from pathlib import Path
@@ -16,9 +17,9 @@ import pytest
 from mosaik.errors import MosaikError
 from mosaik.testing.simulation import Scenario, Simulation, Violation
 from mosaik.testing.simulation.runner import scenario_for_seed
-from tests.testing.simulation.bugs.registry import MIN_COMMANDS, Bug
+from tests.testing.simulation.bugs.registry import BUGS, MIN_COMMANDS, Bug
 
-__all__ = ["RECORDED_SEEDS", "detecting_seed", "recorded_seeds", "scenario"]
+__all__ = ["detecting_seed", "record_seed", "recorded_seeds", "scenario"]
 
 #: The seed that last detected each bug, by name. A bug that is not listed starts at seed 0.
 RECORDED_SEEDS: Final = Path(__file__).with_name("seeds.json")
@@ -28,8 +29,21 @@ _MARGIN: Final = 3
 
 def recorded_seeds() -> dict[str, int]:
     """Return the content of `RECORDED_SEEDS`."""
-    seeds: dict[str, int] = json.loads(RECORDED_SEEDS.read_text())
+    with RECORDED_SEEDS.open() as file:
+        fcntl.flock(file, fcntl.LOCK_SH)
+        seeds: dict[str, int] = json.load(file)
     return seeds
+
+
+def record_seed(bug: Bug, seed: int) -> None:
+    """Update `RECORDED_SEEDS`, which other test workers may be using too."""
+    with RECORDED_SEEDS.open("r+") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        seeds: dict[str, int] = {**json.load(file), bug.name: seed}
+        kept = {each.name: seeds[each.name] for each in BUGS if seeds.get(each.name)}
+        file.seek(0)
+        file.truncate()
+        file.write(json.dumps(kept, indent=2) + "\n")
 
 
 def scenario(bug: Bug, seed: int) -> Scenario:
