@@ -141,6 +141,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         snapshot: The newest snapshot that the log records, or None.
         restoring: True while the state machine is being restored from a snapshot.
         transfers: The snapshots that this node is receiving or sending.
+        diverged: The members whose state differed from this node's when the two were last compared:
+            the log index of that comparison, by peer id in hex. See `StateMachine.state_digest`.
     """
 
     group: str
@@ -166,6 +168,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     snapshot: SnapshotReport | None = None
     restoring: bool = False
     transfers: tuple[TransferReport, ...] = ()
+    diverged: Mapping[str, int] = {}
 
 
 def snapshot_report(snapshot: SnapshotRef, url: str) -> SnapshotReport:
@@ -222,6 +225,11 @@ async def build_report(running: RunningGroup) -> GroupReport:
         snapshot=snapshot_report(view.snapshot, snapshot_url) if view.snapshot else None,
         restoring=running.driver.applier.is_suspended,
         transfers=_transfer_reports(running),
+        diverged={
+            peer.hex(): index
+            for peer, index in running.driver.digests.diverged.items()
+            if view.configuration.of_peer(peer) is not None
+        },
     )
 
 

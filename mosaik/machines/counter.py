@@ -6,9 +6,10 @@ from collections.abc import Iterable
 from typing import Any, Final, TypeAlias
 
 import msgspec
+from blake3 import blake3
 
 from mosaik.errors import CodecError
-from mosaik.machines.state_machine import ApplyContext, StateMachine
+from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.machines.subclasses import has_complete_snapshots
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
@@ -86,6 +87,10 @@ class Counter(StateMachine[_Increment | _Reset, _Value, int]):
         if len(values) != 1:
             raise CodecError(f"the snapshot of a Counter has one chunk, not {len(values)}")
         self._value = values[0]
+
+    def state_digest(self) -> Hasher | None:
+        """Return a hasher, or None for a subclass that overrides `snapshot`."""
+        return blake3() if type(self).snapshot is Counter.snapshot else None
 
     @property
     def supports_snapshots(self) -> bool:

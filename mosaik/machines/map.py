@@ -7,13 +7,15 @@ from collections.abc import Iterable
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
+from blake3 import blake3
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.map_snapshot import decode_items, encode_items
 from mosaik.machines.segmented_dict import SegmentedDict
-from mosaik.machines.state_machine import ApplyContext, StateMachine
+from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.machines.subclasses import has_complete_snapshots
+from mosaik.primitives.encoding.canonical import may_hold_set
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.declared_types import require_round_trip
 from mosaik.primitives.encoding.fingerprint import describe_shape
@@ -287,6 +289,11 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
     def restore(self, chunks: Iterable[bytes]) -> None:
         self._items.clear()  # first, so that memory never holds both states
         self._items = decode_items(chunks, self._key, self._value)
+
+    def state_digest(self) -> Hasher | None:
+        """Return a hasher, or None if keys or values can hold a set or `snapshot` is overridden."""
+        is_inherited = type(self).snapshot is Map[K, V].snapshot
+        return blake3() if is_inherited and not may_hold_set(self._dict_codec.of) else None
 
     @property
     def supports_snapshots(self) -> bool:

@@ -124,6 +124,10 @@ def _group_fields(group: GroupReport) -> list[tuple[str, object]]:
     fields += [
         ("refused peers", f"{count} {name}") for name, count in sorted(group.refused.items())
     ]
+    fields += [
+        ("DIVERGED", f"the state differs from that of {peer[:10]} at index {index}")
+        for peer, index in sorted(group.diverged.items())
+    ]
     if group.quarantined:
         fields.append(("quarantined", QUARANTINED))
     if group.cluster_lost:

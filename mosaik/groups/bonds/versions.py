@@ -5,7 +5,7 @@ common. Handshake frames only ever gain fields at their end, which older nodes s
 can read each other's range. A frame without a range comes from a node that speaks version 1 only.
 
 * Version 1: the first version.
-* Version 2: changes of the group's settings, and state digests.
+* Version 2: machine versions, changes of the settings, and state digests.
 
 A new message needs a new version, because an unknown message ends the bond. See
 ``docs/reference/compatibility.md``.
@@ -17,7 +17,14 @@ from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta
 
-__all__ = ["FIRST", "SETTINGS_SINCE", "SUPPORTED", "VersionRange"]
+__all__ = [
+    "DIGESTS_SINCE",
+    "FIRST",
+    "SETTINGS_SINCE",
+    "SUPPORTED",
+    "UPGRADES_SINCE",
+    "VersionRange",
+]
 
 _Version = Annotated[int, Meta(ge=1, le=65535)]
 
@@ -41,5 +48,7 @@ class VersionRange(NamedTuple):
 FIRST: Final = VersionRange(1, 1)
 #: The range of this release.
 SUPPORTED: Final = VersionRange(1, 2)
-#: The version that introduced changes of the settings.
+#: The versions that introduced machine upgrades, changes of the settings, and state digests.
+UPGRADES_SINCE: Final = 2
 SETTINGS_SINCE: Final = 2
+DIGESTS_SINCE: Final = 2

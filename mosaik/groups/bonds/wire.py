@@ -10,7 +10,7 @@ from msgspec import Meta
 from mosaik.consensus import Envelope
 from mosaik.groups.bonds.versions import FIRST, VersionRange
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.machine_record import MAX_MACHINE_VERSION, MachineVersion, Schema
 from mosaik.primitives.position import MAX_COUNT, Count
 
@@ -41,10 +41,12 @@ __all__ = [
     "SnapshotCredit",
     "SnapshotEnd",
     "SnapshotMessage",
+    "SnapshotPoint",
     "SnapshotQuery",
     "SnapshotRefused",
     "SnapshotRequest",
     "UpgradeRequest",
+    "StateDigest",
     "bond_codec",
     "comparison_codec",
     "end_codec",
@@ -277,6 +279,22 @@ class UpgradeRequest(_Message, frozen=True, tag=30):
     """A request that the leader activate the newest machine version that every member runs."""
 
 
+class SnapshotPoint(_Message, frozen=True, tag=20):
+    """The leader's request for a snapshot at ``index``, with the thresholds of its own `SnapshotPolicy`."""
+
+    index: Count
+    entries: Annotated[int, Meta(ge=1)]
+    size: Annotated[int, Meta(ge=1)]
+
+
+class StateDigest(_Message, frozen=True, tag=21):
+    """The digest of the sender's state after the entry ``last``. ``code`` identifies its versions."""
+
+    last: LogId
+    code: _Id
+    digest: _Id
+
+
 SnapshotMessage = (
     SnapshotRequest
     | SnapshotCredit
@@ -302,6 +320,8 @@ BondMessage = (
     | Receiving
     | UpgradeRequest
     | SnapshotMessage
+    | SnapshotPoint
+    | StateDigest
 )
 
 bond_codec: Codec[BondMessage] = Codec(BondMessage, limit=_MAX_MESSAGE)

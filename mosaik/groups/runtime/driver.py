@@ -79,6 +79,8 @@ from mosaik.groups.bonds.wire import (
     RepairRequest,
     RepairResponse,
     SnapshotMessage,
+    SnapshotPoint,
+    StateDigest,
     UpgradeRequest,
 )
 from mosaik.groups.config import ConsensusConfig, GroupConfig
@@ -91,6 +93,7 @@ from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
 from mosaik.groups.runtime.reads import ReadQueue
 from mosaik.groups.runtime.request import CommandRequest
+from mosaik.groups.runtime.snapshots.digests import StateDigests
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.resume import ResumePoint
@@ -165,8 +168,9 @@ class Driver:
         self._on_fatal = on_fatal
         self._on_left = on_left
         self.applier = Applier(machine, config.group_id, self.on_applied, self._run_guarded)
+        self.digests: Final = StateDigests(self._name, peer, machine, policy, bonds, self.wake)
         self.snapshots: Final = SnapshotManager(
-            self._name, policy, machine, self.applier, self, on_fatal
+            self._name, policy, machine, self.applier, self.digests, self, on_fatal
         )
         self.transfers: Final = SnapshotTransfers(
             self._name, config.consensus, bonds, self.snapshots, self, on_fatal
@@ -334,6 +338,7 @@ class Driver:
             self.pipeline.on_goodbye(bond.remote)
         self.pipeline.on_disconnected(bond.remote)
         self.transfers.on_unbonded(bond)
+        self.digests.on_unbonded(bond)
         self._push(Unbonded(bond.remote, termination.died, termination.is_graceful))
 
     def on_message(self, bond: Bond, message: BondEvent) -> None:
@@ -365,6 +370,8 @@ class Driver:
             self.transfers.on_message(bond, message)
         elif isinstance(message, UpgradeRequest):
             self.versions.poll(is_requested=True)
+        elif isinstance(message, SnapshotPoint | StateDigest):
+            self.digests.on_message(bond, message)
 
     def request_change(
         self, request: Callable[[int], TransferLeadership | Leave]
@@ -458,7 +465,7 @@ class Driver:
         if apply_at > now:
             self._arm(apply_at)
         elif self.view is not None:
-            self.applier.advance(self.view.applicable_index, turn_start)
+            self.applier.advance(self.digests.limit(self.view.applicable_index), turn_start)
         read_at = self.reads.due(leadership)
         if read_at <= now:
             self.wake()

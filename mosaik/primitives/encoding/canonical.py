@@ -18,7 +18,7 @@ from msgspec import inspect
 from mosaik.primitives.encoding.records import is_model
 from mosaik.primitives.encoding.type_info import walk_type
 
-__all__ = ["container_header", "encode_canonical", "has_fixed_order"]
+__all__ = ["container_header", "encode_canonical", "has_fixed_order", "may_hold_set"]
 
 #: Scalar types, which have only one encoding.
 _PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
@@ -36,6 +36,15 @@ _UNORDERED: Final = (
 def has_fixed_order(of: Any) -> bool:
     """Return True if no value of the type can contain a set or a dict."""
     return not any(isinstance(part, _UNORDERED) for part in walk_type(of))
+
+
+def may_hold_set(of: Any) -> bool:
+    """Return True if a decoded value of the type can contain a set, or a class that may hide one."""
+    return any(
+        isinstance(part, inspect.SetType | inspect.FrozenSetType)
+        or (isinstance(part, inspect.CustomType) and not issubclass(part.cls, bytes))
+        for part in walk_type(of)
+    )
 
 
 def encode_canonical(value: Any, encode: Callable[[Any], bytes]) -> bytes:

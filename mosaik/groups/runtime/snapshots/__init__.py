@@ -4,6 +4,7 @@
 * `manager` decides when to take or restore a snapshot, and runs one such job at a time.
 * `inventory` tracks the files: which are valid, which may be deleted, and how far to prune.
 * `contents` turns the session table and the state machine into chunks and back.
+* `digests` aligns the members' snapshots, and compares their states there.
 * `transfer` decides when to get a snapshot from a peer. `download` and `upload` move its bytes.
 """
 

@@ -18,14 +18,14 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, contextmanager
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 from mosaik._util.threads import run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.session_table import CachedResult, SessionState
 from mosaik.machines.result_codec import ResultCodec
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.state_machine import Hasher, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots import SnapshotArchive
@@ -76,7 +76,11 @@ def _translate(error_for: Callable[[str], Exception]) -> Generator[None]:
 class Capture:
     """The state of a replica at one log index. Create it on the event loop, between two commands.
 
+    Args:
+        new_hasher: Returns the hasher for the machine's chunks, or None.
+
     Attributes:
+        digest: The digest of the machine's chunks, once `chunks` has ended. None without a hasher.
         size: The bytes that `chunks` has yielded.
         unavailable: The class name of a cached result that could not be encoded, if there was one.
 
@@ -84,12 +88,19 @@ class Capture:
         SnapshotUnavailable: The machine's ``snapshot()`` raised.
     """
 
-    def __init__(self, machine: AnyMachine, sessions: list[SessionState]) -> None:
+    def __init__(
+        self,
+        machine: AnyMachine,
+        sessions: list[SessionState],
+        new_hasher: Callable[[], Hasher | None] = lambda: None,
+    ) -> None:
         self._machine = machine
         self._sessions = sessions
         self.size = 0
         self.unavailable = ""
+        self.digest: bytes | None = None
         with _translate(self._error):
+            self._hasher = new_hasher()
             chunks: Any = machine.snapshot()
             if isinstance(chunks, bytes):
                 raise TypeError("it returned bytes instead of chunks; yield the bytes")
@@ -127,8 +138,12 @@ class Capture:
         if self._sessions:
             yield from map(_rows_codec.encode, self._rows())
         yield _rows_codec.encode([])
-        yield from self._first
-        yield from self._rest
+        for chunk in chain(self._first, self._rest):
+            if self._hasher is not None:
+                self._hasher.update(chunk)
+            yield chunk
+        if self._hasher is not None:
+            self.digest = self._hasher.digest()
 
     def _rows(self) -> Iterator[list[_Row]]:
         codec = _result_codec(self._machine)

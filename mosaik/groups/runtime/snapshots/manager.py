@@ -9,7 +9,8 @@ job at a time:
   the machine is whole again. The recorded snapshot is tried first, then older ones from which the log
   continues, then the whole log if nothing is pruned, and last a peer.
 * **Taking** captures the state between two commands, writes it while further commands are applied,
-  and only then asks the core to record it and prune the log.
+  and only then asks the core to record it and prune the log. Members take their snapshots at the same
+  index where they can, so that `digests` can compare them.
 * **Cleaning** deletes the files that the `Inventory` no longer needs.
 
 When the log's store is full, `SnapshotManager.free_space` has the log pruned up to the recorded snapshot.
@@ -39,6 +40,7 @@ from mosaik.errors import (
 )
 from mosaik.groups.runtime.apply import Applier
 from mosaik.groups.runtime.snapshots import contents
+from mosaik.groups.runtime.snapshots.digests import StateDigests
 from mosaik.groups.runtime.snapshots.inventory import Inventory, index_of
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.store_choice import NO_STORE
@@ -93,6 +95,7 @@ class SnapshotManager:
         policy: The node's policy.
         machine: The state machine.
         applier: The applier of that machine.
+        digests: The comparison of its state with the other members'.
         host: The driver.
         on_fatal: Called when the group cannot continue.
 
@@ -109,6 +112,7 @@ class SnapshotManager:
         policy: SnapshotPolicy,
         machine: StateMachine[Any, Any, Any],
         applier: Applier,
+        digests: StateDigests,
         host: SnapshotHost,
         on_fatal: Callable[[MosaikError], None],
     ) -> None:
@@ -116,6 +120,7 @@ class SnapshotManager:
         self.policy: Final = policy
         self._machine = machine
         self._applier = applier
+        self._digests = digests
         self._host = host
         self._on_fatal = on_fatal
         self._loop = asyncio.get_running_loop()
@@ -172,6 +177,7 @@ class SnapshotManager:
         self.inventory = None
         self._cancel_job()
         self._clear_retry()
+        self._digests.stop_waiting()
         requests, self._requests, self._serving = [*self._serving, *self._requests], [], []
         for request in requests:
             if not request.done():
@@ -186,6 +192,8 @@ class SnapshotManager:
     def on_machine_reset(self) -> None:
         """Drop the job and the counters, which belong to the state that is being discarded."""
         self._cancel_job()
+        self._digests.stop_waiting()
+        self._digests.point = None
         self._last_index = self._last_size = self._prune_target = 0
         self._full_index = self._freed_index = 0
         self._last_bytes = self._applier.applied_bytes
@@ -283,6 +291,10 @@ class SnapshotManager:
                 self._begin_restore()
         elif self._job is None:
             self._start_other_job(inventory, view)
+        point = self._digests.point
+        if point is not None and point <= self._applier.applied:
+            # A job that was just started captures the state before this runs.
+            self._loop.call_soon(self._digests.pass_point, point)
 
     def _needs_restore(self, view: View) -> bool:
         applier = self._applier
@@ -318,6 +330,7 @@ class SnapshotManager:
         is_paused = self._retry_timer is not None
         is_due = is_due or (inventory.is_recorded_invalid and self._machine.supports_snapshots)
         if (self._requests or (is_due and not is_paused)) and self._can_record(view):
+            self._digests.stop_waiting()
             self._start(self._take(inventory), "snapshot")
         elif not is_paused and (self._needs_scan or inventory.can_delete):
             self._start(self._clean(inventory), "cleanup")
@@ -337,11 +350,14 @@ class SnapshotManager:
             self._last_index < self._wanted_index <= applied
             or self._last_index < self._full_index <= applied
         )
-        return (
-            ((has_grown and size >= self._last_size) or is_wanted)
-            and policy.enabled
-            and self._can_take
-        )
+        if not (policy.enabled and self._can_take):
+            return False
+        if is_wanted or self._last_index < applied == self._digests.point:
+            return True
+        if has_grown and size >= self._last_size:
+            return not self._digests.wait_for_point(self._view()) or applied == self._digests.point
+        self._digests.stop_waiting()
+        return False
 
     def _unsupported(self) -> str:
         name = type(self._machine).__name__
@@ -432,10 +448,15 @@ class SnapshotManager:
         async with inventory.writing():
             last, applied_bytes = applier.last_id, applier.applied_bytes
             metadata = applier.metadata(self._view().cluster_id)
-            with closing(contents.Capture(self._machine, applier.sessions.export())) as capture:
+            capture = contents.Capture(
+                self._machine, applier.sessions.export(), self._digests.hasher
+            )
+            with closing(capture):
                 async with aclosing(capture.chunks()) as chunks:
                     snapshot = await inventory.archive.write(last, metadata, chunks)
             inventory.add_pending(snapshot)
+        if capture.digest is not None:
+            self._digests.publish(last, capture.digest)
         inventory.mark(last.index, applied_bytes)
         self._last_index, self._last_bytes = last.index, applied_bytes
         self._last_size = capture.size

@@ -23,7 +23,8 @@ class SnapshotPolicy:
 
     A snapshot is due when the entries applied since the last one reach `entries` or `size`, and
     take at least as many bytes as that snapshot before compression. A large state is therefore
-    rewritten less often than a small one.
+    rewritten less often than a small one. A member also takes a snapshot whenever the leader does,
+    so that their states can be compared, unless its `entries` or `size` is larger than the leader's.
 
     Attributes:
         entries: The number of applied entries after which a snapshot is due.

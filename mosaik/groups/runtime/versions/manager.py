@@ -9,6 +9,7 @@ from mosaik.consensus import View
 from mosaik.errors import CodecError
 from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.bonds.schemas import SchemaCheck
+from mosaik.groups.bonds.versions import UPGRADES_SINCE
 from mosaik.groups.bonds.wire import UpgradeRequest
 from mosaik.groups.runtime.apply import Applier
 from mosaik.groups.runtime.versions.activation import Activation
@@ -89,7 +90,7 @@ class VersionManager:
         """Ask the leader, which may be this node, to activate the version that all members run."""
         view = self._host.view
         bond = self._bonds.get(view.leader.peer) if view and view.leader else None
-        if bond is not None:
+        if bond is not None and bond.protocol_version >= UPGRADES_SINCE:
             bond.send(UpgradeRequest())
         else:
             self.poll(is_requested=True)
