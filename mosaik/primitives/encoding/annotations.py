@@ -15,7 +15,7 @@ from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
 import msgspec
 
-from mosaik.primitives.encoding.records import RecordField, fields_of, is_record, since_of
+from mosaik.primitives.encoding.records import RecordField, fields_of, is_model, is_record, since_of
 
 __all__ = [
     "annotations_within",
@@ -152,9 +152,9 @@ def _substituted(part: Any, bindings: _Bindings) -> Any:
     """Replace the type variables in an annotation."""
     if isinstance(part, TypeVar):
         return bindings.get(part, part)
-    # Pydantic makes `Model[T]` a class, and `Model[T]` with the model's own variable the model itself.
-    is_generic = get_origin(part) or hasattr(part, "__pydantic_generic_metadata__")
-    variables = getattr(part, "__parameters__", ()) if is_generic and bindings else ()
+    variables = getattr(part, "__parameters__", ()) if get_origin(part) else ()
+    if bindings and is_model(part):  # `Model[T]` is a class, not an alias
+        variables = part.__pydantic_generic_metadata__["parameters"]
     return part[tuple(bindings.get(each, each) for each in variables)] if variables else part
 
 

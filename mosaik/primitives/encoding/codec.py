@@ -96,6 +96,7 @@ class Codec(Generic[T]):
         "_info",
         "_ordered",
         "_sorting",
+        "_to_canonical",
         "_to_wire",
         "_unknown",
         "limit",
@@ -114,6 +115,7 @@ class Codec(Generic[T]):
             unknown = next(_unsupported_classes(self._info), None)
             check_since(of)
             self._to_wire = to_wire(self._info)
+            self._to_canonical = self._to_wire and to_wire(self._info, canonical=True)
         except (TypeError, NameError) as error:
             raise CodecError(f"{of!r} cannot be encoded: {error}") from error
         except KeyError as error:  # msgspec 0.22, for an attrs field without an annotation
@@ -160,8 +162,8 @@ class Codec(Generic[T]):
         The order of a set depends on the hash seed, and that of a dict on insertion. Both are
         sorted by their encoded items.
         """
-        if self._to_wire is not None:
-            value = self._to_wire(value)
+        if self._to_canonical is not None:
+            value = self._to_canonical(value)
         if self._ordered is None:
             self._ordered = has_fixed_order(self.of)
         if self._ordered:

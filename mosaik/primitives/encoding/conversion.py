@@ -47,8 +47,12 @@ Convert = Callable[[Any], Any]
 _ARRAYS: Final = (list, tuple, set, frozenset)
 
 
-def to_wire(root: inspect.Type) -> Convert | None:
+def to_wire(root: inspect.Type, *, canonical: bool = False) -> Convert | None:
     """Return the function that prepares a value for the encoder, or None if values need none.
+
+    Args:
+        root: The type.
+        canonical: Leave out which fields of a model are unset, because equality ignores that.
 
     Raises:
         TypeError: A field with `Since` cannot be left out. The message names the remedy.
@@ -57,7 +61,7 @@ def to_wire(root: inspect.Type) -> Convert | None:
         root,
         lambda part: isinstance(part, Record) and bool(added_fields(part) or has_stand_in(part)),
     )
-    return _ToWire(relevant).of(root) if relevant else None
+    return _ToWire(relevant, canonical=canonical).of(root) if relevant else None
 
 
 def from_wire(root: inspect.Type) -> Convert | None:
@@ -155,6 +159,10 @@ def _fallback(cls: Any, by_class: dict[Any, Convert]) -> Convert:
 
 
 class _ToWire(_Converter):
+    def __init__(self, relevant: set[int], *, canonical: bool) -> None:
+        super().__init__(relevant)
+        self._canonical = canonical
+
     def _input_class(self, part: Record) -> Any:
         return _declared_class(part)
 
@@ -165,7 +173,8 @@ class _ToWire(_Converter):
         if is_positional(part):
             return _array_to_wire(part, inner, added)
         if is_object_class(class_of(part)):
-            return _object_to_wire(part, inner, added)
+            with_unset = is_model(class_of(part)) and not self._canonical
+            return _object_to_wire(part, inner, added, with_unset=with_unset)
 
         def convert(value: Any) -> Any:
             # Only the struct's own class knows which fields are renamed or omitted.
@@ -201,14 +210,15 @@ def _array_to_wire(part: Record, inner: dict[str, Convert], added: dict[str, Any
     return convert
 
 
-def _object_to_wire(part: Record, inner: dict[str, Convert], added: dict[str, Any]) -> Convert:
+def _object_to_wire(
+    part: Record, inner: dict[str, Convert], added: dict[str, Any], *, with_unset: bool
+) -> Convert:
     cls = class_of(part)
     names = [field.name for field in fields_of(cls)]
-    model = is_model(cls)
     # A struct keeps the order of the fields when dicts are sorted for the canonical encoding.
     struct = msgspec.defstruct(
         cls.__name__,
-        [*names, (UNSET_FIELDS, Any, UNSET)] if model else names,
+        [*names, (UNSET_FIELDS, Any, UNSET)] if with_unset else names,
         tag=getattr(part, "tag", None),
         tag_field=getattr(part, "tag_field", None),
         eq=False,
@@ -221,7 +231,7 @@ def _object_to_wire(part: Record, inner: dict[str, Convert], added: dict[str, An
                 setattr(result, name, UNSET)
         for name, each in inner.items():
             setattr(result, name, each(getattr(result, name)))
-        if model:
+        if with_unset:
             given = value.__pydantic_fields_set__
             if unset := [name for name in names if name not in given and name not in added]:
                 setattr(result, UNSET_FIELDS, tuple(unset))

@@ -140,7 +140,7 @@ class _Translator:
 
 def _layout(cls: Any, *, tagged: bool) -> dict[str, Any]:
     """Return the options that make a struct's encoding that of the class."""
-    tag = vars(cls).get("__tag__", cls.__name__)
+    tag: Any = cls.__dict__.get("__tag__", cls.__name__)
     if issubclass(cls, msgspec.Struct):
         config = cls.__struct_config__
         return {

@@ -68,6 +68,11 @@ class Holder(msgspec.Struct, Generic[T], array_like=True, tag=1):
     item: T
 
 
+@dataclass
+class Listing(Generic[T]):
+    page: Page[T]
+
+
 class Row(NamedTuple):
     seat: Seat
     price: int = 0
@@ -99,6 +104,7 @@ VALUES: list[tuple[Any, Any]] = [
     (Order, ORDER),
     (Tree, Tree(children=[Tree(children=[Tree()])])),
     (Page[Seat], Page[Seat](items=[SEAT])),
+    (Listing[int], Listing(Page[int](items=[1]))),
     (Names, Names(["ann"])),
     (Holder[Seat | None], Holder(SEAT)),
     (dict[Seat, tuple[int, Order]], {SEAT: (1, ORDER)}),
@@ -144,6 +150,13 @@ def test_canonical_encoding_sorts_a_set_of_models() -> None:
     seats = {Seat(row=row) for row in range(1, 40)}
     encoded = Codec[Any](set[Seat]).encode_canonical(seats)
     assert [seat["row"] for seat in decode(encoded)] == list(range(1, 40))
+
+
+def test_equal_models_have_one_canonical_encoding() -> None:
+    implicit, explicit = Seat(row=1), Seat(row=1, letter="A")
+    encode_canonical = Codec[Seat](Seat).encode_canonical
+    assert implicit == explicit
+    assert encode_canonical(implicit) == encode_canonical(explicit)
 
 
 def test_only_frozen_model_is_hashable_and_only_flat_model_is_bounded() -> None:
