@@ -46,7 +46,7 @@ from mosaik.tickets import Hs256, Jwt
 from mosaik.transport import MemoryHub
 from tests.groups.fakes import KEY, fast
 from tests.groups.test_session import ResultLoss
-from tests.waiting import until
+from tests.waiting import turns, until
 
 ALONE: OpenOptions = {"key": KEY, "consensus": fast(bootstrap_expect=1, bootstrap_delay=0.01)}
 
@@ -286,8 +286,9 @@ async def test_pushes_through_a_leader_crash_are_each_applied_once(nodes: Nodes)
     leader = await vecs[0].group.when().leader_elected()
     vec = next(v for v, node in zip(vecs, nodes.all, strict=True) if node.peer != leader)
     await vec.push_back(0)
+    nodes.hub.isolate(leader)  # The follower forwards the pushes and never gets a reply.
     pushes = asyncio.gather(*map(vec.push_back, range(1, 50)))
-    await vec.group.when().log().advanced()
+    await turns(5)
     nodes.hub.crash(leader)
     assert [vec[index] for index in await pushes] == list(range(1, 50))
     assert len(vec) == 50
