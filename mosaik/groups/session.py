@@ -10,6 +10,7 @@ import os
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from heapq import heappop, heappush
 from types import TracebackType
 from typing import Any, Final, Generic, Protocol, Self, TypeVar, overload
 
@@ -101,6 +102,8 @@ class Session(Generic[C, Q, R]):
         self._highest = 0
         #: Submitted sequence numbers without a result. Replicas keep the results from the lowest of these.
         self._unanswered: set[int] = set()
+        #: The same numbers as a heap. Answered ones are removed when they reach the top.
+        self._lowest: list[int] = []
         #: The unanswered numbers that a caller is awaiting. The others timed out and may be retried.
         self._awaited: set[int] = set()
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
@@ -258,17 +261,17 @@ class Session(Generic[C, Q, R]):
         Replicas cache `MAX_RESULTS` results per session. A command that timed out is dropped once
         that many later ones have been submitted. Its caller has already received `OutcomeUnknown`.
         """
-        self._unanswered.add(sequence)
+        if sequence not in self._unanswered:
+            self._unanswered.add(sequence)
+            heappush(self._lowest, sequence)
         if not self._has_submitted:
             return 0
         oldest = min(sequence, self._highest + 1 - MAX_RESULTS)
-        first_unanswered = min(self._unanswered)
-        if first_unanswered < oldest:
-            for first_unanswered in sorted(self._unanswered):
-                if first_unanswered >= oldest or first_unanswered in self._awaited:
-                    break
-                self._unanswered.discard(first_unanswered)
-        return min(first_unanswered, next(iter(self._reserved), first_unanswered))
+        while True:
+            first = self._lowest[0]
+            if first in self._unanswered and (first >= oldest or first in self._awaited):
+                return min(first, next(iter(self._reserved), first))
+            self._unanswered.discard(heappop(self._lowest))
 
     async def _retry_until_known(
         self, command: C, payload: bytes, sequence: int, is_new: bool

@@ -25,6 +25,7 @@ retry would then return different results on different replicas.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterable
 from copy import deepcopy
 from typing import Any, Final, NamedTuple
@@ -115,7 +116,12 @@ class UnknownSession:
 UNKNOWN_SESSION: Final = UnknownSession()
 
 
+_IMMUTABLE: Final = frozenset((type(None), bool, int, float, str, bytes))
+
+
 def _copy(cached: CachedResult) -> CachedResult:
+    if type(cached.result) in _IMMUTABLE:
+        return cached
     try:
         return cached._replace(result=deepcopy(cached.result))
     except Exception:  # noqa: BLE001 - an uncopyable result is still a valid result
@@ -130,20 +136,29 @@ class _Session:
         self.first_unanswered = 0
         self.results: dict[int, CachedResult] = {}
 
+    def acknowledge(self, first_unanswered: int) -> None:
+        """Discard the results below ``first_unanswered``, which must be higher than before."""
+        if first_unanswered - self.first_unanswered <= len(self.results):
+            for sequence in range(self.first_unanswered, first_unanswered):
+                self.results.pop(sequence, None)
+        else:  # A resumed session skips far ahead.
+            self.results = {n: each for n, each in self.results.items() if n >= first_unanswered}
+        self.first_unanswered = first_unanswered
+
 
 class SessionTable:
     """The sessions that are open as of the last applied entry."""
 
     def __init__(self) -> None:
         #: Ordered from the least to the most recently used.
-        self._sessions: dict[int, _Session] = {}
+        self._sessions: OrderedDict[int, _Session] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._sessions)
 
     def clear(self) -> None:
         """Remove all sessions, when the state machine is reset."""
-        self._sessions = {}
+        self._sessions.clear()
 
     def export(self) -> list[SessionState]:
         """Return a copy of the sessions, from the least to the most recently used."""
@@ -181,16 +196,13 @@ class SessionTable:
         acknowledged.
         """
         self._expire(time_ms)
-        session = self._sessions.pop(header.session, None)
+        session = self._sessions.get(header.session)
         if session is None:
             return UNKNOWN_SESSION
         session.last_used = time_ms
         if header.first_unanswered > session.first_unanswered:
-            session.first_unanswered = header.first_unanswered
-            session.results = {
-                n: a for n, a in session.results.items() if n >= header.first_unanswered
-            }
-        self._sessions[header.session] = session
+            session.acknowledge(header.first_unanswered)
+        self._sessions.move_to_end(header.session)
         existing = session.results.get(header.sequence)
         if existing is not None:
             return _copy(existing)
