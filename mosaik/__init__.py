@@ -5,9 +5,9 @@ The names below are imported on first use, so that `import mosaik` is fast.
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from mosaik._util.lazy import import_lazily
 from mosaik._version import __version__
 
 if TYPE_CHECKING:
@@ -129,17 +129,7 @@ _HOMES = {
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
-        raise AttributeError(f"module 'mosaik' has no attribute {name!r}")
-    try:
-        value = getattr(import_module(_HOMES[name]), name)
-    except AttributeError as error:
-        # `from mosaik import X` would discard an AttributeError and report only that X does not exist.
-        raise ImportError(
-            f"mosaik.{name} cannot be imported: {error}; `pip check` shows whether a dependency is too old"
-        ) from error
-    globals()[name] = value
-    return value
+    return import_lazily(__name__, _HOMES, name)
 
 
 def __dir__() -> list[str]:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import warnings
 from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik._util.loops import require_loop
 from mosaik._util.secret_file import KeyFile
@@ -23,24 +24,31 @@ from mosaik.groups.key import GroupKey
 from mosaik.groups.results import Consistency, Pending
 from mosaik.groups.runtime.command_codec import CommandCodec
 from mosaik.machine_factory import create_machine
+from mosaik.machines.calls import Returning
 from mosaik.machines.events import EventPage, EventRequest
+from mosaik.machines.map import MapItems, MapQuery
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.position import Applied
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
-from mosaik.tickets.validator import TicketValidator
 from mosaik.transport.address import HostPort
 from mosaik.transport.contract import Transport
 from mosaik.transport.identity import Identity
 from mosaik.transport.tls import TlsTransport
+
+if TYPE_CHECKING:
+    from mosaik.tickets.validator import TicketValidator
 
 __all__ = ["Client"]
 
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
+T = TypeVar("T")
+K = TypeVar("K")
+V = TypeVar("V")
 
 _QUERY_KINDS: Final = {Consistency.STRONG: Kind.STRONG_QUERY, Consistency.WEAK: Kind.WEAK_QUERY}
 
@@ -99,7 +107,7 @@ class Client(Generic[C, Q, R]):
         self._timeout = seconds("timeout", timeout, least=0.001)
         self._exactly_once = exactly_once
         if identity is None:
-            identity = SecretKey.generate()
+            identity = SecretKey.from_bytes(os.urandom(32))  # The simulator seeds `urandom`.
         elif not isinstance(identity, SecretKey):
             identity = Identity.from_key_file(identity).secret
         self._credentials = Credentials(
@@ -192,7 +200,13 @@ class Client(Generic[C, Q, R]):
         """
         await self._dispatcher().wait_connected(self._timeout)
 
-    def execute(self, command: C, *, timeout: Seconds | None = None) -> Pending[Applied[R]]:
+    @overload
+    def execute(
+        self, command: Returning[C, T], *, timeout: Seconds | None = ...
+    ) -> Pending[Applied[T]]: ...
+    @overload
+    def execute(self, command: C, *, timeout: Seconds | None = ...) -> Pending[Applied[R]]: ...
+    def execute(self, command: Any, *, timeout: Seconds | None = None) -> Pending[Applied[Any]]:
         """Replicate a command exactly once, retrying until its result is known or the timeout expires.
 
         Commands are applied in the order of the calls, unless a member or the leader fails or is
@@ -207,6 +221,7 @@ class Client(Generic[C, Q, R]):
 
         Raises:
             Rejected: The state machine refused the command.
+            VersionNotInForce: The command needs a newer machine version. It was not applied.
             CodecError: The command is not of the machine's command type, or is too large.
             Offline: The command was not applied. Retrying is safe. The call itself raises it if
                 262,144 calls or 256 MiB are already waiting.
@@ -221,13 +236,33 @@ class Client(Generic[C, Q, R]):
         decode = self._outcomes.decode_result
         return self._submit(Kind.COMMAND, command, payloads[0], version, decode, timeout)
 
+    @overload
+    def query(
+        self: Client[Any, MapQuery[K], V | None],
+        query: MapItems,
+        consistency: Consistency = ...,
+        *,
+        timeout: Seconds | None = ...,
+    ) -> Pending[dict[K, V]]: ...
+    @overload
     def query(
         self,
-        query: Q,
+        query: Returning[Q, T],
+        consistency: Consistency = ...,
+        *,
+        timeout: Seconds | None = ...,
+    ) -> Pending[T]: ...
+    @overload
+    def query(
+        self, query: Q, consistency: Consistency = ..., *, timeout: Seconds | None = ...
+    ) -> Pending[R]: ...
+    def query(
+        self,
+        query: Any,
         consistency: Consistency = Consistency.STRONG,
         *,
         timeout: Seconds | None = None,
-    ) -> Pending[R]:
+    ) -> Pending[Any]:
         """Run a read-only query on a member, retrying until it succeeds or the timeout expires.
 
         Args:
@@ -241,6 +276,7 @@ class Client(Generic[C, Q, R]):
 
         Raises:
             Rejected: The state machine refused the query.
+            VersionNotInForce: The query needs a newer machine version.
             CodecError: The query is not of the machine's query type, or the result cannot be sent.
             QueryOffline: The query did not complete in time. Retrying is safe.
             QueryError: The machine raised another exception on the member.
@@ -342,6 +378,10 @@ class Client(Generic[C, Q, R]):
         traceback: TracebackType | None,
     ) -> None:
         await self.close()
+
+    def __del__(self) -> None:
+        if getattr(self, "_running", None) and not self._is_closed and self._pid == os.getpid():
+            warnings.warn(f"{self!r} was never closed", ResourceWarning, stacklevel=2, source=self)
 
     def __repr__(self) -> str:
         member = self.member

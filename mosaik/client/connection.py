@@ -6,10 +6,11 @@ import asyncio
 import hmac
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from mosaik.errors import (
     CodecError,
+    ConfigError,
     DialCause,
     DialError,
     InvalidTicket,
@@ -39,8 +40,10 @@ from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
-from mosaik.tickets.validator import TicketValidator, valid_until
 from mosaik.transport.contract import CloseReason, Link, Transport
+
+if TYPE_CHECKING:
+    from mosaik.tickets.validator import TicketValidator
 
 __all__ = ["Connection", "Credentials", "MemberUnavailable", "connect"]
 
@@ -49,7 +52,7 @@ _CONNECT_TIMEOUT: Final = 3.0
 #: A member is given up after this many checks without a sign of life. They take an election timeout.
 _SILENT_CHECKS: Final = 4
 #: The shortest and the longest time between two checks, in seconds.
-_MIN_CHECK_INTERVAL: Final = 0.1
+_MIN_CHECK_INTERVAL: Final = 0.25
 _MAX_CHECK_INTERVAL: Final = 2.0
 _PING: Final = requests_codec.encode(Requests(b"", 0, []))
 
@@ -104,14 +107,14 @@ class Connection:
     def start(
         self,
         on_replies: Callable[[Replies], None],
-        on_close: Callable[[str], None],
+        on_close: Callable[[int, str], None],
         is_waiting: Callable[[], bool],
     ) -> None:
         """Start receiving.
 
         Args:
             on_replies: Called with each frame, after `status` has been updated.
-            on_close: Called once with the reason why the link closed.
+            on_close: Called once with the close code and the reason.
             is_waiting: Returns True if the client has unfinished calls.
         """
 
@@ -124,7 +127,7 @@ class Connection:
         def on_link_close(code: int, reason: str, died: bool) -> None:
             if self._timer is not None:
                 self._timer.cancel()
-            on_close(reason)
+            on_close(code, reason)
 
         def check() -> None:
             self._timer = self._loop.call_later(self._interval, check)
@@ -147,7 +150,7 @@ class Connection:
         self._progress = progress
         if is_waiting or self._silent_checks != 0:
             self._silent_checks += 1
-        if self._silent_checks > _SILENT_CHECKS:
+        if self._silent_checks >= _SILENT_CHECKS:
             link.close(CloseReason.TIMEOUT, "the member stopped responding")
         elif time.time() >= self._expires:
             link.close(CloseReason.NOT_ALLOWED, "the member's ticket has expired")
@@ -164,10 +167,8 @@ async def connect(transport: Transport, address: str, credentials: Credentials) 
         DialError: No member answered, or it cannot serve the client now.
         WrongKey, MachineMismatch, InvalidTicket: One side refused the other.
     """
-    network, secret, key, machine, tickets, validators = credentials
-    entry = PeerEntry(
-        network=network, version=PeerVersion(0, 0), peer=secret.peer, tickets=tuple(tickets())
-    ).sign(secret)
+    network, secret, key, machine, _, validators = credentials
+    entry = _own_entry(credentials)
     link = await transport.dial(address, PROTOCOL, timeout=_CONNECT_TIMEOUT)
     try:
         proof = prove(key, link, secret.peer, network, by_client=True)
@@ -179,10 +180,24 @@ async def connect(transport: Transport, address: str, credentials: Credentials) 
         if isinstance(answer, Refusal):
             raise _refusal_error(address, answer, secret)
         expires = _check_member(link, address, answer, validators)
+        _check_schema(address, answer, machine)
     except BaseException:  # includes cancellation
         link.close(CloseReason.CANCELLED, "the client ended the handshake")
         raise
     return Connection(link, address, answer, expires)
+
+
+def _own_entry(credentials: Credentials) -> SignedPeerEntry:
+    secret = credentials.secret
+    try:
+        return PeerEntry(
+            network=credentials.network,
+            version=PeerVersion(0, 0),
+            peer=secret.peer,
+            tickets=tuple(credentials.tickets()),
+        ).sign(secret)
+    except Exception as error:  # The application's function may raise anything.
+        raise ConfigError(f"the client's tickets cannot be used: {error}") from error
 
 
 async def _receive_answer(link: Link, address: str) -> Welcome | Refusal:
@@ -215,10 +230,25 @@ def _refusal_error(address: str, refusal: Refusal, secret: SecretKey) -> MosaikE
     return MemberUnavailable(message, refusal.members)
 
 
+def _check_schema(address: str, welcome: Welcome, machine: StateMachine[Any, Any, Any]) -> None:
+    ours, theirs = machine.schema(min(welcome.version, machine.version)), welcome.schema
+    for path in sorted({*ours, *theirs}):
+        if ours.get(path) != theirs.get(path):
+            raise MachineMismatch(
+                f"in version {welcome.version} of {type(machine).__name__}, {path} is "
+                f"{ours.get(path, 'missing')} in this client and {theirs.get(path, 'missing')} at "
+                f"{address}. Use the members' code, or add the change in a new machine version"
+            )
+
+
 def _check_member(
     link: Link, address: str, welcome: Welcome, validators: Sequence[TicketValidator]
 ) -> float:
     """Check the member's tickets, and return the Unix time at which they expire."""
+    if not validators:
+        return float("inf")
+    from mosaik.tickets.validator import valid_until  # Slow to import, and rarely needed.
+
     try:
         entry = SignedPeerEntry.peek(welcome.entry)  # The link has authenticated the peer.
     except CodecError as error:

@@ -368,15 +368,15 @@ class Dispatcher:
         self._flush_soon()
         self._notify()
 
-    def detach(self, reason: str) -> None:
-        """Stop using the member, and queue the calls that it has not answered."""
+    def detach(self, reason: str, *, is_unknown: bool) -> None:
+        """Stop using the member, and queue its unanswered calls. ``is_unknown`` puts them in doubt."""
         sent, self._sent, self._sent_bytes = self._sent, {}, 0
         self.connection = self._opening = None
         self._polls.clear()
         self._cancels, self._is_draining, self._reason = [], False, reason
         for id_ in sent:
             if (call := self._calls.get(id_)) is not None:
-                self._retry(call, is_unknown=True)
+                self._retry(call, is_unknown=is_unknown)
         self._notify()
 
     def on_refused(self, refusal: MosaikError) -> None:
@@ -412,14 +412,14 @@ class Dispatcher:
         await self._until(lambda: self.is_waiting() or interrupt.is_set(), None)
 
     async def _until(self, condition: Callable[[], bool], timeout: float | None) -> None:
-        if condition():
-            return
         waiter = (condition, asyncio.Event())
         self._waiters.append(waiter)
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout):
-                    await waiter[1].wait()
+                    while not condition():
+                        waiter[1].clear()
+                        await waiter[1].wait()
         finally:
             self._waiters.remove(waiter)
 

@@ -29,7 +29,7 @@ from typing import Final
 from mosaik.client.connection import Connection, Credentials, MemberUnavailable, connect
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.errors import DialCause, DialError, MosaikError
-from mosaik.groups.clients.wire import Member, Replies
+from mosaik.groups.clients.wire import ALL_ANSWERED, Member, Replies
 from mosaik.transport.contract import CloseReason, Transport
 
 __all__ = ["Router"]
@@ -74,6 +74,7 @@ class Router:
         #: Set when the connection closes or the member's status changes.
         self._changed = asyncio.Event()
         self._delay = _MIN_DELAY
+        self._connected_at = float("-inf")
         self._task = asyncio.get_running_loop().create_task(self._run(), name="mosaik client")
 
     async def close(self) -> None:
@@ -105,6 +106,8 @@ class Router:
                     await self._improve(current)
 
     async def _reconnect(self) -> None:
+        # Do not spin if a member accepts the client and then disconnects it at once.
+        await self._wait(self._connected_at + _MIN_DELAY - asyncio.get_running_loop().time())
         found, errors = await self._search(self._addresses(), lambda _: True)
         if found is not None:
             self._use(found)
@@ -138,7 +141,7 @@ class Router:
             found.link.close(CloseReason.SUCCESS, "the client was closed")
             raise
         current.link.close(CloseReason.SUCCESS, "the client moved to another member")
-        self._dispatcher.detach("the client moved to another member")
+        self._dispatcher.detach("the client moved to another member", is_unknown=True)
         self._use(found)
 
     def _use(self, connection: Connection) -> None:
@@ -151,16 +154,20 @@ class Router:
                 self._changed.set()
             dispatcher.on_replies(replies)
 
-        def on_close(reason: str) -> None:
+        def on_close(code: int, reason: str) -> None:
             if dispatcher.connection is connection:
                 log.info("the connection to %s closed: %s", connection.address, reason)
                 self._failed = connection.address
                 self._changed.set()
-                dispatcher.detach(f"the connection to {connection.address} closed: {reason}")
+                dispatcher.detach(
+                    f"the connection to {connection.address} closed: {reason}",
+                    is_unknown=code != ALL_ANSWERED,
+                )
 
         log.debug("connected to %s", connection.address)
         self._learn(connection.status.members)
         self._delay = _MIN_DELAY
+        self._connected_at = asyncio.get_running_loop().time()
         connection.start(on_replies, on_close, dispatcher.is_waiting)
         dispatcher.attach(connection)
 
@@ -204,18 +211,18 @@ class Router:
 
         changed = asyncio.create_task(self._changed.wait())
         stop = {changed} if until_changed else set[asyncio.Task[bool]]()
-        attempts: set[asyncio.Task[None]] = set()
+        attempts: list[asyncio.Task[None]] = []
         remaining = list(reversed(addresses))
         try:
             while (remaining or attempts) and not found and not (stop and changed.done()):
                 if remaining:
-                    attempts.add(asyncio.create_task(attempt(remaining.pop())))
+                    attempts.append(asyncio.create_task(attempt(remaining.pop())))
                 await asyncio.wait(
                     {*attempts, *stop},
                     timeout=_STAGGER if remaining else None,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
-                attempts = {task for task in attempts if not task.done()}
+                attempts = [task for task in attempts if not task.done()]
         except asyncio.CancelledError:
             for connection in found:
                 connection.link.close(CloseReason.SUCCESS, "the client was closed")
@@ -238,6 +245,8 @@ class Router:
                         await self._changed.wait()
 
     async def _wait(self, seconds: float) -> None:
+        if seconds <= 0:
+            return
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds * random.uniform(0.5, 1.0)):  # noqa: S311 - jitter
                 await self._changed.wait()

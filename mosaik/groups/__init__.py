@@ -13,36 +13,41 @@ async with network.groups().with_key(key).with_state_machine(Counter()).join() a
 `Groups` and the builder stages join a group. `Group` is the handle for commands, queries and
 membership changes. `Session` adds exactly-once commands, and `When` waits for changes of state.
 
-Two internal packages lie below this API: `runtime` drives the consensus core, and `bonds` holds the
-connections between members.
+Internal packages lie below this API: `runtime` drives the consensus core, `bonds` holds the
+connections between members, and `clients` serves clients.
 """
 
-from mosaik.groups.bonds.bond import Bond, Bonds, BondTermination
-from mosaik.groups.builder import KeyStage, MachineStage, StorageStage
-from mosaik.groups.config import (
-    ConsensusConfig,
-    ConsensusConfigBuilder,
-    GroupConfig,
-    LeadershipPreference,
-    Normal,
-    Observer,
-    Reluctant,
-)
-from mosaik.groups.group import Group
-from mosaik.groups.key import GroupKey
-from mosaik.groups.manager import Groups
-from mosaik.groups.results import AppliedRange, Consistency, Pending
-from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-from mosaik.groups.session import Session
-from mosaik.groups.status import (
-    GroupReport,
-    LogReport,
-    MemberReport,
-    SnapshotReport,
-    TransferReport,
-)
-from mosaik.groups.when import When
-from mosaik.tickets.validator import TicketValidator
+from typing import TYPE_CHECKING, Any
+
+from mosaik._util.lazy import import_lazily
+
+if TYPE_CHECKING:
+    from mosaik.groups.bonds.bond import Bond, Bonds, BondTermination
+    from mosaik.groups.builder import KeyStage, MachineStage, StorageStage
+    from mosaik.groups.config import (
+        ConsensusConfig,
+        ConsensusConfigBuilder,
+        GroupConfig,
+        LeadershipPreference,
+        Normal,
+        Observer,
+        Reluctant,
+    )
+    from mosaik.groups.group import Group
+    from mosaik.groups.key import GroupKey
+    from mosaik.groups.manager import Groups
+    from mosaik.groups.results import AppliedRange, Consistency, Pending
+    from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+    from mosaik.groups.session import Session
+    from mosaik.groups.status import (
+        GroupReport,
+        LogReport,
+        MemberReport,
+        SnapshotReport,
+        TransferReport,
+    )
+    from mosaik.groups.when import When
+    from mosaik.tickets.validator import TicketValidator
 
 __all__ = [
     "AppliedRange",
@@ -74,3 +79,44 @@ __all__ = [
     "TransferReport",
     "When",
 ]
+
+#: The names are imported on first use, so that a client does not load consensus and storage.
+_HOMES = {
+    "AppliedRange": "mosaik.groups.results",
+    "Bond": "mosaik.groups.bonds.bond",
+    "BondTermination": "mosaik.groups.bonds.bond",
+    "Bonds": "mosaik.groups.bonds.bond",
+    "ConsensusConfig": "mosaik.groups.config",
+    "ConsensusConfigBuilder": "mosaik.groups.config",
+    "Consistency": "mosaik.groups.results",
+    "Group": "mosaik.groups.group",
+    "GroupConfig": "mosaik.groups.config",
+    "GroupKey": "mosaik.groups.key",
+    "GroupReport": "mosaik.groups.status",
+    "Groups": "mosaik.groups.manager",
+    "KeyStage": "mosaik.groups.builder",
+    "LeadershipPreference": "mosaik.groups.config",
+    "LogReport": "mosaik.groups.status",
+    "MachineStage": "mosaik.groups.builder",
+    "MemberReport": "mosaik.groups.status",
+    "Normal": "mosaik.groups.config",
+    "Observer": "mosaik.groups.config",
+    "Pending": "mosaik.groups.results",
+    "Reluctant": "mosaik.groups.config",
+    "Session": "mosaik.groups.session",
+    "SnapshotPolicy": "mosaik.groups.runtime.snapshots.policy",
+    "SnapshotReport": "mosaik.groups.status",
+    "StorageStage": "mosaik.groups.builder",
+    "TicketValidator": "mosaik.tickets.validator",
+    "TransferReport": "mosaik.groups.status",
+    "When": "mosaik.groups.when",
+}
+
+if not TYPE_CHECKING:  # Type checkers must report an unknown name.
+
+    def __getattr__(name: str) -> Any:
+        return import_lazily(__name__, _HOMES, name)
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

@@ -38,10 +38,12 @@ from mosaik.errors import (
     ProtocolViolation,
     QueryOffline,
     Rejected,
+    VersionNotInForce,
 )
 from mosaik.groups.bonds.admission import NO_TICKET
 from mosaik.groups.clients.outcomes import OutcomeCodec
 from mosaik.groups.clients.wire import (
+    ALL_ANSWERED,
     BATCH_BYTES,
     IDLE_TIMEOUT,
     MAX_BATCH,
@@ -78,6 +80,9 @@ _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 _MAX_BACKLOG: Final = 1024 * 1024
 #: Seconds between checks whether the client has read them.
 _BACKLOG_POLL: Final = 0.005
+#: The most frames without a request between two calls of `ClientConnection.supervise`.
+_MAX_EMPTY_FRAMES: Final = 1000
+_PONG: Final = replies_codec.encode(Replies(b"", []))
 
 
 class ServedGroup(NamedTuple):
@@ -120,7 +125,8 @@ class ClientConnection:
         self._replies: list[Reply] = []
         self._reply_bytes = 0
         self._status: Status | None = None
-        self._owes_frame = False
+        #: The frames without a request since the last `supervise`.
+        self._empty_frames = 0
         self._heard_at = self._read_at = self._loop.time()
         self._backlog_timer: asyncio.TimerHandle | None = None
 
@@ -130,7 +136,9 @@ class ClientConnection:
         """Queue the steps for a frame of requests. An error closes the link."""
         requests = requests_codec.decode(frame)
         self._heard_at = self._loop.time()
-        self._owes_frame |= not requests.items
+        if all(each.kind is Kind.CANCEL and each.id not in self._polls for each in requests.items):
+            self._on_ping()
+            return
         view = self._driver.view
         is_current = (
             view is not None
@@ -145,7 +153,9 @@ class ClientConnection:
                     task.cancel()
                 continue
             self._admit(request)
-            if request.kind is Kind.COMMAND:
+            if request.version > self._group.running.machine.version:
+                self._steps.append(partial(self._refuse_version, request))
+            elif request.kind is Kind.COMMAND:
                 self._steps.append(partial(self._submit, request))
             elif request.kind is Kind.EVENTS:
                 self._polls[request.id] = None
@@ -157,6 +167,14 @@ class ClientConnection:
         if after_barrier:
             self._steps.append(partial(self._start_barrier, after_barrier))
         self._group.schedule(self)
+
+    def _on_ping(self) -> None:
+        """Answer at once, so that a member with a long queue is not mistaken for a dead one."""
+        self._empty_frames += 1
+        if self._empty_frames > _MAX_EMPTY_FRAMES:
+            raise ProtocolViolation("the client floods the member with empty frames")
+        if self.link.backlog < _MAX_BACKLOG:
+            self.link.send(_PONG)
 
     def _admit(self, request: Request) -> None:
         limits = self._group.limits
@@ -173,6 +191,14 @@ class ClientConnection:
         self._unanswered[request.id] = len(request.payload)
         self._unanswered_bytes += len(request.payload)
 
+    def _refuse_version(self, request: Request) -> None:
+        machine = self._group.running.machine
+        error = VersionNotInForce(
+            f"the request needs version {request.version} of {type(machine).__name__}, but the "
+            f"member runs version {machine.version}. Upgrade all members before their clients"
+        )
+        self._fail(request.id, error)
+
     def _when_done(self, future: asyncio.Future[Any], step: Callable[[Any], None]) -> None:
         """Queue ``step(future)`` when the future is done."""
 
@@ -188,6 +214,9 @@ class ClientConnection:
     # -- commands -----------------------------------------------------------------------------------
 
     def _submit(self, request: Request) -> None:
+        if self._group.running.state.draining.value:
+            self._reply(request.id, Outcome.NOT_SERVED, b"the member is shutting down")
+            return
         pending: Pending[Any] = Pending(loop=self._loop)
         try:
             self._driver.codec.check(request.payload)
@@ -319,12 +348,12 @@ class ClientConnection:
             steps.popleft()()
             if time.perf_counter() > until:
                 break
-        if self._replies or self._owes_frame or self._status is not None:
+        if self._replies or self._status is not None:
             view = self._driver.view
             frame = Replies(b"" if view is None else view.cluster_id, self._replies, self._status)
             self.link.send(replies_codec.encode(frame))
             self._replies, self._reply_bytes = [], 0
-            self._status, self._owes_frame = None, False
+            self._status = None
         return bool(steps)
 
     def _on_backlog_timer(self) -> None:
@@ -346,7 +375,10 @@ class ClientConnection:
 
     def supervise(self) -> None:
         """Disconnect the client if it has stalled or its tickets have expired."""
+        self._empty_frames = 0
         oldest = self._loop.time() - IDLE_TIMEOUT
+        if self.link.backlog < _MAX_BACKLOG:
+            self._read_at = self._loop.time()
         if self._heard_at < oldest or self._read_at < oldest:
             verb = "sent" if self._heard_at < self._read_at else "read"
             reason = f"the client {verb} nothing for {IDLE_TIMEOUT:g} s"
@@ -358,6 +390,13 @@ class ClientConnection:
         config, client = self._group.running.config, self.link.remote.short
         _limited_log.warning("%s: disconnecting the client %s: %s", config, client, detail)
         self.link.close(code, reason)
+
+    def end(self) -> None:
+        """Send the outcomes that are known and close the link, because the group has ended."""
+        while self.run(float("inf")):
+            pass
+        code = CloseReason.GRACEFUL_SHUTDOWN if self._unanswered else ALL_ANSWERED
+        self.link.close(code, "the group has ended on the member")
 
     def release(self) -> None:
         """Free the resources of a closed link. Commands that were submitted continue."""

@@ -65,6 +65,7 @@ class ClientService:
         #: The connections that have steps to run, in the order of their turns.
         self._ready: OrderedDict[ClientConnection, None] = OrderedDict()
         self._is_scheduled = False
+        self._schemas: dict[int, dict[str, str]] = {}
         self._status = self._read_status()
         self.task: Final = self._loop.create_task(self._supervise(), name="mosaik clients")
 
@@ -100,12 +101,14 @@ class ClientService:
             refuse(link, Refusal(proof, RefusalCause.UNAVAILABLE, reason, status.members))
             return
         version = min(hello.version, running.machine.version)
+        if version not in self._schemas:
+            self._schemas[version] = dict(running.machine.schema(version))
         welcome = Welcome(
             proof=proof,
             entry=running.node.entry().raw,
             status=status,
             version=version,
-            schema={},
+            schema=self._schemas[version],
             heartbeat_interval=running.driver.consensus.heartbeat_interval,
             election_timeout=running.driver.consensus.election_timeout,
             max_requests=limits.max_requests,
@@ -165,8 +168,7 @@ class ClientService:
         finally:
             unwatch()
             for connection in self._connections:
-                connection.run(float("inf"))  # Send the outcomes that are already known.
-                connection.link.close(CloseReason.GRACEFUL_SHUTDOWN, "the group has ended here")
+                connection.end()
 
     async def _wait_for_change(self) -> None:
         state, changed = self._running.state, asyncio.Event()

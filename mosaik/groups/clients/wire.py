@@ -29,9 +29,10 @@ from mosaik.machines.events import EventPage, EventRequest
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import MAX_COUNT
-from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, Link
+from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
 
 __all__ = [
+    "ALL_ANSWERED",
     "BATCH_BYTES",
     "IDLE_TIMEOUT",
     "MAX_BATCH",
@@ -66,6 +67,8 @@ MAX_BATCH: Final = 512
 MAX_PAYLOAD: Final = 16 * 1024 * 1024
 #: Seconds after which a member disconnects a client that sends nothing, or reads nothing.
 IDLE_TIMEOUT: Final = 30.0
+#: The close code of a member that has answered every request that it read. Others had no effect.
+ALL_ANSWERED: Final = CloseReason.GROUP_NOT_FOUND
 
 _SCOPE: Final = Digest.hash(b"mosaik client 1")
 

@@ -1,0 +1,1 @@
+"""Tests of `mosaik.Client` and of the members that serve it."""
