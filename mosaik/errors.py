@@ -522,7 +522,7 @@ class WrongKey(GroupError):
 
 
 class MachineMismatch(GroupError):
-    """A client's state machine has another signature or schema than the members' machine."""
+    """A client's state machine has another signature than the members' machine."""
 
 
 class LastVoter(GroupError):

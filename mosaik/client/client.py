@@ -194,7 +194,8 @@ class Client(Generic[C, Q, R]):
         Raises:
             DialError: No member accepted the client within the timeout. It lists each address's reason.
             WrongKey: No group on the members has this key.
-            MachineMismatch: The members' machine has another signature or schema.
+            MachineMismatch: The members' machine has another signature.
+            SchemaMismatch: Its commands differ from the client's in the same machine version.
             InvalidTicket: The client or the member has no valid ticket.
             GroupTerminated: The client is closed.
         """
@@ -227,7 +228,7 @@ class Client(Generic[C, Q, R]):
                 262,144 calls or 256 MiB are already waiting.
             OutcomeUnknown: The command may have been applied.
             ResultUnavailable: The command was applied, but its result cannot be sent to a client.
-            WrongKey, MachineMismatch, InvalidTicket: See `connect`. The command was not applied.
+            GroupError, InvalidTicket: A refusal; see `connect`. The command was not applied.
             GroupTerminated: The client is closed.
         """
         payloads = self._commands.encode((command,))
@@ -281,7 +282,7 @@ class Client(Generic[C, Q, R]):
             QueryOffline: The query did not complete in time. Retrying is safe.
             QueryError: The machine raised another exception on the member.
             ConfigError: ``consistency`` is not a `Consistency` value.
-            WrongKey, MachineMismatch, InvalidTicket: See `connect`.
+            GroupError, InvalidTicket: A refusal; see `connect`.
             GroupTerminated: The client is closed.
         """
         kind = _QUERY_KINDS.get(consistency)

@@ -17,6 +17,7 @@ from mosaik.errors import (
     LinkClosed,
     MachineMismatch,
     MosaikError,
+    SchemaMismatch,
     WrongKey,
 )
 from mosaik.groups.clients.wire import (
@@ -38,6 +39,7 @@ from mosaik.groups.clients.wire import (
 from mosaik.groups.key import GroupKey
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest
+from mosaik.primitives.machine_record import describe_difference
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
 from mosaik.transport.contract import CloseReason, Link, Transport
@@ -165,7 +167,7 @@ async def connect(transport: Transport, address: str, credentials: Credentials) 
 
     Raises:
         DialError: No member answered, or it cannot serve the client now.
-        WrongKey, MachineMismatch, InvalidTicket: One side refused the other.
+        WrongKey, MachineMismatch, SchemaMismatch, InvalidTicket: One side refused the other.
     """
     network, secret, key, machine, _, validators = credentials
     entry = _own_entry(credentials)
@@ -232,13 +234,9 @@ def _refusal_error(address: str, refusal: Refusal, secret: SecretKey) -> MosaikE
 
 def _check_schema(address: str, welcome: Welcome, machine: StateMachine[Any, Any, Any]) -> None:
     ours, theirs = machine.schema(min(welcome.version, machine.version)), welcome.schema
-    for path in sorted({*ours, *theirs}):
-        if ours.get(path) != theirs.get(path):
-            raise MachineMismatch(
-                f"in version {welcome.version} of {type(machine).__name__}, {path} is "
-                f"{ours.get(path, 'missing')} in this client and {theirs.get(path, 'missing')} at "
-                f"{address}. Use the members' code, or add the change in a new machine version"
-            )
+    if ours != theirs:
+        difference = describe_difference(ours.items(), theirs.items(), f"at {address}")
+        raise SchemaMismatch.at(welcome.version, difference)
 
 
 def _check_member(

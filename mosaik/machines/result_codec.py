@@ -86,9 +86,12 @@ class ResultCodec:
 
     Args:
         declared: The machine's command, query and result types.
+        across_versions: Also decode a record whose class has gained or lost fields. Unknown fields
+            are dropped, and missing ones get their defaults. A client may run another version.
     """
 
-    def __init__(self, declared: Iterable[Any]) -> None:
+    def __init__(self, declared: Iterable[Any], *, across_versions: bool = False) -> None:
+        self._across_versions = across_versions
         self._fields: dict[type, tuple[str, ...]] = {}
         self._classes: dict[frozenset[str], list[type]] = {}
         self._rejections: set[type[Rejected]] = set()
@@ -194,6 +197,8 @@ class ResultCodec:
             return self._build_rejection(*parts)
         if tag == _RECORD:
             module, name, names, values = parts
+            if self._across_versions and frozenset(names) not in self._classes:
+                return self._convert(name, names, [*map(self._build, values)])
             return _construct(self._find(module, name, names), names, [*map(self._build, values)])
         cls = _BY_TAG[tag]
         if cls in _SCALARS:
@@ -201,6 +206,14 @@ class ResultCodec:
         if cls in _SEQUENCES:
             return cls(map(self._build, parts[0]))
         return cls(dict(zip(map(self._build, parts[0]), map(self._build, parts[1]), strict=True)))
+
+    def _convert(self, name: str, names: list[str], values: list[Any]) -> Any:
+        """Build a record from the fields of another version of its class."""
+        (cls,) = [each for each in self._fields if each.__qualname__ == name]
+        if issubclass(cls, Enum):
+            return cls(values[0])
+        known = self._fields[cls]
+        return cls(**{n: value for n, value in zip(names, values, strict=False) if n in known})
 
     def _find(self, module: str, name: str, field_names: list[str]) -> type:
         classes = self._classes[frozenset(field_names)]

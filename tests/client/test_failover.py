@@ -224,7 +224,7 @@ def disturb(cluster: Cluster, rng: random.Random) -> None:
 
 
 def count_through_faults(seed: int, faults: int) -> list[int]:
-    with with_clients(seed=seed, snapshot_entries=100) as (cluster, clients):
+    with with_clients(seed=seed) as (cluster, clients):
         rng, results, is_done = random.Random(seed), list[int](), False
 
         async def count(client: AnyClient) -> None:
@@ -255,7 +255,7 @@ def test_counter_is_exact_through_fifty_leader_faults() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_history_of_clients_is_linearizable_under_faults(seed: int) -> None:
-    with with_clients(lambda: Map(str, int), seed=seed, snapshot_entries=100) as (cluster, clients):
+    with with_clients(lambda: Map(str, int), seed=seed) as (cluster, clients):
         rng, history = random.Random(seed), History()
 
         async def work(client: AnyClient) -> None:

@@ -220,13 +220,12 @@ class ClientConnection:
         pending: Pending[Any] = Pending(loop=self._loop)
         try:
             self._driver.codec.check(request.payload)
-            self._driver.pipeline.submit(
+            self._driver.propose(
                 CommandRequest([None], [request.payload], pending, many=False, feed=False)
             )
         except (CodecError, Offline) as error:
             self._fail(request.id, error)
             return
-        self._driver.wake()
         self._when_done(pending, partial(self._finish_command, request.id))
 
     def _finish_command(self, id_: int, pending: Pending[Any]) -> None:

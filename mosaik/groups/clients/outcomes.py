@@ -26,7 +26,8 @@ class OutcomeCodec:
     """
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
-        self._results = ResultCodec((machine.command_type, machine.query_type, machine.result_type))
+        declared = (machine.command_type, machine.query_type, machine.result_type)
+        self._results = ResultCodec(declared, across_versions=True)
 
     def encode_result(self, result: Any) -> bytes:
         """Encode the result of a command or query.

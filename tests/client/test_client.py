@@ -1,0 +1,226 @@
+"""A client of one member: results, errors, refusals, tickets and configuration."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+import time
+from dataclasses import dataclass
+from decimal import Decimal
+from pathlib import Path
+from typing import Any, assert_type
+
+import pytest
+
+from mosaik import Client, GroupKey, Machine, Network, Rejected, command, query
+from mosaik.config import ClientsSection, Config
+from mosaik.errors import (
+    CodecError,
+    ConfigError,
+    DialCause,
+    DialError,
+    FrameTooLarge,
+    GroupTerminated,
+    InvalidTicket,
+    MachineMismatch,
+    Offline,
+    QueryError,
+    WrongKey,
+)
+from mosaik.groups.clients.wire import Refusal, RefusalCause, answer_codec, hello_codec
+from mosaik.machines import Counter, Map
+from mosaik.primitives.peer import SecretKey
+from mosaik.primitives.ticket import Ticket
+from mosaik.transport import Link
+from tests.client.member import ALONE, KEY, member
+from tests.groups.bonds.test_admission import CLASS, DatedValidator
+from tests.waiting import until
+
+ADD = Counter.Increment(1)
+
+
+@dataclass(frozen=True)
+class Line:
+    price: Decimal
+    tags: frozenset[str]
+
+
+class SoldOut(Rejected):
+    pass
+
+
+class Shop(Machine, name="shop"):
+    @command
+    def buy(self, count: int) -> tuple[int, Line]:
+        if count > 1:
+            raise SoldOut("one is left")
+        return count, Line(Decimal("1.50"), frozenset("a"))
+
+    @query
+    def look_up(self, name: str) -> int:
+        if name == "hidden":
+            raise SoldOut(name)
+        raise KeyError(name)
+
+
+@pytest.mark.parametrize("exactly_once", [True, False])
+async def test_results_and_rejections_keep_their_types(exactly_once: bool) -> None:
+    async with member(Shop()) as node, node.client(Shop(), exactly_once=exactly_once) as client:
+        applied = await client.execute(Shop.buy(1))
+        assert_type(applied.result, tuple[int, Line])
+        assert applied.result == (1, Line(Decimal("1.50"), frozenset("a")))
+        assert applied == node.group.applied
+        with pytest.raises(SoldOut, match="one is left"):
+            await client.execute(Shop.buy(2))
+        with pytest.raises(SoldOut, match="hidden"):
+            await client.query(Shop.look_up("hidden"))
+        with pytest.raises(QueryError, match="raised KeyError: 'x'"):
+            await client.query(Shop.look_up("x"))
+
+
+async def test_invalid_calls_raise_at_once() -> None:
+    async with member(Map(str, bytes)) as node:
+        async with node.client(Map(str, bytes)) as client:
+            untyped: Any = client
+            with pytest.raises(CodecError, match="not a command of Map"):
+                untyped.execute("text")
+            with pytest.raises(CodecError, match="not a query of Map"):
+                untyped.query("text")
+            with pytest.raises(FrameTooLarge, match="the limit is"):
+                untyped.execute(Map.Insert("k", bytes(17 << 20)))
+            with pytest.raises(ConfigError, match="unknown consistency"):
+                untyped.query(Map.Get("k"), "eventual")
+        with pytest.raises(GroupTerminated, match="closed"):
+            untyped.query(Map.Get("k"))
+
+
+async def test_close_lets_started_commands_finish() -> None:
+    async with member(Counter()) as node:
+        client = node.client(Counter())
+        pending = client.execute(ADD)
+        await client.close()
+        assert pending.result().result == 1
+
+
+async def test_wrong_key_or_machine_is_refused_before_the_timeout() -> None:
+    async with member(Counter()) as node, asyncio.timeout(20):
+        with pytest.raises(WrongKey, match="has this key"):
+            async with node.client(Counter(), key=GroupKey.generate(), timeout=600):
+                pass
+        client = node.client(Map(str, str), timeout=600)
+        with pytest.raises(MachineMismatch, match="runs Counter"):
+            await client.execute(Map.Insert("k", "v"))
+        await client.close()
+
+
+async def test_unreachable_members_give_dial_error_and_offline() -> None:
+    async with member(Counter()) as node:
+        client = node.client(Counter(), bootstrap=["memory:none"], timeout=0.1)
+        with pytest.raises(DialError, match="nothing listens at memory:none") as raised:
+            await client.connect()
+        assert raised.value.cause is DialCause.REFUSED
+        with pytest.raises(Offline, match="no member is reachable"):
+            await client.execute(ADD)
+        await client.close()
+
+
+async def test_peer_that_reflects_the_proof_is_not_believed() -> None:
+    def reflect(link: Link) -> None:
+        def on_frame(frame: bytes) -> None:
+            proof = hello_codec.decode(frame).proof
+            link.send(answer_codec.encode(Refusal(proof, RefusalCause.MACHINE, "a lie")))
+
+        link.on_frame = on_frame
+
+    async with member(Counter()) as node:
+        impostor = node.hub.bind(SecretKey.generate(), node.network.network_id)
+        await impostor.start(reflect)
+        with pytest.raises(DialError, match="did not prove the group key"):
+            async with node.client(Counter(), bootstrap=impostor.addresses, timeout=0.3):
+                pass
+
+
+async def test_full_member_refuses_a_client_until_another_leaves() -> None:
+    async with member(Counter(), ClientsSection(max_clients=1)) as node:
+        async with node.client(Counter()):
+            with pytest.raises(DialError, match="at most 1 clients"):
+                async with node.client(Counter(), timeout=0.3):
+                    pass
+        async with node.client(Counter()):
+            pass
+
+
+def ticket(secret: SecretKey, ends: float) -> Ticket:
+    return Ticket(CLASS, f"{secret.peer.hex()} 0 {ends}".encode())
+
+
+async def test_revoked_or_expired_ticket_disconnects_until_it_is_renewed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    validator, secret, now = DatedValidator(), SecretKey.generate(), time.time()
+    tickets = [ticket(SecretKey.generate(), now + 1000)]
+    async with member(Counter(), validator=validator) as node:
+        client = node.client(Counter(), identity=secret, tickets=lambda: tickets)
+        with pytest.raises(InvalidTicket, match=str(secret.peer)):
+            await client.execute(ADD)
+
+        tickets[:] = [ticket(secret, now + 1000)]
+        assert (await client.execute(ADD)).result == 1
+        validator.rotate(*tickets)
+        await until(lambda: client.member is None)
+        with pytest.raises(InvalidTicket):
+            await client.execute(ADD)
+
+        tickets[:] = [ticket(secret, now + 2000)]
+        assert (await client.execute(ADD)).result == 2
+        monkeypatch.setattr(time, "time", lambda: now + 3000)
+        with pytest.raises(InvalidTicket):
+            await client.query(Counter.Value())
+        await client.close()
+
+
+async def test_client_with_a_validator_refuses_a_member_without_ticket() -> None:
+    async with member(Counter()) as node:
+        with pytest.raises(InvalidTicket, match=r"the member at .* has no valid ticket"):
+            async with node.client(Counter(), validators=[DatedValidator()]):
+                pass
+
+
+async def test_client_from_a_members_file_connects_over_tls(tmp_path: Path) -> None:
+    KEY.write_file(tmp_path / "group.key")
+    async with Network("app", config=Config()) as network:
+        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
+        async with builder.with_state_machine(Counter()).join():
+            (tmp_path / "node.toml").write_text(
+                f'[network]\nname = "app"\ndata_dir = "data"\nlisten = "{network.addresses[0]}"\n'
+                '[group]\nkey_file = "group.key"\nmachine = "mosaik.machines:Counter"\n'
+            )
+            client: Client[Any, Any, Any] = Client.from_config(tmp_path / "node.toml")
+            async with client:
+                assert (await client.execute(ADD)).result == 1
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.parametrize(
+    ("argument", "message"),
+    [
+        ({"bootstrap": []}, "bootstrap is empty"),
+        ({"bootstrap": "host:1"}, "takes a list"),
+        ({"bootstrap": ["host"]}, "host"),
+        ({"key": "secret"}, "key must be a GroupKey"),
+        ({"machine": Counter}, "machine must be a StateMachine instance"),
+        ({"timeout": -1}, "timeout"),
+    ],
+)
+def test_invalid_argument_raises_config_error(argument: dict[str, Any], message: str) -> None:
+    valid: dict[str, Any] = {"bootstrap": ["host:1"], "key": KEY, "machine": Counter()}
+    with pytest.raises(ConfigError, match=message):
+        Client("app", **(valid | argument))
+
+
+def test_importing_the_client_loads_neither_consensus_nor_storage() -> None:
+    program = "from mosaik import Client, GroupKey; import sys; print(*sys.modules)"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
+    heavy = {b"mosaik.consensus", b"mosaik.discovery", b"mosaik.storage", b"mosaik.tickets"}
+    assert not heavy & set(done.stdout.split())

@@ -1,0 +1,144 @@
+"""A member's defences against clients that flood, stall or send garbage."""
+
+from __future__ import annotations
+
+import asyncio
+import resource
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from mosaik import Client, ConsensusConfig, Network
+from mosaik.client.connection import connect
+from mosaik.config import ClientsSection, Config
+from mosaik.coordination import KV
+from mosaik.errors import ConfigError, LinkClosed
+from mosaik.groups.clients import connection
+from mosaik.groups.clients.wire import (
+    PROTOCOL,
+    Kind,
+    Outcome,
+    Request,
+    Requests,
+    replies_codec,
+    requests_codec,
+)
+from mosaik.machines import Counter, KeyValue, Map, StateMachine
+from mosaik.machines.events import EventRequest
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.peer import SecretKey
+from mosaik.transport import CloseReason, Link
+from tests.client.member import KEY, Member, member
+from tests.waiting import until
+
+ADD = Counter.Increment(1)
+LIMITS = ClientsSection(max_requests=4, max_bytes=1000)
+
+
+def frame(*items: Request) -> bytes:
+    return requests_codec.encode(Requests(b"", 0, list(items)))
+
+
+async def raw_link(node: Member, machine: StateMachine[Any, Any, Any] | None = None) -> Link:
+    """Return a link that has passed the handshake, on which a test can send anything."""
+    credentials = node.client(machine or Counter())._credentials
+    transport = node.hub.bind(credentials.secret, credentials.network)
+    return (await connect(transport, node.network.addresses[0], credentials)).link
+
+
+async def close_code(link: Link) -> int:
+    try:
+        while True:
+            await link.receive(20)
+    except LinkClosed as error:
+        return error.code
+
+
+ATTACKS = {
+    "garbage": [b"\xc1 not a frame"],
+    "too many requests": [frame(*(Request(n, Kind.STRONG_QUERY) for n in range(5)))],
+    "too many bytes": [frame(*(Request(n, Kind.COMMAND, bytes(600)) for n in range(3)))],
+    "repeated id": [frame(Request(1, Kind.WEAK_QUERY), Request(1, Kind.WEAK_QUERY))],
+    "pings": [frame()] * 1001,
+    "cancellations": [frame(Request(1, Kind.CANCEL))] * 1001,
+}
+
+
+@pytest.mark.parametrize("frames", ATTACKS.values(), ids=list(ATTACKS))
+async def test_hostile_client_is_dropped_and_others_are_served(frames: Sequence[bytes]) -> None:
+    async with member(Counter(), LIMITS) as node, node.client(Counter()) as client:
+        link = await raw_link(node)
+        for each in frames:
+            link.send(each)
+        assert await close_code(link) == CloseReason.PROTOCOL_VIOLATION
+        applied = await asyncio.gather(*(client.execute(ADD) for _ in range(20)))
+        assert [each.result for each in applied] == list(range(1, 21))
+
+
+async def test_invalid_hello_is_refused() -> None:
+    async with member(Counter()) as node:
+        transport = node.hub.bind(SecretKey.generate(), node.network.network_id)
+        link = await transport.dial(node.network.addresses[0], PROTOCOL)
+        link.send(b"garbage")
+        assert await close_code(link) == CloseReason.INVALID_HANDSHAKE
+
+
+async def test_undecodable_command_never_enters_the_log() -> None:
+    async with member(Counter()) as node:
+        link, before = await raw_link(node), node.group.log_position
+        link.send(frame(Request(1, Kind.COMMAND, b"\xa3bad")))
+        (reply,) = replies_codec.decode(await link.receive(20)).items
+        assert reply.outcome is Outcome.ERROR
+        assert node.group.log_position == before
+
+
+async def test_silent_client_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connection, "IDLE_TIMEOUT", 0.01)
+    async with member(Counter()) as node:
+        assert await close_code(await raw_link(node)) == CloseReason.TIMEOUT
+
+
+async def test_watches_leave_room_for_other_calls() -> None:
+    async with member(KeyValue(), LIMITS) as node, node.client(KeyValue()) as client:
+        request = EventRequest(since=0, wait=60)
+        polls = [asyncio.create_task(client.read_events(request)) for _ in range(3)]
+        with pytest.raises(ConfigError, match="2 watches at once"):
+            await polls.pop()
+        await KV(client).put("k", b"v")
+        assert [len(page.events) for page in await asyncio.gather(*polls)] == [1, 1]
+
+
+async def test_client_that_reads_nothing_gets_no_more_results_and_is_dropped(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    machine = Map(str, bytes)
+    async with member(machine) as node:
+        await node.group.execute(Map.Insert("k", bytes(500_000)))
+        link = await raw_link(node, Map(str, bytes))
+        (accepted,) = [each for each in node.hub.links if not each.initiator]
+        query = Codec[object](machine.query_type).encode(Map.Get("k"))
+        accepted.frame_received(frame(*(Request(n, Kind.WEAK_QUERY, query) for n in range(100))))
+        node.hub.separate(link.remote, accepted.remote)
+        monkeypatch.setattr(connection, "IDLE_TIMEOUT", 0.2)
+        await until(lambda: accepted.closed)
+        assert 1_000_000 < accepted.backlog < 2_000_000
+
+
+@pytest.mark.slow
+async def test_member_serves_a_thousand_clients_from_one_host() -> None:
+    if resource.getrlimit(resource.RLIMIT_NOFILE)[0] < 2500:
+        pytest.skip("the limit on open files is below 2,500")
+    # A long election timeout keeps clients on a member that shares one busy thread with them.
+    config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0, election_timeout=8)
+    async with Network("app", config=Config()) as network:
+        builder = network.groups().with_key(KEY).with_consensus_config(config)
+        async with builder.with_state_machine(Counter()).join():
+            clients = [
+                Client("app", bootstrap=network.addresses, key=KEY, machine=Counter(), timeout=200)
+                for _ in range(1000)
+            ]
+            applied = await asyncio.gather(*(client.execute(ADD) for client in clients))
+            assert sorted(each.result for each in applied) == list(range(1, 1001))
+            assert all(client.member == network.peer for client in clients)
+            await asyncio.gather(*(client.close() for client in clients))
