@@ -15,6 +15,7 @@ from mosaik.testing.linearizability.checker import (
     check_linearizable,
 )
 from mosaik.testing.linearizability.history import UNKNOWN, History, Operation
+from mosaik.testing.linearizability.key_value_model import KeyValueModel
 from mosaik.testing.linearizability.map_model import MapModel
 from mosaik.testing.linearizability.model import (
     ABSENT,
@@ -36,6 +37,7 @@ __all__ = [
     "CompareExchange",
     "Failure",
     "History",
+    "KeyValueModel",
     "MapModel",
     "Model",
     "NotLinearizable",

@@ -1,0 +1,58 @@
+"""The sequential specification of `mosaik.machines.KeyValue`."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import Any
+
+from mosaik.machines.key_value import Delete, Get, Item, Put, Transaction, ValueIs
+from mosaik.testing.linearizability.history import UNKNOWN
+from mosaik.testing.linearizability.model import ILLEGAL
+
+__all__ = ["KeyValueModel"]
+
+
+class KeyValueModel:
+    """A `Model` of one key of a `KeyValue` store. The state is the value, or None if it is absent.
+
+    The inputs are `Get`, `Put`, `Delete` and the transactions that `compare_and_swap` returns. The
+    outputs are the results of the machine, or of the methods of `mosaik.coordination.KV`. The output
+    of a `Get` may also be the bare value. Revisions are not checked, and keys that expire are not
+    supported.
+    """
+
+    @staticmethod
+    def compare_and_swap(key: str, expected: bytes | None, value: bytes | None) -> Transaction:
+        """Return the input that stands for `KV.compare_and_swap` with these arguments."""
+        change = Delete(key) if value is None else Put(key, value)
+        return Transaction((ValueIs(key, expected),), (change,))
+
+    @staticmethod
+    def key_of(input: Get | Put | Delete | Transaction) -> str:
+        """Return the key of an input. Pass this function to a `Recorder`."""
+        return input.then[0].key if isinstance(input, Transaction) else input.key
+
+    def initial(self, key: Hashable) -> bytes | None:
+        """Return None, because every key starts absent."""
+        del key
+
+    def step(self, state: bytes | None, input: Any, output: Any) -> Any:
+        """Return the next state, or `ILLEGAL`. See `Model.step`."""
+        match input:
+            case Get():
+                after = state
+                is_legal = state == (output.value if isinstance(output, Item) else output)
+            case Put(ttl=None, lease=0):
+                after, is_legal = input.value, True
+            case Delete():
+                after, is_legal = None, output is (state is not None)
+            case Transaction(when=[ValueIs() as condition], then=[change]) if (
+                change.key == condition.key
+            ):
+                matches = state == condition.value
+                after = self.step(state, change, UNKNOWN) if matches else state
+                # A revision of 0 also means success, and it equals False.
+                is_legal = matches == (output is not None and output is not False)
+            case _:
+                raise TypeError(f"{input!r} is not an operation on one key without a TTL or lease")
+        return after if is_legal or output is UNKNOWN else ILLEGAL
