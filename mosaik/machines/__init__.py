@@ -8,7 +8,7 @@ from mosaik.machines.key_value import KeyValue
 from mosaik.machines.machine import Machine
 from mosaik.machines.map import Map
 from mosaik.machines.noop import NoOp
-from mosaik.machines.state_machine import ApplyContext, StateMachine
+from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.machines.timers import Timers
 from mosaik.primitives.hard_state import LogId
 
@@ -23,6 +23,7 @@ __all__ = [
     "KeyValue",
     "LogId",
     "Machine",
+    "Hasher",
     "Map",
     "NoOp",
     "Query",

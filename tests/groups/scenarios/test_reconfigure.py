@@ -31,7 +31,7 @@ async def test_change_from_follower_reaches_core_and_runtime_of_every_member(
     settings = await follower.group.reconfigure(
         heartbeat_interval=0.2, election_timeout=3, forward_timeout=7, query_timeout=8, max_voters=3
     )
-    assert (settings.heartbeat_jitter, settings.max_voters) == (pytest.approx(0.06), 3)
+    assert (round(settings.heartbeat_jitter, 6), settings.max_voters) == (0.06, 3)
     await until(lambda: all(member.group.settings == settings for member in members))
     for member in members:
         driver: Any = member.group._driver

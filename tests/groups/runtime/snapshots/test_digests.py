@@ -108,8 +108,8 @@ async def test_diverged_member_is_logged_and_reported_until_states_are_equal(
     assert any(expected in message for message in errors)
 
     await groups[0].execute(Counter.Reset(0))
-    index = await snapshot_all(groups)
-    await until(lambda: equal_at(caplog).count(index) == 6)
+    later = await snapshot_all(groups)
+    await until(lambda: equal_at(caplog).count(later) == 6)
     assert (await groups[2].inspect()).diverged == {}
 
 
