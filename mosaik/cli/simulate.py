@@ -35,6 +35,9 @@ __all__ = ["simulate"]
     is_flag=True,
     help="Destroy a quorum, and check that the group refuses to continue.",
 )
+@click.option(
+    "--upgrades", is_flag=True, help="Also upgrade and roll back the nodes' code during the faults."
+)
 @click.option("--trace", is_flag=True, help="Print every event (one seed only).")
 @click.option("--shrink/--no-shrink", default=True, help="Minimize a failing scenario.")
 @click.option("--faults", help="Comma-separated faults to inject (one seed only).")
@@ -66,6 +69,7 @@ def simulate(
     seeds: int | None,
     seed: int | None,
     quorum_loss: bool,
+    upgrades: bool,
     trace: bool,
     shrink: bool,
     workers: int | None,
@@ -84,6 +88,8 @@ def simulate(
     changes = {name: value for name, value in changes.items() if value is not None}
     from mosaik.testing.simulation.seeds import MIN_SEEDS
 
+    if upgrades and quorum_loss:
+        raise click.UsageError("--upgrades and --quorum-loss cannot be combined")
     if trace or changes:
         if seed is None:
             raise click.UsageError(
@@ -95,32 +101,48 @@ def simulate(
             )
         seeds = None
     if seed is not None and seeds is None:
-        passed = _run_one(seed, quorum_loss, trace, shrink and not trace, changes, as_json)
+        passed = _run_one(
+            seed, quorum_loss, upgrades, trace, shrink and not trace, changes, as_json
+        )
     else:
         workers = workers or os.cpu_count() or 1
-        passed = _run_many(seed or 0, seeds or MIN_SEEDS, quorum_loss, shrink, workers, as_json)
+        passed = _run_many(
+            seed or 0, seeds or MIN_SEEDS, quorum_loss, upgrades, shrink, workers, as_json
+        )
     if not passed:
         raise click.exceptions.Exit(1)
 
 
 def _run_many(
-    first: int, seeds: int, quorum_loss: bool, shrink: bool, workers: int, as_json: bool
+    first: int,
+    seeds: int,
+    quorum_loss: bool,
+    upgrades: bool,
+    shrink: bool,
+    workers: int,
+    as_json: bool,
 ) -> bool:
     from mosaik.testing.simulation import Summary, run_seeds
     from mosaik.testing.simulation.runner import (
         MIN_COVERAGE,
+        MIN_UPGRADE_COVERAGE,
         replay_command,
         run_quorum_loss,
         run_seed,
+        run_upgrades,
         scenario_for_seed,
     )
 
-    def replay(seed: int) -> str:
-        return replay_command(seed, quorum_loss=quorum_loss)
+    def drawn(seed: int) -> Scenario:
+        return scenario_for_seed(seed, quorum_loss=quorum_loss, upgrades=upgrades)
 
-    summary, started = Summary({} if quorum_loss else MIN_COVERAGE, replay), time.monotonic()
+    def replay(seed: int) -> str:
+        return replay_command(seed, drawn(seed), quorum_loss=quorum_loss)
+
+    coverage = {} if quorum_loss else MIN_UPGRADE_COVERAGE if upgrades else MIN_COVERAGE
+    summary, started = Summary(coverage, replay), time.monotonic()
     with progress_bar("simulating", seeds, "seeds") as count:
-        run = run_quorum_loss if quorum_loss else run_seed
+        run = run_quorum_loss if quorum_loss else run_upgrades if upgrades else run_seed
         for result in run_seeds(run, first, seeds, workers=workers):
             summary.add(result)
             if result.violation:  # print it now, since a long run may be interrupted
@@ -132,7 +154,7 @@ def _run_many(
     lines = list(summary.lines())
     if shrink and summary.failures:
         seed = summary.failures[0].seed
-        minimized = _shrink(seed, scenario_for_seed(seed, quorum_loss=quorum_loss), quorum_loss)
+        minimized = _shrink(seed, drawn(seed), quorum_loss)
         report |= minimized
         lines += _shrunk_lines(minimized)
     click.echo(json.dumps(report, indent=2) if as_json else "\n".join(lines))
@@ -159,11 +181,19 @@ def _shrunk_lines(minimized: dict[str, dict[str, str]]) -> list[str]:
 
 
 def _run_one(
-    seed: int, quorum_loss: bool, trace: bool, shrink: bool, changes: dict[str, Any], as_json: bool
+    seed: int,
+    quorum_loss: bool,
+    upgrades: bool,
+    trace: bool,
+    shrink: bool,
+    changes: dict[str, Any],
+    as_json: bool,
 ) -> bool:
     from mosaik.testing.simulation.runner import replay_command, run_seed, scenario_for_seed
 
-    scenario = _customize(scenario_for_seed(seed, quorum_loss=quorum_loss), changes)
+    scenario = _customize(
+        scenario_for_seed(seed, quorum_loss=quorum_loss, upgrades=upgrades), changes
+    )
     result = run_seed(seed, scenario, trace=_trace_stream(as_json) if trace else None)
     replay = replay_command(seed, scenario, quorum_loss=quorum_loss)
     minimized = _shrink(seed, scenario, quorum_loss) if shrink and result.violation else {}

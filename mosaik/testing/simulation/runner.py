@@ -16,10 +16,12 @@ from mosaik.testing.simulation.simulation import Simulation
 
 __all__ = [
     "MIN_COVERAGE",
+    "MIN_UPGRADE_COVERAGE",
     "ShrinkResult",
     "replay_command",
     "run_quorum_loss",
     "run_seed",
+    "run_upgrades",
     "scenario_for_seed",
     "shrink",
 ]
@@ -41,11 +43,22 @@ MIN_COVERAGE: Final = {
     "confirmed: transfer": 0.05,
     "confirmed: removal": 0.05,
 }
+#: The same for seeds with upgrades.
+MIN_UPGRADE_COVERAGE: Final = {
+    "activations": 1.0,
+    "rollbacks": 0.5,
+    "error: VersionNotInForce": 0.5,
+    "terminated: MachineTooOld": 0.1,
+    "installs": 1.0,
+}
 
 
-def scenario_for_seed(seed: int, *, quorum_loss: bool = False) -> Scenario:
-    """Return the scenario that a seed draws. See `draw_scenario`."""
-    return draw_scenario(random.Random(seed), quorum_loss=quorum_loss)
+def scenario_for_seed(seed: int, *, quorum_loss: bool = False, upgrades: bool = False) -> Scenario:
+    """Return the scenario that a seed draws; see `draw_scenario`. One with upgrades has snapshots."""
+    drawn = draw_scenario(random.Random(seed), quorum_loss=quorum_loss)
+    if upgrades:
+        return replace(drawn, upgrades=True, snapshot_entries=drawn.snapshot_entries or 20)
+    return drawn
 
 
 def run_seed(
@@ -97,6 +110,11 @@ def run_quorum_loss(seed: int) -> SeedResult:
     return run_seed(seed, scenario_for_seed(seed, quorum_loss=True))
 
 
+def run_upgrades(seed: int) -> SeedResult:
+    """Run one seed with a scenario that upgrades the nodes' code during the faults."""
+    return run_seed(seed, scenario_for_seed(seed, upgrades=True))
+
+
 def replay_command(
     seed: int, scenario: Scenario | None = None, *, quorum_loss: bool = False
 ) -> str:
@@ -107,10 +125,13 @@ def replay_command(
         scenario: The scenario of the run. Each difference from the seed's own becomes an option.
         quorum_loss: Whether the run used `--quorum-loss`.
     """
-    drawn = scenario_for_seed(seed, quorum_loss=quorum_loss)
+    upgrades = scenario is not None and scenario.upgrades
+    drawn = scenario_for_seed(seed, quorum_loss=quorum_loss, upgrades=upgrades)
     words = ["mosaik simulate", f"--seed {seed}"]
     if quorum_loss:
         words.append("--quorum-loss")
+    if upgrades:
+        words.append("--upgrades")
     if scenario is not None and scenario != drawn:
         # Any override resets both minimums to zero, and one option is needed to trigger that.
         words += _overrides(scenario, drawn) or ["--min-commands 0"]

@@ -104,6 +104,7 @@ class Scenario:
             instead of returning wrong results.
         corrupt_tails: With `quorum_loss`, corrupt the last entries instead of wiping the disks. The
             group may continue if those entries were never acknowledged.
+        upgrades: Restart nodes with newer code, and sometimes with older code, during the faults.
     """
 
     nodes: int = 3
@@ -125,6 +126,7 @@ class Scenario:
     split_bootstrap: bool = False
     quorum_loss: bool = False
     corrupt_tails: bool = False
+    upgrades: bool = False
 
     @property
     def is_volatile(self) -> bool:

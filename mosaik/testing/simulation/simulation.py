@@ -23,11 +23,12 @@ from __future__ import annotations
 from typing import Any, Final, TextIO
 
 from mosaik.groups import Group
-from mosaik.testing.simulation.checks import Property
+from mosaik.testing.simulation.checks import Property, versions
 from mosaik.testing.simulation.faults.budget import FaultBudget
 from mosaik.testing.simulation.faults.injector import FaultInjector
 from mosaik.testing.simulation.faults.operator import Operator
 from mosaik.testing.simulation.faults.quorum_loss import QuorumLoss
+from mosaik.testing.simulation.faults.rollout import Rollout
 from mosaik.testing.simulation.faults.split_bootstrap import run_split_bootstrap
 from mosaik.testing.simulation.liveness import check_recovery
 from mosaik.testing.simulation.scenario import Scenario
@@ -84,6 +85,7 @@ class Simulation:
         self.operator: Final = Operator(self.world, budget, self._pending)
         self.faults: Final = FaultInjector(self.world, budget, self.operator, self.clients)
         self.quorum_loss: Final = QuorumLoss(self.world, self.faults, self.operator, self.clients)
+        self._rollout: Final = Rollout(self.world, self.faults)
         self._fault_phase_start = 0.0
         self._fault_phase_end: float | None = None
 
@@ -107,9 +109,12 @@ class Simulation:
 
     def _start_nodes(self) -> None:
         scenario = self.scenario
+        first_version = self.world.rng.choice((1, 1, 1, 1, 2)) if scenario.upgrades else 1
         for number in range(scenario.initial_voters + scenario.initial_learners):
             node = self.world.add_node()
             node.disk.volatile = scenario.is_volatile or number >= scenario.initial_voters
+            if scenario.upgrades:
+                node.code_version = first_version
             node.start()
         if scenario.split_bootstrap:
             run_split_bootstrap(self.world, self.clients)
@@ -122,6 +127,8 @@ class Simulation:
         self.faults.start()
         if scenario.quorum_loss:
             self.quorum_loss.schedule()
+        if scenario.upgrades:
+            self._rollout.start()
         world.run_for(scenario.seconds)
         while not self._has_reached_minimums():
             self.ledger.require(
@@ -156,12 +163,17 @@ class Simulation:
             self.clients.stop()
         else:
             self.clients.stop()
+            if self.scenario.upgrades:
+                versions.check_commands(self.ledger)
+                self._rollout.finish()
             failed = check_recovery(self.world, self.clients)
         unanswered = self.clients.drain()
         if not quorum_lost:
             unanswered += self._pending.unanswered()
 
         # A wrong result says more about a bug than a missing one, so it is checked first.
+        if self.scenario.upgrades:
+            versions.check_commands(self.ledger)
         self.clients.check_results()
         if quorum_lost:
             self.quorum_loss.check_requests_rejected()

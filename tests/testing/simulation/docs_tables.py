@@ -39,6 +39,8 @@ def _scenario_changes(bug: Bug) -> str:
         changes.append(
             f"`--quorum-loss` with {'corrupt tails' if bug.corrupt_tails else 'wiped disks'}"
         )
+    if bug.upgrades:
+        changes.append("`--upgrades`")
     if len(bug.ignored) > 3:
         changes.append("all other checks disabled")
     else:

@@ -98,6 +98,7 @@ class Ledger:
         cluster_of: The cluster id of each replica.
         rolled_back: The replicas whose disk was rolled back. They may have lost what they
             acknowledged.
+        newest_code: By peer: the highest machine version with which it has been started.
         counts: The coverage counters.
     """
 
@@ -107,6 +108,7 @@ class Ledger:
         self.incarnations: dict[tuple[bytes, bytes], int] = {}
         self.cluster_of: dict[Replica, bytes] = {}
         self.rolled_back: set[Replica] = set()
+        self.newest_code: dict[bytes, int] = {}
         self.counts: Counter[str] = Counter()
 
     def cluster(self, cluster_id: bytes) -> ClusterLedger:

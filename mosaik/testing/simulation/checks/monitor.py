@@ -20,7 +20,7 @@ from mosaik.consensus.messages import (
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import Configuration, configuration_codec
-from mosaik.testing.simulation.checks import membership, raft, snapshot
+from mosaik.testing.simulation.checks import membership, raft, snapshot, versions
 from mosaik.testing.simulation.checks.ledger import ClusterLedger, LeaderRecord, Ledger
 from mosaik.testing.simulation.checks.node import MonitoredNode
 from mosaik.testing.simulation.checks.violation import Property
@@ -181,6 +181,10 @@ def _on_leader_appended(ledger: Ledger, node: MonitoredNode, leader: LeaderRecor
         leader.record(entry)
         if entry.kind is EntryKind.BOOTSTRAPPED:
             membership.check_unanimous_bootstrap(ledger, cluster, node)
+        elif entry.kind is EntryKind.VERSION:
+            versions.check_activation(
+                ledger, entry, _configuration_at(ledger, node, entry.index)[1]
+            )
         elif entry.kind is EntryKind.CONFIG:
             new = configuration_codec.decode(entry.payload)
             membership.check_durable_voters(ledger, cluster, node, new)

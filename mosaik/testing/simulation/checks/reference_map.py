@@ -11,8 +11,10 @@ import msgspec
 from mosaik.groups.runtime.session_table import SESSION_MS
 from mosaik.machines import Map
 from mosaik.primitives.entry import Entry, EntryKind
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap
+from mosaik.testing.simulation.checks.versions import newest_record
 
 __all__ = ["ReferenceMap"]
 
@@ -22,24 +24,27 @@ class ReferenceMap:
 
     Attributes:
         results: The result of each applied command, by log index.
-        positions: The cursor, the timestamp in milliseconds and the checksum of each applied command.
+        positions: The cursor, timestamp in milliseconds, checksum and machine version of each
+            applied command.
     """
 
     def __init__(self, committed: Iterable[Entry[Any]]) -> None:
         machine: Map[str, int] = Map(str, int)
         decode = msgspec.msgpack.Decoder(machine.command_type).decode
         self.results: dict[int, Any] = {}
-        self.positions: list[tuple[Cursor, int, int]] = []
+        self.positions: list[tuple[Cursor, int, int, int]] = []
         sessions = _ReferenceSessions()
         #: By key: the index of each command on it, and the value after that command.
         self._versions: dict[str, list[tuple[int, int | None]]] = defaultdict(lambda: [(0, None)])
+        record = MachineRecord()
         for entry in committed:
             if entry.kind is not EntryKind.COMMAND:
+                record = newest_record([entry], record)
                 continue
             header, payload = unwrap(entry.payload)
             if header is not None and not sessions.admit(header, entry.time_ms):
                 continue
-            self.positions.append((Cursor(entry.term, entry.index), entry.time_ms, entry.checksum))
+            self.positions.append((entry.cursor, entry.time_ms, entry.checksum, record.version))
             command: Any = decode(payload)
             apply: Callable[..., Any] = machine.apply
             self.results[entry.index] = apply(command, None)

@@ -17,6 +17,7 @@ from mosaik.primitives.session_header import unwrap
 from mosaik.testing.linearizability import MapModel, Operation, check_linearizable
 from mosaik.testing.simulation.checks.ledger import Ledger
 from mosaik.testing.simulation.checks.reference_map import ReferenceMap
+from mosaik.testing.simulation.checks.versions import newest_record
 from mosaik.testing.simulation.checks.violation import Property
 
 __all__ = ["ContextSummary", "MachineState", "ResultChecker", "WeakRead"]
@@ -66,6 +67,8 @@ class MachineState(NamedTuple):
         items: The content of the map.
         restored: The summary of the commands in the snapshot that it restored.
         contexts: The context that was passed with each later command.
+        version: The machine version that the node reports to be in force.
+        migrations: The versions to which its state was migrated, in order.
     """
 
     node: str
@@ -75,6 +78,8 @@ class MachineState(NamedTuple):
     items: object
     restored: ContextSummary
     contexts: Sequence[ApplyContext]
+    version: int = 1
+    migrations: Sequence[int] = ()
 
 
 class ResultChecker:
@@ -169,6 +174,7 @@ class ResultChecker:
                 f"{read.high}; expected one of {possible}",
             )
         for machine in machines:
+            self._require_version_matches(machine)
             self._require_machine_matches(machine, reference(machine.cluster_id))
         failures = check_linearizable(history, MapModel())
         ledger.require(not failures, Property.LINEARIZABLE, "\n".join(map(str, failures[:2])))
@@ -185,6 +191,16 @@ class ResultChecker:
             f"entry is {entry}",
         )
 
+    def _require_version_matches(self, machine: MachineState) -> None:
+        committed = self._ledger.cluster(machine.cluster_id).committed
+        version = newest_record(committed[: machine.applied_index]).version
+        self._ledger.require(
+            (machine.version, [*machine.migrations]) == (version, [*range(2, version + 1)]),
+            Property.VERSION_IN_FORCE,
+            f"{machine.node} is in version {machine.version} after the migrations {machine.migrations}, "
+            f"but version {version} is in force at its applied index {machine.applied_index}",
+        )
+
     def _require_machine_matches(self, machine: MachineState, reference: ReferenceMap) -> None:
         """Require that a machine has the reference's content and saw the same command contexts."""
         applied = machine.applied_index
@@ -195,8 +211,8 @@ class ResultChecker:
             f"{machine.node} has {machine.items} at applied index {applied}; expected {items}",
         )
         expected = [
-            ApplyContext(cursor, time_ms, machine.group_id, checksum)
-            for cursor, time_ms, checksum in reference.positions
+            ApplyContext(cursor, time_ms, machine.group_id, checksum, version)
+            for cursor, time_ms, checksum, version in reference.positions
             if cursor.index <= applied
         ]
         covered, contexts = (

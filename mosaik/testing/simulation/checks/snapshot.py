@@ -9,6 +9,7 @@ from mosaik.primitives.hard_state import LogId, SnapshotMetadata, WriteBatch
 from mosaik.primitives.membership import configuration_codec
 from mosaik.testing.simulation.checks.ledger import ClusterLedger, Ledger
 from mosaik.testing.simulation.checks.node import MonitoredNode
+from mosaik.testing.simulation.checks.versions import newest_record
 from mosaik.testing.simulation.checks.violation import Property
 
 __all__ = [
@@ -35,6 +36,7 @@ def expected_metadata(cluster: ClusterLedger, index: int) -> SnapshotMetadata:
         bootstrapped=first(EntryKind.BOOTSTRAPPED),
         first_command=first(EntryKind.COMMAND),
         abandon=first(EntryKind.ABANDON),
+        machine=newest_record(entries),
     )
 
 

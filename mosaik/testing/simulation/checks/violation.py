@@ -56,6 +56,10 @@ class Property(StrEnum):
     ABANDONED_IS_EMPTY = "Abandoned Cluster Has No Commands"
     NO_ABANDON_CYCLE = "No Cycle of Abandoned Clusters"
 
+    # Rolling upgrades.
+    ALL_MEMBERS_UPGRADED = "Activation Waits for Every Member"
+    VERSION_IN_FORCE = "Replicas Follow the Version in Force"
+
     # Checked at all times.
     NO_BUG_REPORTED = "No Internal Error"
 

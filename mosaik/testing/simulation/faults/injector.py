@@ -57,7 +57,7 @@ class FaultInjector:
             "crash": lambda record: self._crash(world.random_node(), record),
             "crash leader": lambda record: self._crash(world.random_leader(), record),
             "power failure": self._power_failure,
-            "shutdown": self._shutdown,
+            "shutdown": lambda record: self._shutdown(world.random_node(), record),
             "torn write": self._torn_write,
             "partition": self._partition,
             "isolate leader": self._isolate_leader,
@@ -176,9 +176,13 @@ class FaultInjector:
         for node in self._world.nodes:
             self._later(0.05, 3.0, node.start)
 
-    def _shutdown(self, record: _Record) -> None:
-        """Close the group gracefully on one node, exit the process and restart it later."""
-        node = self._world.random_node()
+    def restart(self, node: SimNode) -> None:
+        """Crash or shut down a node and start it again, unless the group cannot spare it now."""
+        if node.is_serving and not node.closing:
+            self._rng.choice((self._crash, self._shutdown))(node, lambda: None)
+
+    def _shutdown(self, node: SimNode | None, record: _Record) -> None:
+        """Close the group gracefully on a node, exit the process and restart it later."""
         if node is None or not node.is_serving or not self._budget.can_shut_down(node):
             return
         record()

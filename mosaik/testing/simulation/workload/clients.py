@@ -14,13 +14,14 @@ from functools import partial
 from itertools import count
 from typing import Any, Final, NamedTuple
 
-from mosaik.errors import MosaikError, Offline, OutcomeUnknown, QueryOffline
+from mosaik.errors import MosaikError, Offline, OutcomeUnknown, QueryOffline, VersionNotInForce
 from mosaik.groups import AppliedRange, Consistency
 from mosaik.machines import Map
 from mosaik.primitives.position import Applied
 from mosaik.testing.linearizability import History
 from mosaik.testing.simulation.checks import Property
 from mosaik.testing.simulation.checks.results import ResultChecker, WeakRead
+from mosaik.testing.simulation.checks.versions import newest_record, required_version
 from mosaik.testing.simulation.world.node import SimNode
 from mosaik.testing.simulation.world.world import World
 
@@ -58,6 +59,7 @@ class _Call(NamedTuple):
     Attributes:
         min_index: The lowest index that a read may reflect. For a strong read this is the commit
             index at the time of the call, and for a weak read the node's applied index.
+        commit_index: The commit index at the time of the call.
     """
 
     client: int
@@ -65,6 +67,7 @@ class _Call(NamedTuple):
     requests: Sequence[ClientRequest]
     cluster_id: bytes
     min_index: int
+    commit_index: int
     weak: bool = False
     in_session: bool = False
 
@@ -145,6 +148,8 @@ class Clients:
             self._send_batch(client, node)
             return
         input_, weak = self._draw_input(client)
+        if not node.knows(input_):
+            input_ = Map.Insert(input_.key, self.last_order)
         in_session = not isinstance(input_, Map.Get) and self._rng.random() < _SESSION_RATE
         self.send(client, node, input_, weak=weak, in_session=in_session)
 
@@ -191,13 +196,16 @@ class Clients:
                 future = group.execute(input_)
             return future
 
-        call = _Call(client, node, [request], node.cluster_id, min_index, weak, in_session)
+        call = _Call(
+            client, node, [request], node.cluster_id, min_index, commit_index, weak, in_session
+        )
         self._start_call(call, invoke)
 
     def _send_batch(self, client: int, node: SimNode) -> None:
-        requests = [self.begin_command() for _ in range(self._rng.randint(2, _MAX_BATCH))]
+        requests = [self.begin_command(node) for _ in range(self._rng.randint(2, _MAX_BATCH))]
         commands = [request.input for request in requests]
-        call = _Call(client, node, requests, node.cluster_id, node.applied_index)
+        commit_index = len(self._world.ledger.cluster(node.cluster_id).committed)
+        call = _Call(client, node, requests, node.cluster_id, node.applied_index, commit_index)
         self._start_call(call, lambda group: group.execute_many(commands))
 
     def _start_call(self, call: _Call, invoke: Callable[[Any], asyncio.Future[Any]]) -> None:
@@ -215,8 +223,8 @@ class Clients:
                 return
             future.add_done_callback(partial(self._on_response, call))
 
-    def begin_command(self, command: Any = None) -> ClientRequest:
-        """Record the start of a command, a random one by default.
+    def begin_command(self, node: SimNode, command: Any = None) -> ClientRequest:
+        """Record the start of a command, a random one by default. ``node`` will send it.
 
         The caller sends it, and then calls `complete_command` or `abandon`.
         """
@@ -225,6 +233,8 @@ class Clients:
         if command is None:
             key = self._rng.choice(KEYS)
             command = Map.Remove(key) if self._rng.random() < 0.1 else Map.Insert(key, order)
+        if not node.knows(command):
+            command = Map.Insert(command.key, order)
         operation_id = self.history.begin(command.key, command, client=f"request {order}")
         return ClientRequest(command, order, operation_id)
 
@@ -263,7 +273,9 @@ class Clients:
         if self._in_flight.pop(call.order, None) is None:
             return
         node, error = call.node, future.exception()
-        if error is not None:
+        if isinstance(error, VersionNotInForce):
+            self._on_too_new(call)
+        elif error is not None:
             if not isinstance(error, MosaikError):
                 self._world.report_error(error, f"{call.requests} at {node.name}")
             self._world.ledger.counts[f"error: {type(error).__name__}"] += 1
@@ -280,6 +292,20 @@ class Clients:
         else:
             self._on_applied(call, future.result())
         self._schedule_next(call.client)
+
+    def _on_too_new(self, call: _Call) -> None:
+        """Require that a refused command was still too new when its call began."""
+        ledger = self._world.ledger
+        ledger.counts["error: VersionNotInForce"] += 1
+        version = newest_record(
+            ledger.cluster(call.cluster_id).committed[: call.commit_index]
+        ).version
+        ledger.require(
+            any(required_version(request.input) > version for request in call.requests),
+            Property.VERSION_IN_FORCE,
+            f"{call.node.name} refused {call.requests}, although version {version} was in force",
+        )
+        self.abandon(call.requests, rejected=True)
 
     def _on_strong_read(self, call: _Call, value: int | None) -> None:
         [request], ledger = call.requests, self._world.ledger

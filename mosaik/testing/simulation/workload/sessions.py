@@ -19,7 +19,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from mosaik.errors import ClusterLost, GroupTerminated, OutcomeUnknown, SessionExpired
+from mosaik.errors import (
+    ClusterLost,
+    GroupTerminated,
+    OutcomeUnknown,
+    SessionExpired,
+    VersionNotInForce,
+)
 from mosaik.groups import Group, Session
 from mosaik.machines import Map
 from mosaik.testing.simulation.checks import Property
@@ -105,6 +111,7 @@ class _OpenSession:
         """Send bursts of commands until the session expires, the node stops or the workload ends."""
         rng, journal, loop = self.world.rng, self.journal, asyncio.get_running_loop()
         while self.clients.active and self.node.is_serving and not journal.expired:
+            self._drop_unknown_commands()
             retries = sorted(journal.unanswered.keys() - self.in_flight)
             self.world.ledger.counts["session retries"] += len(retries)
             calls = [self._execute(sequence) for sequence in retries]
@@ -115,6 +122,12 @@ class _OpenSession:
             for call in calls:
                 loop.create_task(call).add_done_callback(self._on_task_done)
             await asyncio.sleep(rng.expovariate(1 / _THINK_SECONDS))  # virtual time
+
+    def _drop_unknown_commands(self) -> None:
+        """Give up on the journaled commands that the node's code lacks since a rollback."""
+        for sequence, request in list(self.journal.unanswered.items()):
+            if not self.node.knows(request.input):
+                self.clients.abandon([self.journal.unanswered.pop(sequence)], rejected=False)
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         error = task.exception()
@@ -140,6 +153,9 @@ class _OpenSession:
             self.world.ledger.require(
                 is_new, Property.SESSION_RESULT_KEPT, f"{self.node.name}: {error}"
             )
+        except VersionNotInForce:
+            del self.journal.unanswered[sequence]
+            self.clients.abandon([request], rejected=True)
         except SessionExpired:
             self._on_expired()
         else:
@@ -152,11 +168,13 @@ class _OpenSession:
         It is always the same command. If the next process reused its sequence number, that process
         would get the cached result of this one, and the checks would notice.
         """
-        request = self.clients.begin_command(Map.Remove(KEYS[0]))
+        request = self.clients.begin_command(self.node, Map.Remove(KEYS[0]))
         try:
             applied = await self.session.execute(request.input, timeout=_TIMEOUT)
         except OutcomeUnknown:
             self.clients.abandon([request], rejected=False)
+        except VersionNotInForce:
+            self.clients.abandon([request], rejected=True)
         except SessionExpired:
             self.clients.abandon([request], rejected=False)
             self._on_expired()
@@ -167,7 +185,7 @@ class _OpenSession:
         """Save a new command in the journal and return its sequence number."""
         sequence = self.session.next_sequence
         self.journal.next_sequence = sequence + 1
-        self.journal.unanswered[sequence] = self.clients.begin_command()
+        self.journal.unanswered[sequence] = self.clients.begin_command(self.node)
         return sequence
 
     def _on_expired(self) -> None:

@@ -10,8 +10,9 @@ import msgspec
 
 from mosaik.machines import ApplyContext, Map
 from mosaik.testing.simulation.checks.results import ContextSummary
+from mosaik.testing.simulation.checks.versions import required_version
 
-__all__ = ["RecordingMap"]
+__all__ = ["RecordingMap", "VersionedMap"]
 
 
 class RecordingMap(Map[str, int]):
@@ -28,12 +29,14 @@ class RecordingMap(Map[str, int]):
     Attributes:
         restored: The summary of the contexts in the restored snapshot.
         contexts: The contexts of the commands that were applied after that snapshot.
+        migrations: The versions to which the state was migrated.
     """
 
     def __init__(self, on_snapshot: Callable[[], None], on_restore: Callable[[], None]) -> None:
         super().__init__(str, int)
         self.restored = ContextSummary()
         self.contexts: list[ApplyContext] = []
+        self.migrations: list[int] = []
         self._on_snapshot: Final = on_snapshot
         self._on_restore: Final = on_restore
 
@@ -60,3 +63,38 @@ class RecordingMap(Map[str, int]):
         self.contexts = []
         super().restore(remaining)
         self._on_restore()
+
+
+class VersionedMap(RecordingMap):
+    """One version of a map whose later versions add commands; see `checks.versions`."""
+
+    def __init__(
+        self, version: int, on_snapshot: Callable[[], None], on_restore: Callable[[], None]
+    ) -> None:
+        super().__init__(on_snapshot, on_restore)
+        self._version: Final = version
+
+    @property
+    def version(self) -> int:
+        return self._version
+
+    def required_version(self, request: object) -> int:
+        return required_version(request)
+
+    def schema(self, version: int) -> Mapping[str, str]:
+        return {f"command {number}": "record" for number in range(1, version + 1)}
+
+    def migrate(self, version: int) -> None:
+        self.migrations.append(version)
+
+    def reset(self) -> None:
+        self.migrations = []
+        super().reset()
+
+    def snapshot(self) -> Iterable[bytes]:
+        return chain([bytes(self.migrations)], super().snapshot())
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        remaining = iter(chunks)
+        self.migrations = list(next(remaining))
+        super().restore(remaining)

@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 
 from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY
-from mosaik.errors import MosaikError
+from mosaik.errors import MachineTooOld, MosaikError
 from mosaik.groups import ConsensusConfig, Group, GroupKey, Groups, SnapshotPolicy
 from mosaik.groups.bonds.wire import PROTOCOL as BONDS
 from mosaik.groups.config import Observer
@@ -20,10 +20,11 @@ from mosaik.primitives.peer import SecretKey, SignedPeerEntry
 from mosaik.storage import writer
 from mosaik.testing.simulation.checks import MonitoredNode, PlainStore
 from mosaik.testing.simulation.checks.results import MachineState
+from mosaik.testing.simulation.checks.versions import required_version, version_in_force
 from mosaik.testing.simulation.world.context import RunContext
 from mosaik.testing.simulation.world.disk import SimDisk
 from mosaik.testing.simulation.world.loop import VirtualLoop
-from mosaik.testing.simulation.world.machine import RecordingMap
+from mosaik.testing.simulation.world.machine import RecordingMap, VersionedMap
 from mosaik.testing.simulation.world.network import SimTransport, address_of
 from mosaik.testing.simulation.world.patches import EPOCH_MS
 from mosaik.testing.simulation.world.snapshots import SimSnapshotStore
@@ -40,6 +41,8 @@ _DISCOVERY_CONFIG: Final = DiscoveryConfig(max_backoff=2.0)
 _BOOTSTRAP_PEERS: Final = 3
 #: The fraction of nodes that take no snapshots although the others do.
 _NO_SNAPSHOTS_RATE: Final = 0.15
+#: In a scenario with upgrades, the fraction of processes that set ``auto_upgrade=False``.
+_MANUAL_UPGRADE_RATE: Final = 0.1
 #: Upload rates in bytes per second. At the lowest, a transfer takes about a second.
 _UPLOAD_RATES: Final = (1_000, 5_000, 64 << 20)
 #: The durations of a call in a worker thread, in virtual seconds. Each process draws one.
@@ -141,6 +144,7 @@ class SimNode(MonitoredNode):
         closing: Whether the application is closing the group in order to exit.
         terminated: Whether the group has terminated in the current process.
         starts: Number of times that the process was started.
+        code_version: The machine version with which the next process starts.
     """
 
     def __init__(
@@ -158,6 +162,7 @@ class SimNode(MonitoredNode):
         self.worker: SimWorker | None = None
         self.observer = self.closing = self.terminated = False
         self.starts = 0
+        self.code_version = 1
         self._context: Final = context
         self._listener: Final = listener
         self._transport: SimTransport | None = None
@@ -204,6 +209,16 @@ class SimNode(MonitoredNode):
         assert self.group is not None
         return self.group._driver.applier.applied  # pyright: ignore[reportPrivateUsage]  # the public index lags behind
 
+    @property
+    def running_version(self) -> int:
+        """The machine version of the running process, or else of the next one."""
+        return self.code_version if self.machine is None else self.machine.version
+
+    def knows(self, request: object) -> bool:
+        """Return whether the node's code has this command or query."""
+        upgrades = self._context.scenario.upgrades
+        return not upgrades or required_version(request) <= self.running_version
+
     def record_machine(self) -> None:
         """Add the machine's state to `machine_states`, unless there is none or it is being restored."""
         machine, group = self.machine, self.group
@@ -218,6 +233,8 @@ class SimNode(MonitoredNode):
                 items=machine.query(Map.Items()),
                 restored=machine.restored,
                 contexts=[*machine.contexts],
+                version=group.machine_version,
+                migrations=[*machine.migrations],
             )
             self.machine_states.append(state)
 
@@ -273,7 +290,7 @@ class SimNode(MonitoredNode):
         await transport.start(host.dispatch)
         await discovery.start()
         groups = Groups(host)
-        machine = self.machine = RecordingMap(self.record_machine, self._on_restore)
+        machine = self.machine = self._create_machine()
         group = self.group = (
             groups.with_key(_GROUP_KEY)
             .with_state_machine(machine)
@@ -285,6 +302,13 @@ class SimNode(MonitoredNode):
         # An application sees a termination on its next call. The simulator must see it immediately.
         group._running.task.add_done_callback(partial(self._on_terminated, loop))  # pyright: ignore[reportPrivateUsage]
         await self._listener.on_joined(self, group)
+
+    def _create_machine(self) -> RecordingMap:
+        if not self._context.scenario.upgrades:
+            return RecordingMap(self.record_machine, self._on_restore)
+        newest = self._context.ledger.newest_code
+        newest[self.peer] = max(self.code_version, newest.get(self.peer, 1))
+        return VersionedMap(self.code_version, self.record_machine, self._on_restore)
 
     def _consensus_config(self) -> ConsensusConfig:
         """Return the group's configuration, with timeouts at about a third of the defaults."""
@@ -300,6 +324,9 @@ class SimNode(MonitoredNode):
             max_voters=scenario.max_voters,
             dead_voter_timeout=6.0,
             leadership=Observer() if self.observer else None,
+            auto_upgrade=not (
+                scenario.upgrades and self._context.rng.random() < _MANUAL_UPGRADE_RATE
+            ),
         )
 
     def _on_terminated(self, loop: VirtualLoop, _: object) -> None:
@@ -312,7 +339,11 @@ class SimNode(MonitoredNode):
         reason = "on request" if cause is None else type(cause).__name__
         context.trace(f"{self.name}: group terminated: {reason}")
         context.ledger.counts[f"terminated: {reason}"] += 1
-        if cause is not None and not self.disk.can_explain(cause):
+        in_force = version_in_force(context.ledger)
+        if isinstance(cause, MachineTooOld) and self.running_version < in_force:
+            self.code_version = max(self.code_version, in_force)  # The remedy that the error names.
+            self._listener.on_terminated(self, cause)
+        elif cause is not None and not self.disk.can_explain(cause):
             context.report_error(cause, f"{self.name}: the group terminated")
         else:
             self._listener.on_terminated(self, cause)

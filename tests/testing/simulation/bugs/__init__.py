@@ -4,7 +4,16 @@ Each bug replaces functions of the library by name for the duration of one test.
 detect it, and the correct code must pass the same seed.
 """
 
-from tests.testing.simulation.bugs import consensus, runtime, snapshots, storage
+from tests.testing.simulation.bugs import consensus, runtime, snapshots, storage, upgrades
 from tests.testing.simulation.bugs.registry import BUGS, MIN_COMMANDS, Bug
 
-__all__ = ["BUGS", "MIN_COMMANDS", "Bug", "consensus", "runtime", "snapshots", "storage"]
+__all__ = [
+    "BUGS",
+    "MIN_COMMANDS",
+    "Bug",
+    "consensus",
+    "runtime",
+    "snapshots",
+    "storage",
+    "upgrades",
+]

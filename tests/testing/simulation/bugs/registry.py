@@ -32,6 +32,7 @@ class Bug:
         snapshots: If False, no node takes snapshots.
         quorum_loss: Use scenarios that destroy data on a majority of the voters.
         corrupt_tails: The quorum loss corrupts log tails instead of wiping disks.
+        upgrades: Use scenarios that upgrade the nodes' code.
         ignored: Properties that would detect the bug earlier. They are disabled to show its
             consequence.
     """
@@ -46,6 +47,7 @@ class Bug:
     snapshots: bool
     quorum_loss: bool
     corrupt_tails: bool
+    upgrades: bool
     ignored: frozenset[Property]
 
 
@@ -61,6 +63,7 @@ def bug(
     snapshots: bool = True,
     quorum_loss: bool = False,
     corrupt_tails: bool = False,
+    upgrades: bool = False,
     ignored: Iterable[Property] = (),
 ) -> Callable[[Plant], Plant]:
     """Register a planted bug under the name of its function. See `Bug` for the arguments."""
@@ -79,6 +82,7 @@ def bug(
                 snapshots=snapshots,
                 quorum_loss=quorum_loss,
                 corrupt_tails=corrupt_tails,
+                upgrades=upgrades,
                 ignored=frozenset(ignored),
             )
         )

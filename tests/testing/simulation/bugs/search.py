@@ -51,7 +51,8 @@ def scenario(bug: Bug, seed: int) -> Scenario:
     if bug.scenario is not None:
         return bug.scenario
     drawn = replace(
-        scenario_for_seed(seed, quorum_loss=bug.quorum_loss), corrupt_tails=bug.corrupt_tails
+        scenario_for_seed(seed, quorum_loss=bug.quorum_loss, upgrades=bug.upgrades),
+        corrupt_tails=bug.corrupt_tails,
     )
     if not bug.snapshots:
         drawn = replace(drawn, snapshot_entries=0)
