@@ -67,6 +67,7 @@ nav:
       - Operate:
           - how-to/deploy.md
           - how-to/operate-a-node.md
+          - how-to/upgrade-an-application.md
           - how-to/change-timeouts.md
           - how-to/manage-snapshots.md
           - how-to/back-up-and-move.md
@@ -103,6 +104,7 @@ nav:
       - explanation/membership.md
       - explanation/storage.md
       - explanation/snapshots.md
+      - explanation/versions.md
       - explanation/storage-faults.md
       - explanation/network.md
       - explanation/testing.md

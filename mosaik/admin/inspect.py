@@ -44,12 +44,14 @@ class StoredSnapshotReport(msgspec.Struct, frozen=True, kw_only=True):
         last_included: The last entry that it includes.
         bytes: Its stored size.
         digest: The BLAKE3 hash of the file, in hex.
+        machine_version: The machine version in force at its last entry.
     """
 
     name: str
     last_included: LogIdReport
     bytes: int
     digest: str
+    machine_version: int = 1
 
 
 class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -212,6 +214,7 @@ def _snapshot_report(ref: SnapshotRef) -> StoredSnapshotReport:
         last_included=_log_id_report(ref.last_included),
         bytes=ref.size,
         digest=ref.digest.hex(),
+        machine_version=ref.metadata.machine.version,
     )
 
 

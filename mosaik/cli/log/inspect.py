@@ -80,6 +80,8 @@ def _log_fields(log: StoredLogReport) -> _Fields:
         ("cluster id", log.cluster_id[:10] or "none (not bootstrapped)"),
         ("components", format_components(log.components)),
     ]
+    if log.snapshot is not None:
+        fields.append(("machine version", f"{log.snapshot.machine_version} at the snapshot"))
     if log.quarantined:
         fields.append(("quarantined", QUARANTINED))
     if log.suspect:

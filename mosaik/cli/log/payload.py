@@ -13,6 +13,7 @@ from mosaik.cli.output import printable
 from mosaik.errors import CodecError
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.ids import short
+from mosaik.primitives.machine_record import machine_record_of
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.storage.store.verify import Finding
@@ -35,6 +36,8 @@ def entry_fields(item: Entry[Any] | Finding | PrunedRange) -> dict[str, Any]:
         "size": len(item.payload),
     }
     try:
+        if (record := machine_record_of(item)) is not None:
+            return {**fields, "payload": {"version": record.version, "schema": dict(record.schema)}}
         if (header := item.session) is not None:
             fields["session"] = {**header._asdict(), "op": header.op.name.lower()}
         return {**fields, "payload": decode_payload(item.payload)}
@@ -65,6 +68,8 @@ def format_payload(entry: Entry[Any], limit: int) -> str:
     try:
         if entry.kind is EntryKind.CONFIG:
             text = _format_members(payload)
+        elif (record := machine_record_of(entry)) is not None:
+            text = f"machine version {record.version}"
         elif (header := entry.session) is None:
             text = _format_command(payload)
         elif header.op is SessionOp.COMMAND:

@@ -97,13 +97,14 @@ def _lines(report: NodeReport) -> list[str]:
         *format_fields(_group_fields(group)),
         "",
     ]
-    rows = [("MEMBER", "REPLICA", "ROLE", "CONNECTED", "LEADER", "STORAGE")]
+    rows = [("MEMBER", "REPLICA", "ROLE", "CONNECTED", "LEADER", "STORAGE", "CODE")]
     for member in group.members:
         marker = " (this)" if member.peer == report.peer else ""
         connected, leader = ("yes" if flag else "no" for flag in (member.bonded, member.is_leader))
         store = f"{member.store[:10]}.{member.incarnation}"
         kind = "volatile" if member.volatile else "durable"
-        rows.append((f"{member.peer[:10]}{marker}", store, member.role, connected, leader, kind))
+        name, code = f"{member.peer[:10]}{marker}", str(member.machine_version or "unknown")
+        rows.append((name, store, member.role, connected, leader, kind, code))
     return [*lines, *format_table(rows)]
 
 
@@ -116,6 +117,7 @@ def _group_fields(group: GroupReport) -> list[tuple[str, object]]:
         ("last index", group.last_index),
         ("commit index", group.commit_index),
         ("applied index", group.applied),
+        ("machine version", group.machine_version),
         ("cluster id", group.cluster_id[:10] or "none (not bootstrapped)"),
         ("storage", group.kind or "unknown"),
         ("components", format_components(group.components)),

@@ -61,7 +61,8 @@ class SchemaCheck:
     ) -> None:
         self._schemas = schemas
         self._digests = tuple(
-            Digest.hash(msgspec.msgpack.encode(schema))[:_DIGEST_SIZE] for schema in schemas
+            Digest.hash(msgspec.msgpack.encode(schema))[:_DIGEST_SIZE] if schema else b""
+            for schema in schemas
         )
         self._status = status
         self._auto_upgrade = auto_upgrade
@@ -78,7 +79,8 @@ class SchemaCheck:
         """Return the lowest version in use whose schemas differ, or 0. Both ends get the same result."""
         in_force = max(ours.in_force, theirs.in_force)
         pairs = enumerate(zip(ours.digests, theirs.digests, strict=False), 1)
-        return next((at for at, (own, other) in pairs if at >= in_force and own != other), 0)
+        differing = (at for at, (own, other) in pairs if own and other and own != other)
+        return next((version for version in differing if version >= in_force), 0)
 
     def schema(self, version: int) -> Schema:
         """Return this node's schema of a version that it implements."""

@@ -77,15 +77,16 @@ class MachineInfo(msgspec.Struct, frozen=True, array_like=True):
     Attributes:
         version: The newest machine version that its code implements.
         auto_upgrade: False if it wants newer versions to wait for `Group.upgrade`.
-        digests: The digest of its command schema in each version, starting with version 1.
-        in_force: The version that it has applied and verified against its log, or 0.
-        cluster_id: The cluster of that log.
+        digests: The digest of its command schema in each version, starting with version 1. It is
+            empty where the machine has no schema.
+        in_force: The version in force after the last entry that it has applied.
+        cluster_id: Its cluster, if it has verified its schema of that version against the log.
     """
 
     version: MachineVersion = 1
     auto_upgrade: bool = True
     digests: Annotated[tuple[bytes, ...], Meta(max_length=MAX_MACHINE_VERSION)] = ()
-    in_force: Count = 0
+    in_force: MachineVersion = 1
     cluster_id: Annotated[bytes, Meta(max_length=32)] = b""
 
 

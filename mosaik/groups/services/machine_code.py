@@ -67,9 +67,9 @@ class MachineCode:
             return b""
         return machine_record_codec.encode(self._record(version))
 
-    def is_own(self, record: MachineRecord) -> bool:
-        """Return True if the record describes this machine, and not an earlier one or none."""
-        return record.signature == self._signature
+    def describes(self, record: MachineRecord) -> bool:
+        """Return True if the record has a schema, and it is not that of a machine before a rebind."""
+        return record.signature == self._signature and bool(record.schema)
 
     def require_version(self, version: int, where: str) -> None:
         """Raise `MachineTooOld` unless this code implements a version that is in force ``where``."""
@@ -89,7 +89,7 @@ class MachineCode:
         """
         self.require_version(record.version, where)
         schema = self.schemas[record.version - 1]
-        if self.is_own(record) and record.schema != schema:
+        if schema and self.describes(record) and record.schema != schema:
             difference = describe_difference(schema, record.schema, where)
             raise SchemaMismatch.at(record.version, difference)
 

@@ -42,7 +42,6 @@ class Activation:
         self._bonds = bonds
         self._peer = peer
         self._own = MachineInfo(self._code.version, auto_upgrade=auto_upgrade)
-        self._has_schema = bool(self._code.schemas[0])
         #: The cluster and term in which this node has proposed a version, and that version.
         self._proposed = (b"", 0, 0)
         #: The version and the encoded record that `initial_record` returned last.
@@ -105,7 +104,8 @@ class Activation:
 
     def _is_recorded(self) -> bool:
         """Return False if the log predates version records or this machine, and so lacks its schema."""
-        return self._code.is_own(self._applier.machine_record) or not self._has_schema
+        record = self._applier.machine_record
+        return self._code.describes(record) or not self._code.schemas[record.version - 1]
 
     def propose(self, view: View, *, is_requested: bool = False) -> bytes | None:
         """Return the record that this node must append now, if any. Call `on_refused` if it cannot."""

@@ -14,6 +14,7 @@ A query is judged when it runs, which for a strong query is after its own barrie
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -78,11 +79,13 @@ class VersionGate:
         request.is_paused = self.refusal(request.payloads) is not None
         pipeline.submit(request)
         if request.is_paused:
-            barrier: Pending[None] = Pending(loop=request.pending.get_loop())
+            barrier: Pending[int] = Pending(loop=request.pending.get_loop())
             barrier.add_done_callback(partial(self._judge, request, pipeline))
             reads.catch_up(barrier)
 
-    def _judge(self, request: CommandRequest, pipeline: ProposalPipeline, barrier: Any) -> None:
+    def _judge(
+        self, request: CommandRequest, pipeline: ProposalPipeline, barrier: asyncio.Future[int]
+    ) -> None:
         failure, refusal = barrier.exception(), self.refusal(request.payloads)
         if refusal is None:
             request.is_paused = False

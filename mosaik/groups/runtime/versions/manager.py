@@ -64,10 +64,10 @@ class VersionManager:
         )
 
     def _status(self) -> tuple[bytes, int]:
-        """Return the cluster id, and the version whose schema this node has verified against its log."""
+        """Return the cluster id, if its log confirms this node's schema, and the version in force."""
         view, applier = self._host.view, self._host.applier
-        if view is None or not applier.code.is_own(applier.machine_record):
-            return b"", 0
+        if view is None or not applier.code.describes(applier.machine_record):
+            return b"", applier.version
         return view.cluster_id, applier.version
 
     def require_compatible(self, view: View) -> None:

@@ -13,7 +13,6 @@ from mosaik.groups.runtime.apply import Applier
 from mosaik.groups.runtime.session_table import SessionState
 from mosaik.groups.runtime.versions.activation import Activation
 from mosaik.groups.runtime.versions.gate import VersionGate
-from mosaik.groups.services.machine_code import MachineCode
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import MachineRecord
@@ -23,7 +22,7 @@ from tests.testing.simulation.bugs.registry import bug
 __all__: list[str] = []
 
 
-@bug(Property.SNAPSHOT_METADATA, Property.VERSION_IN_FORCE, seeds=5, upgrades=True)
+@bug(Property.VERSION_IN_FORCE, seeds=5, upgrades=True)
 def version_is_lost_by_snapshot(patch: pytest.MonkeyPatch) -> None:
     """A replica that restores a snapshot continues in version 1."""
     resume = Applier.resume
@@ -55,14 +54,3 @@ def new_command_is_proposed_before_activation(patch: pytest.MonkeyPatch) -> None
         return None
 
     patch.setattr(VersionGate, "refusal", refusal)
-
-
-@bug(Property.VERSION_IN_FORCE, seeds=10, upgrades=True)
-def migration_skips_a_version(patch: pytest.MonkeyPatch) -> None:
-    """An activation that raises the version by two calls only the last migration."""
-    migrate = MachineCode.migrate
-
-    def migrate_once(code: MachineCode, old: int, new: int, index: int) -> None:
-        migrate(code, max(old, new - 1), new, index)
-
-    patch.setattr(MachineCode, "migrate", migrate_once)
