@@ -13,8 +13,6 @@ from mosaik.primitives.hard_state import LogId
 from tests.groups.upgrades.support import V1, V2, Add, AddV2, Clear, Nodes, Total
 from tests.waiting import until
 
-pytestmark = pytest.mark.asyncio
-
 
 async def test_new_group_starts_at_the_version_of_its_nodes(nodes: Nodes) -> None:
     for node in await nodes.form(V2(), V2(), V2(), auto_upgrade=False):
@@ -213,3 +211,14 @@ async def test_join_refuses_a_version_out_of_range(nodes: Nodes) -> None:
 
     with pytest.raises(ConfigError, match="from 1 to 1000"):
         (await nodes.add()).start(Dated())
+
+
+async def test_activation_of_two_versions_migrates_twice(nodes: Nodes) -> None:
+    class V3(V2):
+        @property
+        def version(self) -> int:
+            return 3
+
+    (node,) = await nodes.form(V1())
+    await (await node.restart(V3())).when().machine_version(3)
+    assert node.machine.migrations == [2, 3]

@@ -12,8 +12,6 @@ from mosaik.groups.runtime.versions.gate import VersionGate
 from tests.groups.upgrades.support import V1, V2, AddV2, Cents, Clear, Node, Nodes, Total
 from tests.waiting import until
 
-pytestmark = pytest.mark.asyncio
-
 
 async def test_new_requests_are_refused_whichever_version_leads(nodes: Nodes) -> None:
     new, old = await nodes.form(V2(), V1())

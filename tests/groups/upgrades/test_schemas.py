@@ -21,8 +21,6 @@ from tests.groups.upgrades.support import (
     Total,
 )
 
-pytestmark = pytest.mark.asyncio
-
 
 class WithClear(V1):
     command_type: Any = Add | Clear
@@ -97,3 +95,9 @@ async def test_log_without_a_record_adopts_the_schema_of_the_running_code(nodes:
     await node.group.execute(Add(1))
     await node.group.close()
     assert_names(await node.failure(Changed()), "add.times")
+
+
+async def test_machine_without_a_schema_is_not_compared(nodes: Nodes) -> None:
+    first, second = await nodes.form(V1(), V1())
+    await first.group.execute(Add(1))
+    assert await second.total_with(Unrecorded()) == 1

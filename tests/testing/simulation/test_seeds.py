@@ -18,12 +18,20 @@ from mosaik.testing.simulation import (
     run_seeds,
     runner,
 )
-from mosaik.testing.simulation.runner import MIN_COVERAGE, replay_command, run_quorum_loss
+from mosaik.testing.simulation.runner import (
+    MIN_COVERAGE,
+    MIN_UPGRADE_COVERAGE,
+    replay_command,
+    run_quorum_loss,
+    run_upgrades,
+    scenario_for_seed,
+)
 from mosaik.testing.simulation.seeds import MIN_SEEDS
 from tests.testing.simulation.vacuity import LeaderTrackingSimulation, busier
 
 PARTS, SEEDS = 2, 50
 QUORUM_LOSS_SEEDS = 12
+UPGRADE_SEEDS = 4
 #: The minimum fraction of seeds whose unmodified scenario gives a history that is not vacuous. The soak
 #: test runs only unmodified scenarios.
 MIN_NON_VACUOUS = 4 / 5
@@ -70,6 +78,15 @@ def test_correct_code_passes_all_seeds(
     # A fault that never takes effect tests nothing.
     faults = [*(f"fault: {name}" for name in FAULTS), "scattered corruption", "dead voters removed"]
     assert [name for name in faults if not summary.counts[name]] == []
+
+
+@pytest.mark.slow
+def test_correct_code_passes_seeds_with_upgrades() -> None:
+    summary = Summary({}, lambda seed: replay_command(seed, scenario_for_seed(seed, upgrades=True)))
+    for result in run_seeds(run_upgrades, 1, UPGRADE_SEEDS, workers=1):  # `test_bugs` runs seed 0
+        summary.add(result)
+    assert summary.passed, "\n".join(summary.lines())
+    assert [name for name in MIN_UPGRADE_COVERAGE if not summary.counts[name]] == []
 
 
 @pytest.mark.slow
