@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -19,10 +19,10 @@ from tests.groups.upgrades.support import V1, V2, AddV2, AnyGroup, Cents, Clear
 
 @asynccontextmanager
 async def running(
-    directory: Path, machine: V1, storage: str = "sqlite"
+    directory: Path, machine: V1, storage: str = "sqlite", bootstrap: Sequence[str] = ()
 ) -> AsyncGenerator[tuple[Network, AnyGroup]]:
     config = fast(bootstrap_delay=0.01, auto_upgrade=False)
-    async with Network("test", data_dir=directory) as network:
+    async with Network("test", data_dir=directory, bootstrap=bootstrap) as network:
         builder = network.groups().with_key(KEY).with_consensus_config(config)
         stage = builder.with_snapshots(SnapshotPolicy(keep=1)).with_state_machine(machine)
         async with stage.with_log_storage(storage).join() as group:
@@ -76,6 +76,11 @@ async def test_offline_tool_keeps_and_shows_the_version(
         storage = "lmdb"
         assert main(["log", "copy", "sqlite", storage, *options]) == 0
     else:
+        async with (
+            running(directory, V2()) as (network, _),
+            running(tmp_path / "lost", V2(), bootstrap=network.addresses) as (_, lost),
+        ):
+            await lost.when().voter()
         url = f"sqlite://{directory}/sqlite.db"
         assert apply_plan(make_plan([url]), url)
 
