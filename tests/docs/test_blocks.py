@@ -49,7 +49,9 @@ def test_python_blocks_of_a_page_run_in_order(page: Path, empty_directory: Path)
         for block in blocks(page):
             # Pad with blank lines so that a traceback shows the page's line numbers.
             source = "\n" * block.line + str(block.parsed)
-            code = compile(source, str(page), "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+            code = compile(
+                source, str(page), "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True
+            )
             if code.co_flags & 0x80:  # a coroutine: the block awaits at its top level
                 runner.run(_run(code, namespace))
             else:
