@@ -123,7 +123,7 @@ async def test_durable_machine_that_lost_its_migration_restores_the_snapshot(nod
     machine = Durable()
     await (await node.restart(machine)).execute(AddV2(3))
     await node.group.upgrade()
-    node.group._driver.snapshots.inventory.prune_target = lambda _: 0  # type: ignore[assignment, union-attr]
+    node.group._driver.snapshots.inventory.prune_target = lambda _: 0  # type: ignore[method-assign, union-attr]
     await node.group.snapshot()
     machine.total, machine.stored_version = 3, 1
     assert await (await node.restart(machine)).query(Total()) == 300
