@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.calls import Command, Query
+from mosaik.machines.declarations.annotations import remember_scope
 from mosaik.machines.declarations.definition import MUTABLE, Definition, declare_methods
 from mosaik.machines.declarations.shared_dict import SharedDict
 from mosaik.machines.declarations.state import StateHasher
@@ -74,6 +75,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
                     f"{cls.__name__}: version must be an integer from 1, not {version!r}"
                 )
             cls.__version = version
+        remember_scope(cls)
         declare_methods(cls, {each for each in dir(Machine) if not each.startswith("_")})
         cls.__definition = cls.__define(())
         cls.__definition.require_no_later_fields()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar, overload
 
 import msgspec
 from blake3 import blake3
@@ -166,8 +166,13 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
     Size: TypeAlias = _Size
     Items: TypeAlias = _Items
 
-    # With the class's own variables, pyright infers `V` as `int | None` for `Map(str, int)` in an argument.
-    def __init__(self: Map[_Key, _Value], key: type[_Key], value: type[_Value]) -> None:
+    # Without the first overload, pyright infers `V` as `int | None` for `Map(str, int)` in an argument.
+    # mypy needs the second for subclasses.
+    @overload
+    def __init__(self: Map[_Key, _Value], key: type[_Key], value: type[_Value]) -> None: ...
+    @overload
+    def __init__(self, key: type[K], value: type[V]) -> None: ...  # pyright: ignore[reportOverlappingOverload]  # see above
+    def __init__(self, key: Any, value: Any) -> None:
         self._key: Any = key
         self._value: Any = value
         self._items: SegmentedDict[K, V] = SegmentedDict()

@@ -202,6 +202,22 @@ def test_generic_machine_takes_its_types_from_a_subscript_or_a_base() -> None:
     )
 
 
+def test_annotations_may_name_a_class_of_the_enclosing_function() -> None:
+    @dataclass
+    class Local:
+        x: int
+
+    class Holder(Machine, name="holder"):
+        held: Local | None = None
+
+        @command
+        def hold(self, value: Local) -> Local:
+            self.held = value
+            return value
+
+    assert MachineHarness(Holder).execute(Holder.hold(Local(1))) == Local(1)
+
+
 def test_calls_can_be_pickled() -> None:
     assert pickle.loads(pickle.dumps(Seats.add("A1", extra="x"))) == Seats.add("A1", extra="x")
 
@@ -227,7 +243,7 @@ def test_undeclared_attribute_is_an_error_unless_it_is_an_immutable_setting() ->
 BAD_BODIES: Final = {
     "@command\ndef f(self, p: Path) -> None: ...": r"Bad\.f, argument 'p'.*Path cannot be encoded",
     "@command\ndef f(self) -> Path: ...": r"Bad\.f, result.*Path cannot be encoded",
-    "@command\ndef f(self, x: Missing) -> None: ...": r"Bad\.f.*Missing.*module level",
+    "@command\ndef f(self, x: Missing) -> None: ...": r"Bad\.f.*Missing.*above the machine",
     "@command\ndef f(self, x) -> None: ...": r"Bad\.f, argument 'x': annotate",
     "@command\ndef f(self): ...": r"Bad\.f: annotate the result",
     "@command\ndef f(self, *xs: int) -> None: ...": r"Bad\.f.*take a list",

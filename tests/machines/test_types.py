@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Generic, TypeVar, assert_type
 
-from mosaik import Machine, Network, command, query
+from mosaik import Client, Machine, Network, command, query
 from mosaik.groups import GroupKey
 from mosaik.machines import Command, Counter, Map, Query
 from mosaik.testing import MachineHarness
@@ -90,6 +90,7 @@ async def check_map(network: Network, key: GroupKey) -> None:
 
     group.execute(Map.Insert("a", "b"))  # type: ignore[arg-type]  # pyright: ignore[reportCallIssue, reportArgumentType]
     group.execute(Map.Exchange("a", "b", "c"))  # type: ignore[arg-type]  # pyright: ignore[reportCallIssue, reportArgumentType]
+    group.execute(Map.Insert("a", None))  # type: ignore[arg-type]  # pyright: ignore[reportCallIssue, reportArgumentType]
     group.query(Map.Get(1))  # type: ignore[arg-type]  # pyright: ignore[reportCallIssue, reportArgumentType]
     group.execute(Seats.reserve("A1"))  # type: ignore[arg-type]  # pyright: ignore[reportCallIssue, reportArgumentType]
 
@@ -101,3 +102,15 @@ async def check_counter(network: Network, key: GroupKey) -> None:
 
     Counter.Increment("2")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     group.execute(Map.Clear())  # type: ignore[arg-type]  # pyright: ignore[reportCallIssue, reportArgumentType]
+
+
+async def check_client(key: GroupKey) -> None:
+    seats = Client("app", bootstrap=[], key=key, machine=Seats())
+    assert_type((await seats.execute(Seats.reserve("A1"))).result, int)
+    assert_type(await seats.query(Seats.owner("A1")), str | None)
+    numbers = Client("app", bootstrap=[], key=key, machine=Map(str, int))
+    assert_type((await numbers.execute(Map.Insert("a", 1))).result, int | None)
+    assert_type(await numbers.query(Map.Size()), int)
+    assert_type(await numbers.query(Map.Items()), dict[str, int])
+
+    numbers.execute(Map.Insert("a", "b"))  # type: ignore[arg-type]  # pyright: ignore[reportCallIssue, reportArgumentType]

@@ -6,8 +6,10 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import deepcopy
+from inspect import currentframe
 from types import SimpleNamespace
-from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, TypeVar, get_args, get_origin, get_type_hints
+from weakref import WeakKeyDictionary
 
 from msgspec import inspect
 
@@ -22,6 +24,7 @@ __all__ = [
     "bind_variables",
     "copier",
     "evaluate",
+    "remember_scope",
     "require_supported",
     "substitute",
     "variables_of",
@@ -31,19 +34,42 @@ __all__ = [
 Bindings = Mapping[Any, Any]
 
 
+#: The global and local names at each machine's class statement.
+_scopes: Final = WeakKeyDictionary[type, tuple[dict[str, Any], dict[str, Any]]]()
+
+
+def remember_scope(cls: type) -> None:
+    """Record the names that the annotations of a class may use. Call it from `__init_subclass__`."""
+    frame = currentframe()
+    assert frame is not None
+    while frame.f_back and frame.f_code.co_name in (
+        "remember_scope",
+        "__init_subclass__",
+        "__new__",
+    ):
+        frame = frame.f_back
+    # Of the local names, only types are kept, so that no other object outlives its function.
+    local = {} if frame.f_locals is frame.f_globals else frame.f_locals
+    _scopes[cls] = frame.f_globals, {name: it for name, it in local.items() if _is_type(it)}
+
+
+def _is_type(value: object) -> bool:
+    return isinstance(value, type | TypeVar) or get_origin(value) is not None
+
+
 def evaluate(annotation: Any, owner: type, where: str) -> Any:
     """Resolve the names in an annotation from the body of `owner`. `where` locates it in errors."""
+    module, local = _scopes.get(owner) or (vars(sys.modules[owner.__module__]), {})
     # Methods are left out of the scope, so that one named `list` or `set` hides no type.
-    scope = {name: each for name, each in vars(owner).items() if isinstance(each, type)}
+    scope = local | {name: each for name, each in vars(owner).items() if _is_type(each)}
     scope |= {each.__name__: each for each in getattr(owner, "__type_params__", ())}
-    module = getattr(sys.modules.get(owner.__module__), "__dict__", {})
     holder = SimpleNamespace(__annotations__={"it": annotation})
     try:
         return get_type_hints(holder, module, scope, include_extras=True)["it"]
     except (NameError, TypeError, AttributeError, SyntaxError) as error:
         raise ConfigError(
             f"{where}: the annotation {annotation!r} cannot be evaluated: {error}. Define the types "
-            "that it uses at module level, above the machine, and not under TYPE_CHECKING"
+            "that it uses above the machine, and not under TYPE_CHECKING"
         ) from error
 
 

@@ -29,10 +29,12 @@ from mosaik.machines.declarations.annotations import evaluate, require_supported
 from mosaik.primitives.encoding.declared_types import require_encodable
 from mosaik.primitives.encoding.records import since_of
 
-__all__ = ["NAME_FIELD", "CommandMethod", "Method", "QueryMethod", "command", "query"]
+__all__ = ["NAME_FIELD", "Method", "TypedMethod", "command", "query"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
+Build_co = TypeVar("Build_co", covariant=True)
+Run_co = TypeVar("Run_co", covariant=True)
 
 #: The key under which a call holds the method's name. No argument can have this name.
 NAME_FIELD: Final = "@"
@@ -44,6 +46,7 @@ class Method:
 
     Attributes:
         function: The undecorated function.
+        base: `Command` or `Query`.
         name: The name that identifies the method in the log.
         since: The machine version that introduced the method.
         owner: The class that defines it.
@@ -52,14 +55,15 @@ class Method:
         call: The struct that holds the arguments of one call.
     """
 
-    base: type[Any]
     owner: type
     arguments: dict[str, Any]
     result: Any
     call: Any
     _identity: object
 
-    def __init__(self, function: Callable[..., Any], name: str | None, since: int) -> None:
+    def __init__(
+        self, function: Callable[..., Any], base: type[Any], name: str | None, since: int
+    ) -> None:
         if not inspect.isfunction(function):
             raise ConfigError(
                 f"@command and @query decorate a plain method, not {function!r}; pass a name as "
@@ -67,13 +71,9 @@ class Method:
             )
         self.function: Callable[..., Any] = function
         self.name: str = function.__name__ if name is None else name
+        self.base = base
         self.since: int = since
         self.__doc__ = function.__doc__
-
-    def __get__(self, instance: object, owner: type | None = None) -> Any:
-        if instance is None:
-            return getattr(self, "call", self)
-        return types.MethodType(self.function, instance)
 
     def declare(self, owner: type, attribute: str, overridden: Method | None) -> None:
         """Check the method and create its struct.
@@ -167,42 +167,39 @@ def _default(parameter: inspect.Parameter) -> Any:
     return value
 
 
-class CommandMethod(Method, Generic[P, R]):
-    """A method under `@command`. On the class it builds a `Command`; on an instance it runs."""
+class TypedMethod(Method, Generic[Build_co, Run_co]):
+    """A `Method` as type checkers see it: a `Build_co` on the class, and a `Run_co` on an instance.
 
-    base = Command
+    The parameters are callables and not a `ParamSpec`, which is invariant. So an override may add an
+    optional argument.
+    """
 
     @overload
-    def __get__(self, instance: None, owner: type | None = None) -> Callable[P, Command[R]]: ...
+    def __get__(self, instance: None, owner: type | None = None) -> Build_co: ...
     @overload
-    def __get__(self, instance: object, owner: type | None = None) -> Callable[P, R]: ...
+    def __get__(self, instance: object, owner: type | None = None) -> Run_co: ...
     def __get__(self, instance: object, owner: type | None = None) -> Any:
-        return super().__get__(instance, owner)
-
-
-class QueryMethod(Method, Generic[P, R]):
-    """A method under `@query`. On the class it builds a `Query`; on an instance it runs."""
-
-    base = Query
-
-    @overload
-    def __get__(self, instance: None, owner: type | None = None) -> Callable[P, Query[R]]: ...
-    @overload
-    def __get__(self, instance: object, owner: type | None = None) -> Callable[P, R]: ...
-    def __get__(self, instance: object, owner: type | None = None) -> Any:
-        return super().__get__(instance, owner)
+        if instance is None:
+            return getattr(self, "call", self)
+        return types.MethodType(self.function, instance)
 
 
 class _CommandDecorator(Protocol):
-    def __call__(self, method: Callable[Concatenate[Any, P], R], /) -> CommandMethod[P, R]: ...
+    def __call__(
+        self, method: Callable[Concatenate[Any, P], R], /
+    ) -> TypedMethod[Callable[P, Command[R]], Callable[P, R]]: ...
 
 
 class _QueryDecorator(Protocol):
-    def __call__(self, method: Callable[Concatenate[Any, P], R], /) -> QueryMethod[P, R]: ...
+    def __call__(
+        self, method: Callable[Concatenate[Any, P], R], /
+    ) -> TypedMethod[Callable[P, Query[R]], Callable[P, R]]: ...
 
 
 @overload
-def command(method: Callable[Concatenate[Any, P], R], /) -> CommandMethod[P, R]: ...
+def command(
+    method: Callable[Concatenate[Any, P], R], /
+) -> TypedMethod[Callable[P, Command[R]], Callable[P, R]]: ...
 @overload
 def command(*, name: str | None = None, since: int = 1) -> _CommandDecorator: ...
 def command(method: Any = None, /, *, name: str | None = None, since: int = 1) -> Any:
@@ -217,12 +214,14 @@ def command(method: Any = None, /, *, name: str | None = None, since: int = 1) -
             when you rename the method.
         since: The machine version that introduced the command.
     """
-    decorate = partial(CommandMethod[..., Any], name=name, since=since)
+    decorate = partial(TypedMethod[Any, Any], base=Command, name=name, since=since)
     return decorate if method is None else decorate(method)
 
 
 @overload
-def query(method: Callable[Concatenate[Any, P], R], /) -> QueryMethod[P, R]: ...
+def query(
+    method: Callable[Concatenate[Any, P], R], /
+) -> TypedMethod[Callable[P, Query[R]], Callable[P, R]]: ...
 @overload
 def query(*, name: str | None = None, since: int = 1) -> _QueryDecorator: ...
 def query(method: Any = None, /, *, name: str | None = None, since: int = 1) -> Any:
@@ -235,5 +234,5 @@ def query(method: Any = None, /, *, name: str | None = None, since: int = 1) -> 
         name: The name under which clients send the query. By default it is the method's name.
         since: The machine version that introduced the query.
     """
-    decorate = partial(QueryMethod[..., Any], name=name, since=since)
+    decorate = partial(TypedMethod[Any, Any], base=Query, name=name, since=since)
     return decorate if method is None else decorate(method)

@@ -46,10 +46,10 @@ class SharedDict(dict[Any, Any]):
 
     def image(self) -> Image:
         """Return the current items, and protect their values from now on."""
-        self.__class__ = SharedDict
+        self._become(SharedDict)
         image = Image(self.copy())
         self._images = [weakref.ref(image), *(each for each in self._images if each() is not None)]
-        self.__class__ = _GuardedDict
+        self._become(_GuardedDict)
         return image
 
     def plain(self) -> dict[Any, Any]:
@@ -59,11 +59,14 @@ class SharedDict(dict[Any, Any]):
     def __reduce__(self) -> tuple[Any, ...]:
         return dict, (list(self.items()),)
 
+    def _become(self, cls: type) -> None:
+        object.__setattr__(self, "__class__", cls)
+
     def _unshare(self, keys: Any) -> None:
         """Replace the values of these keys with copies, if an image holds them."""
         images = [image.items for each in self._images if (image := each()) is not None]
         if not images:
-            self.__class__ = SharedDict
+            self._become(SharedDict)
         elif not self._is_reading():
             for key in keys:
                 value = super().get(key)

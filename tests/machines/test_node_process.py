@@ -1,0 +1,35 @@
+"""A `Machine` in a node process: loaded by name, driven with JSON, traced and dumped."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from mosaik.cli import main
+from mosaik.testing import Cluster, RequestFailed
+from tests.machines.test_machine import SeatsV2
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+@pytest.mark.slow
+async def test_cluster_runs_a_machine_and_dump_shows_its_calls(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with Cluster(
+        tmp_path,
+        nodes=1,
+        machine="tests.machines.test_machine:SeatsV2",
+        path=[ROOT],
+        consensus={"bootstrap_delay": 0.05},
+        instrumented=True,
+    ) as cluster:
+        node = await cluster.leader()
+        await node.execute(SeatsV2.reserve("A1", "ann", meal="fish"))
+        with pytest.raises(RequestFailed, match="Taken: A1 is taken"):
+            await node.execute(SeatsV2.reserve("A1", "bob"))
+        await node.process.request("execute", value={"@": "reserve", "seat": "A2"})
+        assert await node.query(SeatsV2.booking("A1")) == {"who": "ann", "extras": ["fish"]}
+    assert main(["log", "dump", "sqlite", "--data-dir", str(node.data_dir)]) == 0
+    assert '{"@":"reserve","seat":"A2","who":"guest"}' in capsys.readouterr().out
