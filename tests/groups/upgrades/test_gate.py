@@ -13,6 +13,10 @@ from tests.groups.upgrades.support import V1, V2, AddV2, Cents, Clear, Node, Nod
 from tests.waiting import until
 
 
+def do_nothing(*_: object) -> None:
+    pass
+
+
 async def test_new_requests_are_refused_whichever_version_leads(nodes: Nodes) -> None:
     new, old = await nodes.form(V2(), V1())
     for _ in range(2):
@@ -56,7 +60,7 @@ async def upgradable(nodes: Nodes) -> list[Node]:
 async def test_lagging_follower_holds_a_new_command_and_keeps_the_order(nodes: Nodes) -> None:
     leader, follower, _ = await upgradable(nodes)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(follower.group._driver.applier, "advance", lambda *_: None)
+        patch.setattr(follower.group._driver.applier, "advance", do_nothing)
         await leader.group.upgrade()
         new, old = follower.group.execute(AddV2(1, times=2)), follower.group.execute(AddV2(1))
         await leader.group.query(Total())
@@ -69,7 +73,7 @@ async def test_leader_that_has_not_applied_the_activation_accepts_new_commands(
 ) -> None:
     leader, follower, _ = await upgradable(nodes)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(leader.group._driver.applier, "advance", lambda *_: None)
+        patch.setattr(leader.group._driver.applier, "advance", do_nothing)
         await follower.group.upgrade()
         assert (await follower.group.execute(AddV2(1, times=2))).result == 200
         assert leader.group.machine_version == 1
@@ -79,7 +83,7 @@ async def test_leader_refuses_a_new_command_that_a_member_failed_to_check(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, follower, _ = await upgradable(nodes)
-    monkeypatch.setattr(follower.group._driver.versions.gate, "refusal", lambda _: None)
+    monkeypatch.setattr(follower.group._driver.versions.gate, "refusal", do_nothing)
     with pytest.raises(Offline, match="needs version 2"):
         await follower.group.execute(Clear())
 
@@ -90,7 +94,7 @@ async def test_new_command_in_the_log_is_skipped_also_by_a_replay_after_the_upgr
     (node,) = await nodes.form(V1(), auto_upgrade=False)
     group = await node.restart(V2())
     session = await group.session()
-    monkeypatch.setattr(VersionGate, "refusal", lambda *_: None)
+    monkeypatch.setattr(VersionGate, "refusal", do_nothing)
     outcomes = await asyncio.gather(
         *map(group.execute, (AddV2(1), Clear(), AddV2(2))),
         session.execute(Clear()),
