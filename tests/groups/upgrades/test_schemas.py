@@ -63,7 +63,8 @@ async def test_changed_code_appends_nothing_to_a_stored_log(
     nodes: Nodes, has_snapshot: bool
 ) -> None:
     (node,) = await nodes.form(V1())
-    await node.group.execute(Add(1))
+    # The log is so long that the replay starts with a read, and the node leads meanwhile.
+    await node.group.execute_many([Add(1)] + [Add(0)] * 3000)
     if has_snapshot:
         await node.group.snapshot()
     await node.group.close()
