@@ -59,6 +59,9 @@ nav:
           - how-to/implement-state-machine.md
           - how-to/retry-commands.md
           - how-to/use-collections.md
+          - how-to/use-the-key-value-store.md
+          - how-to/use-locks-and-elections.md
+          - how-to/watch-changes.md
           - how-to/choose-storage.md
           - how-to/require-tickets.md
       - Test:
@@ -92,6 +95,7 @@ nav:
           - reference/api/network.md
           - reference/api/machines.md
           - reference/api/collections.md
+          - reference/api/coordination.md
           - reference/api/storage.md
           - reference/api/tickets.md
           - reference/api/errors.md

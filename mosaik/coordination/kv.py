@@ -36,8 +36,8 @@ class KV:
     Besides the errors that they list, the methods raise:
 
     * `ConfigError` or `FrameTooLarge`: an argument is invalid or exceeds its limit. Nothing was sent.
-    * `Offline`, `OutcomeUnknown` or `QueryOffline`: the group was unavailable for the target's
-      timeout. After `OutcomeUnknown`, the write may have been applied.
+    * `Offline`, `OutcomeUnknown` or `QueryOffline`: the group was unavailable for the client's
+      timeout, or for 30 seconds through a `Group`. After `OutcomeUnknown`, the write may have been applied.
 
     Args:
         target: A `Client` or a `Group`.

@@ -13,10 +13,10 @@ loss before any of its timers has run. A loss is final, even if a late renewal s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Final, Self
 
 from mosaik.coordination.target import RETRY_DELAY, Target, execute
 from mosaik.errors import LeaseLost, MosaikError, Offline, OutcomeUnknown
@@ -35,13 +35,13 @@ _CLEANUP_WAIT: Final = 2.0
 _cleanups: Final[set[asyncio.Task[None]]] = set()
 
 
-async def clean_up(work: Coroutine[Any, Any, object], ttl: float) -> None:
+async def clean_up(work: Callable[[], Awaitable[object]], ttl: float) -> None:
     """Run a revocation that outlives a cancelled caller. If it fails, the lease expires by itself."""
 
     async def run() -> None:
         with suppress(MosaikError, TimeoutError):
             async with asyncio.timeout(max(ttl, _CLEANUP_WAIT)):
-                await work
+                await work()
 
     task = asyncio.create_task(run())
     _cleanups.add(task)
@@ -137,7 +137,7 @@ class Lease:
         if self.is_held:
             self._ending = "it was released"
         self._renewer.cancel()
-        await clean_up(execute(self._target, Revoke(self.id)), self.ttl)
+        await clean_up(lambda: execute(self._target, Revoke(self.id)), self.ttl)
 
     async def __aenter__(self) -> Self:
         if not self.is_held:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, TypeGuard, TypeVar, cast
 
+from mosaik.errors import QueryOffline
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.events import EventPage, EventRequest
 from mosaik.primitives.position import Applied
@@ -15,6 +17,8 @@ R = TypeVar("R")
 
 #: Seconds between two attempts of a request, while the group is unavailable.
 RETRY_DELAY: Final = 0.05
+#: Seconds for which a request through a `Group` is retried. A client has its own timeout.
+_MEMBER_TIMEOUT: Final = 30.0
 
 
 class Target(Protocol):
@@ -33,12 +37,31 @@ class Target(Protocol):
         ...
 
 
+class _Member(Protocol):
+    """A `Group`. Unlike a client's, its ``execute`` and ``query`` do not outlast an election."""
+
+    def execute_once(self, command: Any, /, *, timeout: float) -> Awaitable[Applied[Any]]: ...
+
+
+def _is_member(target: object) -> TypeGuard[_Member]:
+    return hasattr(target, "execute_once")
+
+
 async def execute(target: Target, command: Command[R]) -> R:
     """Replicate a command exactly once and return its result."""
-    execute_once = getattr(target, "execute_once", target.execute)
-    return cast("R", (await execute_once(command)).result)
+    if _is_member(target):
+        return cast("R", (await target.execute_once(command, timeout=_MEMBER_TIMEOUT)).result)
+    return cast("R", (await target.execute(command)).result)
 
 
 async def query(target: Target, request: Query[R]) -> R:
     """Run a linearizable query and return its result."""
-    return cast("R", await target.query(request))
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + _MEMBER_TIMEOUT
+    while True:
+        try:
+            return cast("R", await target.query(request))
+        except QueryOffline:
+            if loop.time() >= deadline or not _is_member(target):
+                raise
+        await asyncio.sleep(RETRY_DELAY)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from msgspec.structs import replace
@@ -76,19 +77,22 @@ class Watch(Generic[V]):
         return Event(event.revision, event.key, self._decode(event.value))
 
     async def _read(self) -> EventPage:
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self._timeout
         # Yield even if a page is ready, so that catching up on a member does not stall its loop.
         await asyncio.sleep(0)
-        request = self._request
-        while True:
-            try:
-                return await self._target.read_events(request)
-            except QueryOffline:
-                if loop.time() >= deadline:
-                    raise
-            request = replace(request, wait=0.0)
-            await asyncio.sleep(RETRY_DELAY)
+        request, cause = self._request, None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._timeout):
+                while True:
+                    try:
+                        return await self._target.read_events(request)
+                    except QueryOffline as error:
+                        request, cause = replace(request, wait=0.0), error
+                    await asyncio.sleep(RETRY_DELAY)
+        raise QueryOffline(
+            f"the watch of {request.key!r} reached no quorum for {self._timeout:g} s, so its events "
+            "may be delayed. Iterate again to continue",
+            request,
+        ) from cause
 
 
 @overload

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from itertools import chain
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.declarations.annotations import remember_scope
 from mosaik.machines.declarations.definition import MUTABLE, Definition, declare_methods
+from mosaik.machines.declarations.emitter import Emitter
 from mosaik.machines.declarations.shared_dict import SharedDict
 from mosaik.machines.declarations.state import StateHasher
+from mosaik.machines.events import EventHistory
 from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.primitives.ids import Digest
 
@@ -60,6 +63,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     __definition: Definition
     __context: ApplyContext | None = None
     __is_querying = False
+    __events: Emitter
 
     def __init_subclass__(
         cls, *, name: str | None = None, version: int | None = None, **options: Any
@@ -96,6 +100,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
                 f'{cls.__name__} has no name; declare it as `class {cls.__name__}(Machine, name="...")`'
             )
         self = super().__new__(cls)
+        vars(self)["_Machine__events"] = Emitter()
         self.__definition.state.reset(vars(self))
         return self
 
@@ -168,6 +173,29 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             )
         return self.__context
 
+    def emit(self, key: str, value: object = None) -> None:
+        """Publish an event from a command. `mosaik.coordination.watch` delivers it.
+
+        The machine keeps its newest 100,000 events, or 16 MiB of them, also in snapshots. The events
+        of a command that raises are discarded. Overrides of `reset`, `snapshot` and `restore` must
+        call the inherited methods, which cover the events.
+
+        Args:
+            key: The key by which watchers select the event, such as ``"seats/A1"``.
+            value: Any value that could be an argument of a command. It is encoded at once.
+
+        Raises:
+            Rejected: The key contains NUL or the event exceeds 1 MiB. If a caller's input can cause
+                that, emit before changing the state.
+            ConfigError: No command is being applied.
+        """
+        if self.__context is None:
+            raise ConfigError(
+                f"{type(self).__name__}.emit() works only while a command is applied. In a test, "
+                "run the command through mosaik.testing.MachineHarness"
+            )
+        self.__events.emit(key, value)
+
     # -- the StateMachine interface -----------------------------------------------------------------
 
     @property
@@ -183,6 +211,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         """A tuple of all result types. A union of them might not be decodable."""
         handlers = (*self.__definition.commands.values(), *self.__definition.queries.values())
         return Any if not handlers else _tuple_of(*(each.result_type for each in handlers))
+
+    @property
+    def event_history(self) -> EventHistory:
+        """The events that commands have emitted. A query may return its ``revision``."""
+        return self.__events.history
 
     def signature(self) -> Digest:
         """Return the digest of the machine's name. Override it to add settings that affect commands."""
@@ -209,11 +242,18 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         if handler is None:
             raise CodecError(f"{command!r} is not a command of {type(self).__name__}")
         values: Any = self.__dict__
+        events = self.__events
         values["_Machine__context"] = context
         try:
-            return handler.run(self, command)
+            result = handler.run(self, command)
+            if events.pending:
+                events.publish()
+        except BaseException:
+            events.pending.clear()
+            raise
         finally:
             values["_Machine__context"] = None
+        return result
 
     def query(self, query: Query[Any]) -> Any:
         handler = self.__definition.queries.get(type(query))
@@ -235,8 +275,9 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             vars(self)["_Machine__is_querying"] = False
 
     def reset(self) -> None:
-        """Give every declared attribute its default."""
+        """Give every declared attribute its default, and discard the events."""
         self.__definition.state.reset(vars(self))
+        self.__events.history.clear()
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the declared state, and return its chunks. An override may append further chunks."""
@@ -244,11 +285,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         # A class with its own `restore` may keep references into the state, such as an index.
         if type(self).restore is Machine.restore:
             state.share_large_dicts(vars(self), lambda: self.__is_querying)
-        return state.snapshot(vars(self))
+        return chain(self.__events.snapshot(), state.snapshot(vars(self)))
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the declared state. Given an iterator, it leaves any appended chunks in it."""
-        self.__definition.state.restore(vars(self), chunks)
+        self.__definition.state.restore(vars(self), self.__events.restore(chunks))
 
     def state_digest(self) -> Hasher | None:
         """Return a hasher for the declared state, or None if the class overrides `snapshot`."""

@@ -30,6 +30,7 @@ from msgspec import inspect
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.declarations.annotations import bare, copier, require_supported
+from mosaik.machines.declarations.emitter import is_event_chunk
 from mosaik.machines.declarations.sets import stable_set_type
 from mosaik.machines.declarations.shared_dict import Image, SharedDict
 from mosaik.primitives.encoding.codec import Codec
@@ -248,6 +249,9 @@ class StateHasher:
     def update(self, chunk: bytes, /) -> None:
         """Add the next chunk."""
         if chunk == _NAME_END:
+            return
+        if is_event_chunk(chunk):
+            self._ordered.update(chunk)
             return
         name, attribute, part = self._state.split(chunk)
         label = name.encode() + _NAME_END

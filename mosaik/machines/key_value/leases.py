@@ -112,7 +112,7 @@ class LeaseTable:
     ) -> int:
         """Create a lease in the entry ``at``, and return its id."""
         self.last_id += 1
-        self.add(LeaseRecord(self.last_id, ttl, int(at.index), is_private, lock, value))
+        self.add(LeaseRecord(self.last_id, float(ttl), int(at.index), is_private, lock, value))
         return self.last_id
 
     def is_alive(self, id: int) -> bool:

@@ -105,6 +105,8 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
                 ends = store.leases.is_alive(command.lease)
             case Expire():
                 ends = store.leases.is_valid(command, at)
+            case _:
+                assert_never(command)
         if ends:
             store.end_lease(command.lease)
         return ends

@@ -1,0 +1,70 @@
+"""The events of a `Machine`, and their place in its snapshots.
+
+Their chunks precede those of the declared state, and start with a byte that no attribute's name has.
+A machine that has emitted nothing writes none.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Any, Final
+
+from mosaik.errors import Rejected
+from mosaik.machines.events import INTERNAL, EventHistory
+from mosaik.primitives.encoding.codec import Codec
+
+__all__ = ["Emitter", "is_event_chunk"]
+
+_MAX_EVENT_BYTES: Final = 1 << 20
+_MARK: Final = b"\0events"
+_codec: Final[Codec[Any]] = Codec(Any, limit=sys.maxsize)
+
+
+def is_event_chunk(chunk: bytes) -> bool:
+    """Return True if a chunk of a machine's snapshot belongs to its events."""
+    return chunk.startswith(_MARK)
+
+
+class Emitter:
+    """A machine's event history, and the events of the command that is being applied."""
+
+    def __init__(self) -> None:
+        self.history: Final = EventHistory()
+        self.pending: Final[list[tuple[str, bytes]]] = []
+
+    def emit(self, key: str, value: object) -> None:
+        """Encode an event and add it to `pending`; see `Machine.emit`."""
+        if INTERNAL in key:
+            raise Rejected(
+                f"the event key {key[:100]!r} contains a NUL character, which is reserved"
+            )
+        encoded = _codec.encode_canonical(value)
+        size = len(key.encode()) + len(encoded)
+        if size > _MAX_EVENT_BYTES:
+            raise Rejected(
+                f"the event {key[:100]!r} has {size:,} bytes; the limit is {_MAX_EVENT_BYTES:,}"
+            )
+        self.pending.append((key, encoded))
+
+    def publish(self) -> None:
+        """Move the pending events to the history."""
+        for key, value in self.pending:
+            self.history.append(key, value)
+        self.pending.clear()
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Copy the history now, and return an iterator over its chunks."""
+        chunks = self.history.snapshot() if self.history.revision else ()
+        return (_MARK + chunk for chunk in chunks)
+
+    def restore(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Replace the history with that of a snapshot, and return the remaining chunks."""
+        remaining = iter(chunks)
+        first = next(remaining, None)
+        remaining = remaining if first is None else chain([first], remaining)
+        self.history.clear()
+        if first is not None and is_event_chunk(first):
+            self.history.restore(chunk.removeprefix(_MARK) for chunk in remaining)
+        return remaining

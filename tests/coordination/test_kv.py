@@ -1,0 +1,106 @@
+"""`KV` on a group of three, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from mosaik.coordination import KV, Delete, Item, LeaseIsAlive, Put, RevisionIs
+from mosaik.errors import Offline, OutcomeUnknown, Rejected
+from mosaik.groups.runtime import session_table
+from mosaik.machines.key_value import Transaction
+from tests.coordination.cluster import simulated
+
+
+def test_kv_reads_what_it_wrote() -> None:
+    async def scenario(kv: KV) -> None:
+        assert await kv.put("a", b"1") == 1
+        assert await kv.get("a") == Item("a", b"1", 1)
+        assert not await kv.compare_and_swap("a", None, b"2")
+        assert await kv.compare_and_swap("a", b"1", b"2")
+        assert await kv.transaction(when=[RevisionIs("a", 1)], then=[Delete("a")]) is None
+        assert (
+            await kv.transaction(when=[RevisionIs("a", 2)], then=[Delete("a"), Put("b", b"")]) == 4
+        )
+        assert await kv.compare_and_swap("b", b"", None)
+        assert not await kv.delete("b")
+        assert await kv.revision() == 5
+
+    with simulated() as cluster:
+        node = cluster.followers[0]
+        cluster.run(node, scenario(KV(cluster.group(node))))
+
+
+def test_items_and_delete_prefix_continue_past_one_page() -> None:
+    keys = [f"k/{number:04}" for number in range(1100)]
+
+    async def scenario(kv: KV) -> None:
+        for start in range(0, len(keys), 100):
+            await kv.transaction(then=[Put(key, b"") for key in keys[start : start + 100]])
+        await kv.put("l", b"")
+        assert [item.key async for item in kv.items("k/")] == keys
+        assert await kv.delete_prefix("k/") == len(keys)
+        assert [item.key async for item in kv.items()] == ["l"]
+
+    with simulated() as cluster:
+        cluster.run(cluster.leader, scenario(KV(cluster.group(cluster.leader))))
+
+
+def test_released_lease_deletes_its_keys_and_fails_later_writes() -> None:
+    async def scenario(kv: KV) -> None:
+        async with await kv.lease(1) as lease:
+            await kv.put("a", b"", lease=lease)
+            await asyncio.sleep(3)
+            assert await kv.get("a") == Item("a", b"", 1, lease.id)
+        assert await kv.get("a") is None
+        assert await kv.transaction(when=[LeaseIsAlive(lease.id)], then=[Put("a", b"")]) is None
+        with pytest.raises(Rejected, match="has ended"):
+            await kv.put("a", b"", lease=lease)
+
+    with simulated() as cluster:
+        node = cluster.followers[0]
+        cluster.run(node, scenario(KV(cluster.group(node))))
+
+
+def test_puts_are_applied_exactly_once_through_leader_crashes() -> None:
+    revisions: list[int] = []
+
+    async def write(kv: KV) -> None:
+        while True:
+            revisions.append(await kv.put("a", b""))
+
+    with simulated() as cluster:
+        node = cluster.followers[0]
+        group = cluster.group(node)
+        writer = cluster.start(node, write(KV(group)))
+        for _ in range(4):
+            count = len(revisions) + 5
+            cluster.run_until(lambda count=count: len(revisions) > count)  # type: ignore[misc]
+            if cluster.leader is node:
+                cluster.run(node, group.transfer_leadership())
+            cluster.restart(cluster.leader)
+        assert not writer.done()
+    assert revisions == list(range(1, len(revisions) + 1))
+
+
+def test_execute_once_without_quorum_says_whether_the_command_may_be_applied() -> None:
+    command: Any = Transaction((), ())
+    with simulated() as cluster:
+        used, unused = cluster.followers
+        cluster.run(used, cluster.group(used).execute_once(command))
+        cluster.isolate(used)
+        cluster.isolate(unused)
+        with pytest.raises(OutcomeUnknown):
+            cluster.run(used, cluster.group(used).execute_once(command, timeout=1))
+        with pytest.raises(Offline):
+            cluster.run(unused, cluster.group(unused).execute_once(command, timeout=1))
+
+
+def test_execute_once_replaces_an_evicted_session(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(session_table, "MAX_SESSIONS", 1)
+    with simulated() as cluster:
+        nodes = cluster.followers * 2
+        revisions = [cluster.run(node, KV(cluster.group(node)).put("a", b"")) for node in nodes]
+    assert revisions == [1, 2, 3, 4]

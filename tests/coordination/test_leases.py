@@ -1,0 +1,315 @@
+"""The rules of leases. Each scenario passes, and fails with a bug planted in its rule."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from mosaik.coordination import KV, Lease, Lock
+from mosaik.coordination import lease as lease_module
+from mosaik.errors import LeaseLost
+from mosaik.groups.runtime.driver import Driver
+from mosaik.groups.services.timers import LeaderClock
+from mosaik.machines.key_value import Grant, Put, Renew
+from mosaik.machines.key_value.leases import LeaseTable
+from mosaik.machines.key_value.requests import Expire
+from mosaik.machines.timers import Timers
+from mosaik.primitives.position import Cursor
+from mosaik.testing.simulation.world.node import SimNode
+from tests.coordination.cluster import Cluster, simulated
+
+Scenario = Callable[[Cluster], None]
+Bug = Callable[[pytest.MonkeyPatch], None]
+
+
+def execute(cluster: Cluster, node: SimNode, command: Any) -> Any:
+    return cluster.run(node, cluster.group(node).execute_once(command)).result
+
+
+def exists(cluster: Cluster, node: SimNode, key: str) -> bool:
+    return cluster.run(node, KV(cluster.group(node)).get(key)) is not None
+
+
+# -- scenarios ----------------------------------------------------------------------------------------
+
+
+def renewal_races_with_expiry(cluster: Cluster) -> None:
+    """The TTL passes while a renewal is in the leader's log, but not committed."""
+    leader = cluster.leader
+    lease = execute(cluster, leader, Grant(1))
+    granted = cluster.now
+    execute(cluster, leader, Put("a", b"", lease=lease))
+    cluster.run_for(granted + 0.9 - cluster.now)
+    heal = cluster.isolate(leader)
+    renewal = cluster.start(leader, cluster.group(leader).execute_once(Renew(lease)))
+    last = cluster.group(leader).log_position.index
+    cluster.run_until(lambda: cluster.group(leader).log_position.index == last + 2)
+    heal()
+    assert cluster.finish(renewal).result
+    assert exists(cluster, leader, "a"), "violation: a renewed lease was revoked"
+
+
+def paused_leader_resumes(cluster: Cluster) -> None:
+    """The lease is renewed with a new leader while the old one is paused past the TTL."""
+    old = cluster.leader
+    lease = execute(cluster, old, Grant(1.5))
+    granted = cluster.now
+    execute(cluster, old, Put("a", b"", lease=lease))
+    cluster.loop(old).pause()
+    heal = cluster.isolate(old)  # So its timer fires before it hears of the renewal.
+    new = cluster.leader
+    assert execute(cluster, new, Renew(lease))
+    cluster.run_for(granted + 1.55 - cluster.now)
+    cluster.loop(old).resume()
+    cluster.run_for(0.05)
+    heal()
+    cluster.run_for(0.4)
+    assert exists(cluster, new, "a"), "violation: a renewed lease was revoked"
+
+
+def deposed_leader_forwards_its_expiry(cluster: Cluster) -> None:
+    """The TTL passes during a leadership transfer, so the expiry reaches the log in the next term."""
+    old, new = cluster.leader, cluster.followers[0]
+    execute(cluster, old, Put("a", b"", ttl=2))
+    cluster.run_for(1.9)
+    cluster.world.network.extra_delay[new.peer_id] = 0.1
+    cluster.run(old, cluster.group(old).transfer_leadership(new.peer_id))
+    cluster.world.network.extra_delay.clear()
+    cluster.run_for(1.2)
+    assert exists(cluster, new, "a"), "violation: the new leader did not restart the TTL"
+    cluster.run_for(1)
+    assert not exists(cluster, new, "a")
+
+
+def leader_crashes(cluster: Cluster) -> None:
+    """The key gets its full TTL again from the new leader, and then expires."""
+    execute(cluster, cluster.leader, Put("a", b"", ttl=3))
+    cluster.run_for(2.5)
+    cluster.leader.crash()
+    new = cluster.leader
+    cluster.run_for(2.8)
+    assert exists(cluster, new, "a"), "violation: the new leader did not restart the TTL"
+    cluster.run_for(0.4)
+    assert not exists(cluster, new, "a"), "violation: the key outlived its TTL"
+
+
+def take_over(cluster: Cluster, lease: Lease) -> None:
+    """Acquire the lock on the leader, and check that its previous holder has given it up by then."""
+
+    async def acquire() -> bool:
+        await Lock(cluster.group(leader), "job").acquire()
+        return lease.is_held
+
+    leader = cluster.leader
+    assert not cluster.run(leader, acquire()), "violation: two processes hold the lock"
+
+
+def hold(cluster: Cluster, node: SimNode) -> Lease:
+    return cluster.run(node, Lock(cluster.group(node), "job", ttl=3).acquire())
+
+
+def holder_is_paused(cluster: Cluster) -> None:
+    holder = cluster.followers[0]
+    lease = hold(cluster, holder)
+    cluster.loop(holder).pause()
+    take_over(cluster, lease)
+
+
+def holder_with_slow_clock_is_cut_off(cluster: Cluster) -> None:
+    holder = cluster.followers[0]
+    cluster.loop(holder).set_clock_rate(0.96)
+    cluster.loop(cluster.leader).set_clock_rate(1.04)
+    lease = hold(cluster, holder)
+    cluster.isolate(holder)
+    take_over(cluster, lease)
+
+
+def confirmation_of_a_renewal_is_late(cluster: Cluster) -> None:
+    """The renewal commits at once, but the holder learns that 0.55 s later, and is then cut off."""
+    holder, leader = cluster.followers[0], cluster.leader
+    lease = hold(cluster, holder)
+    last = cluster.group(leader).log_position.index
+    cluster.run_until(lambda: cluster.group(leader).log_position.index > last)
+    cluster.loop(holder).pause()
+    cluster.run_for(0.55)
+    cluster.loop(holder).resume()
+    cluster.run_for(0.05)
+    cluster.loop(holder).pause()
+    take_over(cluster, lease)
+
+
+def holder_is_a_leader_without_quorum(cluster: Cluster) -> None:
+    old = cluster.leader
+    lease = hold(cluster, old)
+    cluster.isolate(old)
+    cluster.run_until(lambda: cluster.leader is not old)
+    take_over(cluster, lease)
+
+
+# -- planted bugs -------------------------------------------------------------------------------------
+
+
+def expiry_ignores_renewals(patch: pytest.MonkeyPatch) -> None:
+    def is_valid(self: LeaseTable, expire: Expire, at: Cursor) -> bool:
+        return expire.lease in self.records and expire.term == at.term
+
+    patch.setattr(LeaseTable, "is_valid", is_valid)
+
+
+def expiry_ignores_the_term(patch: pytest.MonkeyPatch) -> None:
+    def is_valid(self: LeaseTable, expire: Expire, at: Cursor) -> bool:
+        return expire.lease in self.records and expire.renewed == self.records[expire.lease].renewed
+
+    patch.setattr(LeaseTable, "is_valid", is_valid)
+
+
+def expiry_is_unconditional(patch: pytest.MonkeyPatch) -> None:
+    def is_valid(self: LeaseTable, expire: Expire, at: Cursor) -> bool:
+        return expire.lease in self.records
+
+    patch.setattr(LeaseTable, "is_valid", is_valid)
+
+
+def deposed_leader_still_expires(patch: pytest.MonkeyPatch) -> None:
+    """A leader keeps its clock when it steps down, and the machine trusts every expiry."""
+
+    def keep_clock(self: Any) -> None:
+        if self._clock is not None:
+            self._clock.poll()
+
+    expiry_is_unconditional(patch)
+    patch.setattr(Driver, "_stop_clock", keep_clock)
+
+
+def new_leader_starts_no_timers(patch: pytest.MonkeyPatch) -> None:
+    original = LeaderClock.__init__
+
+    def init(self: Any, timers: Timers, term: int, propose: Any) -> None:
+        original(self, timers, term, propose)
+        self._unstarted.clear()
+
+    patch.setattr(LeaderClock, "__init__", init)
+
+
+def deadline_is_checked_only_by_a_timer(patch: pytest.MonkeyPatch) -> None:
+    def is_held(self: Any) -> bool:
+        return not self._renewer.done()
+
+    patch.setattr(Lease, "is_held", property(is_held))
+
+
+def deadline_has_no_margin(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(lease_module, "TRUSTED_FRACTION", 1.0)
+
+
+def deadline_counts_from_the_reply(patch: pytest.MonkeyPatch) -> None:
+    async def renew(self: Any) -> None:
+        await self._target.execute_once(Renew(self.id))
+        self._sent_at = self._loop.time()
+
+    patch.setattr(Lease, "_renew", renew)
+
+
+def renewal_needs_no_quorum(patch: pytest.MonkeyPatch) -> None:
+    async def renew(self: Any) -> None:
+        sent_at = self._loop.time()
+        self._target.feed(Renew(self.id)).cancel()
+        self._sent_at = sent_at
+
+    patch.setattr(Lease, "_renew", renew)
+
+
+CASES: list[tuple[Scenario, Bug]] = [
+    (renewal_races_with_expiry, expiry_ignores_renewals),
+    (paused_leader_resumes, deposed_leader_still_expires),
+    (deposed_leader_forwards_its_expiry, expiry_ignores_the_term),
+    (leader_crashes, new_leader_starts_no_timers),
+    (holder_is_paused, deadline_is_checked_only_by_a_timer),
+    (holder_with_slow_clock_is_cut_off, deadline_has_no_margin),
+    (confirmation_of_a_renewal_is_late, deadline_counts_from_the_reply),
+    (holder_is_a_leader_without_quorum, renewal_needs_no_quorum),
+]
+
+
+@pytest.mark.parametrize("scenario", [scenario for scenario, _ in CASES])
+def test_lease_rule_holds(scenario: Scenario) -> None:
+    with simulated() as cluster:
+        scenario(cluster)
+
+
+@pytest.mark.parametrize(("scenario", "bug"), CASES)
+def test_planted_bug_violates_the_rule(
+    scenario: Scenario, bug: Bug, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bug(monkeypatch)
+    with pytest.raises(AssertionError, match="violation"), simulated() as cluster:
+        scenario(cluster)
+
+
+def test_wall_clock_jumps_do_not_change_a_ttl() -> None:
+    with simulated() as cluster:
+        leader = cluster.leader
+        execute(cluster, leader, Put("a", b"", ttl=2))
+        for jump in (60_000, -120_000):
+            for node in cluster.nodes:
+                cluster.loop(node).wall_offset_ms += jump
+            execute(cluster, leader, Put("b", b""))
+            cluster.run_for(0.9)
+            assert exists(cluster, leader, "a")
+        cluster.run_for(0.3)
+        assert not exists(cluster, leader, "a")
+
+
+def test_key_expires_after_all_members_restart_from_snapshots() -> None:
+    with simulated(snapshot_entries=1000) as cluster:
+        execute(cluster, cluster.leader, Put("a", b"", ttl=3))
+        for node in cluster.nodes:
+            assert exists(cluster, node, "a")
+            cluster.run(node, cluster.group(node).snapshot())
+        for node in cluster.nodes:
+            cluster.restart(node)
+        leader = cluster.leader
+        assert exists(cluster, leader, "a")
+        cluster.run_for(3.2)
+        assert not exists(cluster, leader, "a")
+
+
+def test_more_timers_than_fit_one_turn_all_fire() -> None:
+    async def fill(kv: KV) -> None:
+        for batch in range(6):
+            await kv.transaction(then=[Put(f"{batch}/{n}", b"", ttl=1) for n in range(100)])
+
+    with simulated() as cluster:
+        cluster.run(cluster.leader, fill(KV(cluster.group(cluster.leader))))
+        cluster.leader.crash()
+        leader = cluster.leader
+        cluster.run_for(2)
+        assert cluster.run(leader, KV(cluster.group(leader)).page()).items == ()
+
+
+def test_lost_lease_signals_and_raises_at_the_end_of_its_block() -> None:
+    async def work(lock: Lock) -> None:
+        async with lock as lease:
+            entered.set()
+            await lease.lost()
+
+    with simulated() as cluster:
+        holder, entered = cluster.followers[0], asyncio.Event()
+        task = cluster.start(holder, work(Lock(cluster.group(holder), "job", ttl=2)))
+        cluster.run_until(entered.is_set)
+        cluster.isolate(holder)
+        with pytest.raises(LeaseLost, match="no renewal was confirmed"):
+            cluster.finish(task)
+
+
+def test_holder_keeps_its_lock_through_a_failover() -> None:
+    with simulated() as cluster:
+        old, holder = cluster.leader, cluster.followers[0]
+        lease = hold(cluster, holder)
+        cluster.loop(old).pause()
+        cluster.run_for(4)
+        assert lease.is_held
+        assert cluster.run(holder, Lock(cluster.group(holder), "job").state()).holder is not None

@@ -1,0 +1,173 @@
+"""`Lock` and `Election` on a group of three, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from contextlib import suppress
+from functools import partial
+
+import pytest
+
+from mosaik.coordination import KV, Election, Holder, Lock, LockLease, Put
+from mosaik.errors import LeaseLost, LockUnavailable, Offline, OutcomeUnknown
+from mosaik.groups.services.watchers import Watchers
+from mosaik.machines import EventPage, EventRequest, KeyValue
+from mosaik.testing.simulation.world.node import SimNode
+from tests.coordination.cluster import AnyGroup, simulated
+
+
+def test_waiters_acquire_in_order_and_each_is_woken_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    order: list[int] = []
+    polls: list[EventRequest] = []
+    read = Watchers.read
+
+    async def counted(self: Watchers, request: EventRequest) -> EventPage:
+        polls.append(request)
+        return await read(self, request)
+
+    async def contend(group: AnyGroup, number: int) -> None:
+        async with Lock(group, "job"):
+            order.append(number)
+
+    monkeypatch.setattr(Watchers, "read", counted)
+    with simulated() as cluster:
+        leader = cluster.leader
+        lock = Lock(cluster.group(leader), "job")
+        first = cluster.run(leader, lock.acquire())
+        for number, node in enumerate(cluster.nodes * 3):
+            cluster.start(node, contend(cluster.group(node), number))
+            cluster.run_until(lambda number=number: len(polls) > number)  # type: ignore[misc]
+        assert cluster.run(leader, lock.state()).waiters == 9
+        cluster.run(leader, first.release())
+        cluster.run_until(lambda: len(order) == 9)
+    assert order == list(range(9))
+    assert len(polls) == 9
+
+
+@pytest.mark.parametrize("timeout", [0, 0.5])
+def test_held_lock_raises_after_the_timeout_and_leaves_no_waiter(timeout: float) -> None:
+    async def scenario(group: AnyGroup) -> None:
+        lock = Lock(group, "job", timeout=timeout)
+        async with lock:
+            with pytest.raises(LockUnavailable, match="job"):
+                async with lock:
+                    pytest.fail("the block was entered without the lock")
+            assert (await lock.state()).waiters == 0
+        assert (await lock.state()).holder is None
+
+    with simulated() as cluster:
+        node = cluster.followers[0]
+        cluster.run(node, scenario(cluster.group(node)))
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_acquire_cancelled_at_any_moment_leaves_nothing_behind(is_held: bool) -> None:
+    async def scenario(lock: Lock) -> None:
+        holder = Holder(b"", (await lock.acquire()).token) if is_held else None
+        for milliseconds in range(0, 40, 2):
+            attempt = asyncio.create_task(lock.acquire())
+            await asyncio.sleep(milliseconds / 1000)
+            attempt.cancel()
+            with suppress(asyncio.CancelledError):
+                await (await attempt).release()
+            state = await lock.state()
+            assert (state.holder, state.waiters) == (holder, 0)
+
+    with simulated() as cluster:
+        node = cluster.followers[0]
+        cluster.run(node, scenario(Lock(cluster.group(node), "job")))
+
+
+def test_waiter_finds_its_grant_after_the_event_was_compacted() -> None:
+    with simulated(partial(KeyValue, history_events=2)) as cluster:
+        leader, node = cluster.leader, cluster.followers[0]
+        lock = Lock(cluster.group(leader), "job")
+        first = cluster.run(leader, lock.acquire())
+        waiter = cluster.start(node, Lock(cluster.group(node), "job").acquire())
+        cluster.run_until(lambda: cluster.run(leader, lock.state()).waiters)
+        heal = cluster.isolate(node)
+        cluster.run(leader, first.release())
+        cluster.run(leader, KV(cluster.group(leader)).transaction(then=[Put("a", b"")] * 5))
+        heal()
+        assert cluster.finish(waiter).token == first.token + 1
+
+
+def test_waiter_whose_lease_expired_queues_again() -> None:
+    with simulated() as cluster:
+        leader, node = cluster.leader, cluster.followers[0]
+        lock = Lock(cluster.group(leader), "job")
+        first = cluster.run(leader, lock.acquire())
+        waiter = cluster.start(node, Lock(cluster.group(node), "job", ttl=1).acquire())
+        cluster.run_until(lambda: cluster.run(leader, lock.state()).waiters)
+        heal = cluster.isolate(node)
+        cluster.run_until(lambda: not cluster.run(leader, lock.state()).waiters)
+        heal()
+        cluster.run(leader, first.release())
+        assert cluster.finish(waiter).is_held
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.slow
+def test_holders_exclude_each_other_and_tokens_rise_under_faults(seed: int) -> None:
+    leases: list[LockLease] = []
+    rng = random.Random(seed)
+
+    async def contend(group: AnyGroup) -> None:
+        while True:
+            with suppress(LeaseLost, Offline, OutcomeUnknown):
+                async with Lock(group, "job", ttl=1.5) as lease:
+                    assert not any(each.is_held for each in leases)
+                    assert not leases or lease.token > leases[-1].token
+                    leases.append(lease)
+                    await asyncio.sleep(rng.uniform(0, 0.6))
+
+    with simulated(seed=seed, snapshot_entries=20) as cluster:
+
+        def start(node: SimNode) -> asyncio.Task[None]:
+            cluster.loop(node).set_clock_rate(rng.uniform(0.96, 1.04))
+            return cluster.start(node, contend(cluster.group(node)))
+
+        tasks = [start(node) for node in cluster.nodes]
+        for fault in ("pause", "partition", "crash") * 4:
+            node = rng.choice([cluster.leader, *cluster.nodes])
+            if fault == "crash":
+                cluster.restart(node)
+                tasks.append(start(node))
+            elif fault == "pause":
+                cluster.loop(node).pause()
+                cluster.run_for(rng.uniform(0.5, 3))
+                cluster.loop(node).resume()
+            else:
+                heal = cluster.isolate(node)
+                cluster.run_for(rng.uniform(0.5, 3))
+                heal()
+            cluster.run_for(1)
+        assert [task.exception() for task in tasks if task.done()] == []
+    assert len(leases) > 20
+
+
+def test_observer_sees_each_leader_through_resignation_and_crash() -> None:
+    seen: list[bytes | None] = []
+
+    async def observe(election: Election) -> None:
+        async for leader in election.observe():
+            seen.append(leader.value if leader else None)  # noqa: PERF401 - the loop never ends
+
+    with simulated() as cluster:
+        observer, (a, b) = cluster.leader, cluster.followers
+        elections = {
+            node: Election(cluster.group(node), "primary", ttl=2) for node in cluster.nodes
+        }
+        cluster.start(observer, observe(elections[observer]))
+        cluster.run_until(lambda: seen)
+        cluster.run(a, elections[a].campaign(b"a"))
+        campaign = cluster.start(b, elections[b].campaign(b"b"))
+        cluster.run_for(3)
+        assert not campaign.done()
+        cluster.run(a, elections[a].resign())
+        lease = cluster.finish(campaign)
+        assert cluster.run(a, elections[a].leader()) == Holder(b"b", lease.token)
+        b.crash()
+        cluster.run_until(lambda: len(seen) == 4)
+    assert seen == [None, b"a", b"b", None]

@@ -1,0 +1,208 @@
+"""The `KeyValue` machine and the event history, without a group."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from mosaik import Cursor
+from mosaik.errors import CodecError, ConfigError, FrameTooLarge, Rejected
+from mosaik.machines import ApplyContext, EventHistory, EventRequest, KeyValue
+from mosaik.machines.key_value import (
+    Acquire,
+    Delete,
+    DeletePrefix,
+    Get,
+    GetPage,
+    Grant,
+    Put,
+    Renew,
+    Revoke,
+    Transaction,
+    ValueIs,
+)
+from mosaik.primitives.encoding.codec import Codec
+
+KEYS = st.sampled_from(["a", "a/", "a/1", "a/2", "b", "é"])
+VALUES = st.sampled_from([b"", b"x"])
+LEASES = st.integers(1, 4)
+CHANGES = (
+    st.builds(Put, KEYS, VALUES)
+    | st.builds(Put, KEYS, VALUES, ttl=st.just(5.0))
+    | st.builds(Put, KEYS, VALUES, lease=LEASES)
+    | st.builds(Delete, KEYS)
+)
+CONDITIONS = st.lists(st.builds(ValueIs, KEYS, st.none() | VALUES), max_size=1).map(tuple)
+COMMANDS = (
+    CHANGES
+    | st.builds(Transaction, CONDITIONS, st.lists(CHANGES, max_size=3).map(tuple))
+    | st.builds(DeletePrefix, KEYS)
+    | st.just(Grant(5))
+    | st.just(Acquire("lock", 5))
+    | st.builds(Renew, LEASES)
+    | st.builds(Revoke, LEASES)
+)
+
+
+def apply(machine: KeyValue, command: Any, index: int = 1) -> Any:
+    return machine.apply(command, ApplyContext(Cursor(1, index), 0, b""))
+
+
+def query(machine: KeyValue, request: Any) -> Any:
+    return machine.query(request)
+
+
+class Model:
+    """The keys and leases in plain containers."""
+
+    def __init__(self) -> None:
+        self.items: dict[str, tuple[bytes, int]] = {}
+        self.leases: set[int] = set()
+        self.last_lease = 0
+
+    def apply(self, command: Any) -> None:
+        if isinstance(command, Put | Delete):
+            command = Transaction((), (command,))
+        if isinstance(command, Transaction):
+            self.transact(command)
+        elif isinstance(command, DeletePrefix):
+            self.items = {k: v for k, v in self.items.items() if not k.startswith(command.prefix)}
+        elif isinstance(command, Grant | Acquire):
+            self.last_lease += 1
+            self.leases.add(self.last_lease)
+        elif isinstance(command, Revoke) and command.lease in self.leases:
+            self.leases.remove(command.lease)
+            self.items = {k: v for k, v in self.items.items() if v[1] != command.lease}
+
+    def transact(self, command: Any) -> None:
+        if any(self.items.get(each.key, [None])[0] != each.value for each in command.when):
+            return
+        if any(getattr(each, "lease", 0) not in {0, *self.leases} for each in command.then):
+            return
+        for change in command.then:
+            self.items.pop(change.key, None)
+            if isinstance(change, Put):
+                self.last_lease += bool(change.ttl)
+                self.items[change.key] = (
+                    change.value,
+                    self.last_lease if change.ttl else change.lease,
+                )
+
+
+@settings(max_examples=30, deadline=None)
+@given(st.lists(COMMANDS, min_size=10, max_size=30))
+def test_store_matches_a_model_its_events_and_a_restored_replica(commands: list[Any]) -> None:
+    machine, replica, model = KeyValue(), KeyValue(), Model()
+    for index, command in enumerate(commands, 1):
+        model.apply(command)
+        for each in (machine, replica):
+            with suppress(Rejected):
+                apply(each, command, index)
+        assert list(replica.snapshot()) == list(machine.snapshot())
+        replica.restore(machine.snapshot())
+    items = query(machine, GetPage()).items
+    assert [(item.key, (item.value, item.lease)) for item in items] == sorted(model.items.items())
+    newest = {event.key: event for event in machine.event_history.read(EventRequest(), 0).events}
+    assert {item.key: (item.value, item.revision) for item in items} == {
+        key: (event.value, event.revision)
+        for key, event in newest.items()
+        if event.value is not None
+    }
+    timers = model.leases | {lease for _, lease in model.items.values() if lease}
+    assert machine.leader_timers.delays.keys() == replica.leader_timers.delays.keys() == timers
+
+
+def test_snapshot_is_not_affected_by_later_commands() -> None:
+    machine, replica = KeyValue(), KeyValue()
+    apply(machine, Put("a", b"1", ttl=5))
+    expected, chunks = list(machine.snapshot()), machine.snapshot()
+    apply(machine, Put("a", b"2"))
+    replica.restore(chunks)
+    assert list(replica.snapshot()) == expected
+
+
+def test_restore_refuses_a_missing_or_surplus_chunk() -> None:
+    machine = KeyValue()
+    apply(machine, Put("a", b"1", ttl=5))
+    chunks = list(machine.snapshot())
+    for position in range(len(chunks)):
+        with pytest.raises(CodecError):
+            KeyValue().restore(chunks[:position] + chunks[position + 1 :])
+    with pytest.raises(CodecError):
+        KeyValue().restore([*chunks, chunks[-1]])
+
+
+def test_page_ends_at_the_limit_the_size_or_the_prefix() -> None:
+    machine = KeyValue()
+    for key in ("a", "b", "b/1", "b/2", "c"):
+        apply(machine, Put(key, bytes(300_000 if key == "b/1" else 1)))
+
+    def read(request: GetPage) -> tuple[list[str], bool]:
+        page = query(machine, request)
+        return [item.key for item in page.items], page.more
+
+    assert read(GetPage("b", limit=1)) == (["b"], True)
+    assert read(GetPage("b", after="a")) == (["b", "b/1"], True)
+    assert read(GetPage("b", after="b")) == (["b/1"], True)
+    assert read(GetPage("b", after="b/1", limit=1)) == (["b/2"], False)
+
+
+@pytest.mark.parametrize(
+    ("create", "error", "message"),
+    [
+        (lambda: Put("é" * 2049, b""), FrameTooLarge, "4,098 bytes; the limit is 4,096"),
+        (lambda: Put("a", bytes(2**20 + 1)), FrameTooLarge, "the limit is 1,048,576"),
+        (lambda: Transaction((), (Delete("a"),) * 129), FrameTooLarge, "the limit is 128"),
+        (lambda: Transaction((), (Put("a", bytes(2**20)),) * 4), FrameTooLarge, "4,194,304"),
+        (lambda: Put("", b""), ConfigError, "empty"),
+        (lambda: Get("a\0"), ConfigError, "NUL"),
+        (lambda: Put("a", b"", ttl=1, lease=1), ConfigError, "only one"),
+        (lambda: Grant(float("nan")), ConfigError, "ttl must be from 0.1"),
+        (lambda: GetPage(limit=1001), ConfigError, "1 to 1,000"),
+        (lambda: EventRequest(wait=61), ConfigError, "0 to 60"),
+    ],
+)
+def test_invalid_request_is_refused_with_its_limit(
+    create: Callable[[], object], error: type[Exception], message: str
+) -> None:
+    with pytest.raises(error, match=message):
+        create()
+
+
+def test_oversized_command_from_a_peer_is_not_decoded() -> None:
+    encoded = Codec[Any](Any).encode({"type": "Put", "key": "k" * 5000, "value": b""})
+    with pytest.raises(CodecError, match="the limit is 4,096"):
+        Codec[Any](KeyValue().command_type).decode(encoded)
+
+
+def test_transaction_that_overfills_a_lease_changes_nothing() -> None:
+    machine = KeyValue()
+    lease = apply(machine, Grant(5))
+    for number in range(1000):
+        apply(machine, Put(str(number), b"", lease=lease))
+    with pytest.raises(Rejected, match="limit of 1,000 keys"):
+        apply(machine, Transaction((), (Put("a", b""), Put("b", b"", lease=lease))))
+    assert apply(machine, Put("0", b"again", lease=lease)) == 1001
+
+
+def test_history_drops_events_by_size_but_keeps_the_newest() -> None:
+    history = EventHistory(max_bytes=10)
+    for value in (b"1234", b"1234", b"1234"):
+        history.append("k", value)
+    assert history.compacted == 1
+    history.append("k", bytes(100))
+    assert history.compacted == 3
+
+
+def test_history_page_is_bounded_in_count_bytes_and_scanned_events() -> None:
+    history = EventHistory()
+    for number in range(6000):
+        history.append("k", bytes(200_000 if number < 3 else 0))
+    assert history.read(EventRequest(), 0).revision == 2
+    assert history.read(EventRequest(), 3).revision == 1003
+    assert history.read(EventRequest("other"), 0).revision == 5000
