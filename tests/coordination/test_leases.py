@@ -166,22 +166,20 @@ def expiry_ignores_the_term(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LeaseTable, "is_valid", is_valid)
 
 
-def expiry_is_unconditional(patch: pytest.MonkeyPatch) -> None:
+def deposed_leader_retries_its_expiry(patch: pytest.MonkeyPatch) -> None:
+    """A leader sends its expiry on to its successor, and the machine trusts every expiry."""
+    propose = vars(Driver)["_propose"]
+
+    def retry(self: Driver, command: Any) -> asyncio.Future[Any]:
+        pending: asyncio.Future[Any] = propose(self, command)
+        pending.add_done_callback(lambda _: pending.exception() and retry(self, command))
+        return pending
+
     def is_valid(self: LeaseTable, expire: Expire, at: Cursor) -> bool:
         return expire.lease in self.records
 
     patch.setattr(LeaseTable, "is_valid", is_valid)
-
-
-def deposed_leader_still_expires(patch: pytest.MonkeyPatch) -> None:
-    """A leader keeps its clock when it steps down, and the machine trusts every expiry."""
-
-    def keep_clock(self: Any) -> None:
-        if self._clock is not None:
-            self._clock.poll()
-
-    expiry_is_unconditional(patch)
-    patch.setattr(Driver, "_stop_clock", keep_clock)
+    patch.setattr(Driver, "_propose", retry)
 
 
 def new_leader_starts_no_timers(patch: pytest.MonkeyPatch) -> None:
@@ -224,7 +222,7 @@ def renewal_needs_no_quorum(patch: pytest.MonkeyPatch) -> None:
 
 CASES: list[tuple[Scenario, Bug]] = [
     (renewal_races_with_expiry, expiry_ignores_renewals),
-    (paused_leader_resumes, deposed_leader_still_expires),
+    (paused_leader_resumes, deposed_leader_retries_its_expiry),
     (deposed_leader_forwards_its_expiry, expiry_ignores_the_term),
     (leader_crashes, new_leader_starts_no_timers),
     (holder_is_paused, deadline_is_checked_only_by_a_timer),

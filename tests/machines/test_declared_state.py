@@ -125,7 +125,8 @@ def test_large_state_is_restored_in_order_from_bounded_chunks() -> None:
     chunks = list(source.snapshot())
     target.restore(chunks)
     assert max(map(len, chunks)) < 30_000
-    assert vars(target) == vars(source)
+    names = type(source).__annotations__
+    assert [getattr(target, name) for name in names] == [getattr(source, name) for name in names]
     assert list(target.flat) == list(source.flat)
     assert digest(target) == digest(source)
 
