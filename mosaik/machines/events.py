@@ -20,7 +20,7 @@ from typing import Final, Generic, TypeVar
 import msgspec
 
 from mosaik.errors import CodecError, Compacted, ConfigError
-from mosaik.primitives.encoding.chunks import decode_records, encode_records
+from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records
 from mosaik.primitives.encoding.codec import Codec
 
 __all__ = [
@@ -198,7 +198,7 @@ class EventHistory:
     def snapshot(self) -> Iterator[bytes]:
         """Copy the history now, and return an iterator that encodes the copy in chunks."""
         header = _header_codec.encode((self.revision, len(self._events)))
-        return chain([header], encode_records(list(self._events.values()), _size))
+        return chain([header], encode_records(drain(list(self._events.values())), _size))
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Replace the history. Take only the chunks that `snapshot` produced from the iterator.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -20,12 +21,14 @@ from mosaik.machines.key_value import (
     Get,
     GetPage,
     Grant,
+    Item,
     Put,
     Renew,
     Revoke,
     Transaction,
     ValueIs,
 )
+from mosaik.machines.key_value.items import SortedItems
 from mosaik.primitives.encoding.codec import Codec
 
 KEYS = st.sampled_from(["a", "a/", "a/1", "a/2", "b", "é"])
@@ -115,6 +118,24 @@ def test_store_matches_a_model_its_events_and_a_restored_replica(commands: list[
     }
     timers = model.leases | {lease for _, lease in model.items.values() if lease}
     assert machine.leader_timers.delays.keys() == replica.leader_timers.delays.keys() == timers
+
+
+def test_sorted_items_match_a_dict_while_segments_split_and_empty() -> None:
+    rng, items, model = random.Random(1), SortedItems(), dict[str, Item]()
+    for put_rate in (0.9, 0.0, 0.5):
+        snapshot, before = items.snapshot(), sorted(model)
+        for revision in range(3000):
+            key = str(rng.randrange(500))
+            assert items.get(key) == model.get(key)
+            old = model.pop(key, None)
+            if rng.random() < put_rate:
+                model[key] = Item(key, b"", revision)
+                assert items.put(model[key]) == old
+            else:
+                assert items.pop(key) == old
+        assert [item.key for item in snapshot] == before
+        assert list(items.starting_at("3")) == [model[key] for key in sorted(model) if key >= "3"]
+        assert len(items) == len(model)
 
 
 def test_snapshot_is_not_affected_by_later_commands() -> None:

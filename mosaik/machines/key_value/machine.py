@@ -114,7 +114,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
     def _holds(self, condition: Condition) -> bool:
         if isinstance(condition, LeaseIsAlive):
             return self._store.leases.is_alive(condition.lease)
-        item = self._store.get(condition.key)
+        item = self._store.items.get(condition.key)
         if isinstance(condition, RevisionIs):
             return condition.revision == (0 if item is None else item.revision)
         return condition.value == (None if item is None else item.value)
@@ -152,7 +152,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         store = self._store
         match query:
             case Get():
-                return store.get(query.key)
+                return store.items.get(query.key)
             case GetPage():
                 return store.page(query.prefix, query.after, query.limit)
             case GetRevision():

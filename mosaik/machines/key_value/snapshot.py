@@ -15,7 +15,7 @@ from mosaik.errors import CodecError
 from mosaik.machines.key_value.leases import LeaseRecord
 from mosaik.machines.key_value.results import Item
 from mosaik.machines.key_value.store import Store
-from mosaik.primitives.encoding.chunks import decode_records, encode_records
+from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records
 from mosaik.primitives.encoding.codec import Codec
 
 __all__ = ["decode_store", "encode_store"]
@@ -25,11 +25,11 @@ _header_codec: Final[Codec[tuple[int, int, int]]] = Codec(tuple[int, int, int])
 
 def encode_store(store: Store) -> Iterator[bytes]:
     """Copy the state now, and return an iterator that encodes the copy."""
-    leases, items = list(store.leases.records.values()), list(store.items)
+    leases, items = list(store.leases.records.values()), store.items
     return chain(
         [_header_codec.encode((store.leases.last_id, len(leases), len(items)))],
-        encode_records(leases, lambda lease: len(lease.lock) + len(lease.value)),
-        encode_records(items, lambda item: len(item.key) + len(item.value)),
+        encode_records(drain(leases), lambda lease: len(lease.lock) + len(lease.value)),
+        encode_records(items.snapshot(), lambda item: len(item.key) + len(item.value)),
         store.history.snapshot(),
     )
 

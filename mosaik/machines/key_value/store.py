@@ -1,26 +1,17 @@
-"""The keys of a `KeyValue` machine, and their attachment to leases.
-
-The items are kept only in a sorted list of short lists. A dict would find a key faster, but growing
-or copying one with a million keys stalls the event loop.
-"""
+"""The keys of a `KeyValue` machine, and their attachment to leases."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice, takewhile
-from operator import attrgetter
 from typing import Final
 
-from sortedcontainers import SortedKeyList
-
 from mosaik.machines.events import MAX_PAGE_BYTES, EventHistory
+from mosaik.machines.key_value.items import SortedItems
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.results import Item, Page
 
 __all__ = ["Store"]
-
-#: The number of items that `Store.clear` frees in one call into C.
-_FREED_AT_ONCE: Final = 1000
 
 
 class Store:
@@ -29,30 +20,25 @@ class Store:
     Attributes:
         history: The events. Its revision is the store's revision.
         leases: The leases and locks.
-        items: The items. They are immutable, so a copy of the list is a snapshot.
+        items: The items.
     """
 
     def __init__(self, history: EventHistory) -> None:
         self.history: Final = history
         self.leases: Final = LeaseTable(history)
-        self.items: Final[SortedKeyList[Item, str]] = SortedKeyList(key=attrgetter("key"))
+        self.items: Final = SortedItems()
         #: The keys of each lease that has any. A tuple takes a fifth of the memory of a set.
         self._attached: Final[dict[int, tuple[str, ...]]] = {}
 
     def clear(self) -> None:
-        """Return to the empty state, in small steps so that other threads can run meanwhile."""
-        while self.items:
-            del self.items[-_FREED_AT_ONCE:]
+        """Return to the empty state."""
+        self.items.clear()
         self._attached.clear()
         self.leases.clear()
         self.history.clear()
 
-    def get(self, key: str) -> Item | None:
-        """Return a key's item, or None."""
-        return next(self.items.irange_key(key, key), None)
-
     def _scan(self, prefix: str, after: str = "") -> Iterator[Item]:
-        items = self.items.irange_key(max(prefix, after), inclusive=(after < prefix, True))
+        items = self.items.starting_at(max(prefix, after + "\0"))  # The lowest greater string.
         return takewhile(lambda item: item.key.startswith(prefix), items)
 
     def page(self, prefix: str, after: str, limit: int) -> Page:
@@ -71,13 +57,14 @@ class Store:
         return self._attached.get(lease, ())
 
     def add(self, item: Item) -> None:
-        """Insert an item whose key does not exist, without an event."""
-        self.items.add(item)
+        """Store an item without an event."""
+        old = self.items.put(item)
+        if old is not None:
+            self._detach(old)
         if item.lease:
             self._attached[item.lease] = (*self.keys_of(item.lease), item.key)
 
-    def _remove(self, item: Item) -> None:
-        self.items.remove(item)
+    def _detach(self, item: Item) -> None:
         if not item.lease:
             return
         keys = self._attached.pop(item.lease)
@@ -89,18 +76,15 @@ class Store:
 
     def put(self, key: str, value: bytes, lease: int) -> int:
         """Set a key and return the new revision. The lease must exist, or be 0."""
-        old = self.get(key)
-        if old is not None:
-            self._remove(old)
         revision = self.history.append(key, value)
         self.add(Item(key, value, revision, lease))
         return revision
 
     def delete(self, key: str) -> bool:
         """Delete a key, and return whether it existed."""
-        item = self.get(key)
+        item = self.items.pop(key)
         if item is not None:
-            self._remove(item)
+            self._detach(item)
             self.history.append(key, None)
         return item is not None
 
@@ -120,7 +104,7 @@ class Store:
     def __getstate__(self) -> dict[str, object]:
         """Limit comparisons of replicas to the replicated state, without its layout in memory."""
         return {
-            "items": list(self.items),
+            "items": list(self.items.snapshot()),
             "leases": self.leases.records,
             "last_lease": self.leases.last_id,
             "history": self.history,

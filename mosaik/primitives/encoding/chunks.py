@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache
 from typing import Any, Final, TypeVar
 
 from mosaik.errors import CodecError
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = ["decode_records", "encode_records"]
+__all__ = ["decode_records", "drain", "encode_records"]
 
 T = TypeVar("T")
 
@@ -18,22 +19,30 @@ _CHUNK_RECORDS: Final = 2000
 _CHUNK_BYTES: Final = 256 << 10
 
 
-def encode_records(records: list[T], size: Callable[[T], int]) -> Iterator[bytes]:
-    """Yield the records in chunks. The list is emptied meanwhile, which frees it in small steps.
-
-    Args:
-        records: A list of immutable records that the caller no longer uses.
-        size: Returns the approximate size of a record in bytes.
-    """
-    codec: Codec[Any] = Codec(Any, limit=sys.maxsize)
+def drain(records: list[T]) -> Iterator[T]:
+    """Yield the items of a list while emptying it, so that they are freed in small steps."""
     records.reverse()
     while records:
-        chunk: list[T] = []
-        total = 0
-        while records and len(chunk) < _CHUNK_RECORDS and total < _CHUNK_BYTES:
-            chunk.append(records.pop())
-            total += size(chunk[-1])
-        yield codec.encode(chunk)
+        yield records.pop()
+
+
+def encode_records(records: Iterable[T], size: Callable[[T], int]) -> Iterator[bytes]:
+    """Yield the records in chunks. ``size`` returns the approximate size of a record in bytes."""
+    chunk: list[T] = []
+    total = 0
+    for record in records:
+        chunk.append(record)
+        total += size(record)
+        if len(chunk) == _CHUNK_RECORDS or total >= _CHUNK_BYTES:
+            yield _codec(Any).encode(chunk)
+            chunk, total = [], 0
+    if chunk:
+        yield _codec(Any).encode(chunk)
+
+
+@cache
+def _codec(of: Any) -> Codec[list[Any]]:
+    return Codec(list[of], limit=sys.maxsize)
 
 
 def decode_records(chunks: Iterator[bytes], of: Any, count: int) -> Iterator[Any]:
@@ -42,9 +51,8 @@ def decode_records(chunks: Iterator[bytes], of: Any, count: int) -> Iterator[Any
     Raises:
         CodecError: A chunk is invalid or missing.
     """
-    codec: Codec[list[Any]] = Codec(list[of], limit=sys.maxsize)
     while count > 0:
-        records = codec.decode(next(chunks, b""))
+        records = _codec(of).decode(next(chunks, b""))
         count -= len(records)
         yield from records
     if count:
