@@ -70,8 +70,9 @@ class Lock:
         self._entered: Final[list[tuple[object, LockLease]]] = []
 
     async def acquire(self) -> LockLease:
-        """Wait for the lock. A call that fails or is cancelled leaves the queue.
+        """Wait for the lock. A call that fails or is cancelled leaves the queue before it raises.
 
+        That takes up to two seconds if the group is unavailable, and then continues in the background.
         A waiter whose lease is lost during an outage joins the queue again, at its end.
 
         Returns:

@@ -37,7 +37,7 @@ class Target(Protocol):
         ...
 
 
-class _Member(Protocol):
+class _Member(Target, Protocol):
     """A `Group`. Unlike a client's, its ``execute`` and ``query`` do not outlast an election."""
 
     def execute_once(self, command: Any, /, *, timeout: float) -> Awaitable[Applied[Any]]: ...

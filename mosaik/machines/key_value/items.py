@@ -80,7 +80,8 @@ class SortedItems:
 
     def snapshot(self) -> Iterator[Item]:
         """Return an iterator over the current items, which later writes do not affect."""
-        return chain.from_iterable(drain(self._segments.copy()))
+        segments = drain(self._segments.copy())
+        return chain.from_iterable(segments)
 
     def clear(self) -> None:
         """Remove all items, in small steps so that other threads can run meanwhile."""
