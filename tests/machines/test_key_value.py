@@ -124,8 +124,8 @@ def test_sorted_items_match_a_dict_while_segments_split_and_empty() -> None:
     rng, items, model = random.Random(1), SortedItems(), dict[str, Item]()
     for put_rate in (0.9, 0.0, 0.5):
         snapshot, before = items.snapshot(), sorted(model)
-        for revision in range(3000):
-            key = str(rng.randrange(500))
+        for revision in range(6000):
+            key = str(rng.randrange(800))
             assert items.get(key) == model.get(key)
             old = model.pop(key, None)
             if rng.random() < put_rate:
