@@ -238,6 +238,7 @@ def test_lease_rule_holds(scenario: Scenario) -> None:
         scenario(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("scenario", "bug"), CASES)
 def test_planted_bug_violates_the_rule(
     scenario: Scenario, bug: Bug, monkeypatch: pytest.MonkeyPatch

@@ -61,6 +61,7 @@ def test_watch_resumed_at_every_revision_sees_everything_or_compacted() -> None:
         resume_at_every_revision(cluster)
 
 
+@pytest.mark.slow
 def test_planted_gap_at_the_compacted_revision_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     after = EventHistory.after
 
