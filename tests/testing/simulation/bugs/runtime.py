@@ -233,9 +233,11 @@ def state_machine_reads_local_clock(patch: pytest.MonkeyPatch) -> None:
 def apply_context_has_local_time(patch: pytest.MonkeyPatch) -> None:
     """The context has the time of the apply instead of the timestamp of the entry."""
 
-    def context(cursor: Cursor, time_ms: int, group: bytes, checksum: int) -> ApplyContext:
+    def context(
+        cursor: Cursor, time_ms: int, group: bytes, checksum: int, version: int
+    ) -> ApplyContext:
         del time_ms
-        return ApplyContext(cursor, time.time_ns() // 1_000_000, group, checksum)
+        return ApplyContext(cursor, time.time_ns() // 1_000_000, group, checksum, version)
 
     patch.setattr(applier, "ApplyContext", context)
 
