@@ -4,6 +4,7 @@
 MosaikError
 ├── ConfigError                   a setting is missing, misspelled or out of range
 ├── WrongEventLoop                a handle was used from another thread or event loop
+├── WrongProcess                  a forked child used a blocking handle of its parent
 ├── CodecError                    bytes cannot be decoded, or a value cannot be encoded
 │   └── FrameTooLarge             a message or value exceeds its size limit
 ├── StorageError
@@ -127,8 +128,9 @@ __all__ = [
     "UnexpectedStore",
     "UnknownScheme",
     "VersionNotInForce",
-    "WrongKey",
     "WrongEventLoop",
+    "WrongKey",
+    "WrongProcess",
 ]
 
 
@@ -150,6 +152,10 @@ class ConfigError(MosaikError, ValueError):
 
 class WrongEventLoop(MosaikError, RuntimeError):
     """A handle was used from another thread or event loop than the one that opened it."""
+
+
+class WrongProcess(MosaikError, RuntimeError):
+    """A forked child used a blocking handle that belongs to its parent, such as an embedded node."""
 
 
 class CodecError(MosaikError, ValueError):

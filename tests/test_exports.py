@@ -25,6 +25,7 @@ HEAVY = (
     "hypothesis",
 )
 PACKAGES = (
+    "blocking",
     "collections",
     "consensus",
     "coordination",

@@ -3,12 +3,44 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import ParamSpec, TypeVar
 
-__all__ = ["run_in_thread", "run_to_completion"]
+__all__ = ["LastingExecutor", "run_in_thread", "run_to_completion"]
 
 T = TypeVar("T")
+P = ParamSpec("P")
+
+
+class LastingExecutor(ThreadPoolExecutor):
+    """A thread pool that still works after the main thread has ended.
+
+    Python shuts all pools down at that moment, although other threads may go on using
+    `mosaik.blocking`, and nodes have yet to be closed. Each function then gets a thread of its own.
+    """
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        try:
+            return super().submit(fn, *args, **kwargs)
+        except RuntimeError as error:
+            if "interpreter shutdown" not in str(error):
+                raise
+        future: Future[T] = Future()
+        future.set_running_or_notify_cancel()
+
+        def run() -> None:
+            try:
+                future.set_result(fn(*args, **kwargs))
+            except BaseException as error:  # noqa: BLE001 - the future delivers it
+                future.set_exception(error)
+
+        try:
+            threading.Thread(target=run, daemon=True).start()
+        except RuntimeError:  # Some versions of Python start no thread during the exit.
+            run()
+        return future
 
 
 async def run_in_thread(function: Callable[[], T]) -> T:

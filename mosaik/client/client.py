@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import os
 import warnings
 from collections.abc import Callable, Iterable, Sequence
@@ -106,6 +107,7 @@ class Client(Generic[C, Q, R]):
         self._bootstrap = _check_addresses(bootstrap, is_tcp=transport is None)
         self._timeout = seconds("timeout", timeout, least=0.001)
         self._exactly_once = exactly_once
+        self._has_random_identity = identity is None
         if identity is None:
             identity = SecretKey.from_bytes(os.urandom(32))  # The simulator seeds `urandom`.
         elif not isinstance(identity, SecretKey):
@@ -167,6 +169,14 @@ class Client(Generic[C, Q, R]):
             tickets=lambda: _read_ticket(group.ticket_file),
             validators=_configured_validators(config),
         )
+
+    def _clone(self) -> Self:
+        """Return an unconnected client with the same settings, for a forked child."""
+        clone = copy.copy(self)
+        clone._running = None
+        if self._has_random_identity:
+            clone._credentials = self._credentials._replace(secret=SecretKey.generate())
+        return clone
 
     @property
     def peer(self) -> PeerId:

@@ -13,10 +13,10 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
-from concurrent.futures import ThreadPoolExecutor
 from ipaddress import ip_address
 from typing import Final
 
+from mosaik._util.threads import LastingExecutor
 from mosaik.transport.address import HostPort
 
 __all__ = ["Resolver"]
@@ -31,9 +31,7 @@ class Resolver:
     """A host name resolver. Its threads start with the first lookup."""
 
     def __init__(self) -> None:
-        self._threads = ThreadPoolExecutor(
-            _MAX_CONCURRENT_LOOKUPS, thread_name_prefix="mosaik-lookup"
-        )
+        self._threads = LastingExecutor(_MAX_CONCURRENT_LOOKUPS, thread_name_prefix="mosaik-lookup")
 
     async def resolve(self, address: HostPort) -> list[str]:
         """Return up to `_MAX_HOSTS` IP addresses of a host, in the order in which to try them.

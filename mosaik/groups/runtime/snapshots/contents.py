@@ -16,12 +16,11 @@ import asyncio
 import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, contextmanager
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
-from mosaik._util.threads import run_in_thread, run_to_completion
+from mosaik._util.threads import LastingExecutor, run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.session_table import CachedResult, SessionState
 from mosaik.machines.result_codec import ResultCodec
@@ -275,7 +274,7 @@ async def _run_with_feed(work: Callable[[], list[SessionState]], feed: _Feed) ->
         return await run_to_completion(run_in_thread(work))
     # This thread waits for reads that run in the shared pool. If it ran there too, a few groups
     # that restore at once would occupy the whole pool and deadlock.
-    executor = ThreadPoolExecutor(1, "mosaik restore")
+    executor = LastingExecutor(1, "mosaik restore")
     running = asyncio.get_running_loop().run_in_executor(executor, work)
     executor.shutdown(wait=False)
     try:

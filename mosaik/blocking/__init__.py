@@ -1,0 +1,64 @@
+"""mosaik without ``await``, for web workers, task queues and scripts.
+
+Each class wraps the asynchronous class of the same name, which runs on an event loop in a background
+thread. Arguments, results and errors are the same. In addition:
+
+* Any number of threads may share a handle.
+* A `Client`, and a `KV`, `Lock` or `Election` on it, can be created before a fork and used on both
+  sides. Nodes, leases and watches stay with the parent; the child gets `WrongProcess` or `LeaseLost`.
+* Ctrl-C interrupts a call, and leaves no lock or waiter behind. An interrupted command may still be
+  applied.
+* When the interpreter exits, leases are released, and clients and nodes are closed.
+* A call from mosaik's own thread, as from a state machine, raises `WrongEventLoop`.
+"""
+
+from mosaik.blocking.client import Client
+from mosaik.blocking.collections import (
+    Cell,
+    CellReader,
+    Collection,
+    CollectionWhen,
+    Map,
+    MapReader,
+    Once,
+    OnceReader,
+    PriorityQueue,
+    PriorityQueueReader,
+    Set,
+    SetReader,
+    Vec,
+    VecReader,
+)
+from mosaik.blocking.coordination import KV, Election, Lease, Lock, LockLease
+from mosaik.blocking.group import Group, Session, When
+from mosaik.blocking.network import Network
+from mosaik.blocking.watching import Watch, watch
+
+__all__ = [
+    "KV",
+    "Cell",
+    "CellReader",
+    "Client",
+    "Collection",
+    "CollectionWhen",
+    "Election",
+    "Group",
+    "Lease",
+    "Lock",
+    "LockLease",
+    "Map",
+    "MapReader",
+    "Network",
+    "Once",
+    "OnceReader",
+    "PriorityQueue",
+    "PriorityQueueReader",
+    "Session",
+    "Set",
+    "SetReader",
+    "Vec",
+    "VecReader",
+    "Watch",
+    "When",
+    "watch",
+]

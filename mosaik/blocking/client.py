@@ -1,0 +1,144 @@
+"""The blocking form of `mosaik.Client`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Generic, Self, TypeVar, overload
+
+from mosaik import client as aio
+from mosaik._util.validation import Seconds
+from mosaik.blocking.handle import Attribute, Closing, call, waits
+from mosaik.blocking.loop import current
+from mosaik.groups.key import GroupKey
+from mosaik.groups.results import Consistency
+from mosaik.machines.calls import Returning
+from mosaik.machines.map import MapItems, MapQuery
+from mosaik.machines.state_machine import StateMachine
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.peer import SecretKey
+from mosaik.primitives.position import Applied
+from mosaik.primitives.ticket import Ticket
+from mosaik.tickets.validator import TicketValidator
+from mosaik.transport.contract import Transport
+
+__all__ = ["Client"]
+
+C = TypeVar("C")
+Q = TypeVar("Q")
+R = TypeVar("R")
+T = TypeVar("T")
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
+    """A client of a group. It has the arguments, methods and errors of `mosaik.Client`.
+
+    Create one for the process and share it between threads, whose calls are pipelined. It connects
+    on first use, and stays open until `close`, the end of a ``with`` block, or the interpreter's exit.
+
+    In a forked child, it opens a connection and a session of its own. It also has a new peer id
+    there, unless ``identity`` was given.
+    """
+
+    def __init__(
+        self,
+        name: str | Digest,
+        *,
+        bootstrap: Iterable[str],
+        key: GroupKey,
+        machine: StateMachine[C, Q, R],
+        timeout: Seconds = 10.0,
+        exactly_once: bool = True,
+        identity: SecretKey | str | os.PathLike[str] | None = None,
+        tickets: Sequence[Ticket] | Callable[[], Sequence[Ticket]] = (),
+        validators: Sequence[TicketValidator] = (),
+        transport: Callable[[SecretKey, Digest], Transport] | None = None,
+    ) -> None:
+        self._adopt(
+            aio.Client(
+                name,
+                bootstrap=bootstrap,
+                key=key,
+                machine=machine,
+                timeout=timeout,
+                exactly_once=exactly_once,
+                identity=identity,
+                tickets=tickets,
+                validators=validators,
+                transport=transport,
+            )
+        )
+
+    @classmethod
+    def from_config(
+        cls,
+        path: str | os.PathLike[str] | None = None,
+        *,
+        machine: StateMachine[C, Q, R] | None = None,
+    ) -> Client[C, Q, R]:
+        """Create a client from a configuration file; see `mosaik.Client.from_config`."""
+        self = cls.__new__(cls)
+        self._adopt(aio.Client[C, Q, R].from_config(path, machine=machine))
+        return self
+
+    def _adopt(self, client: aio.Client[C, Q, R]) -> None:
+        def registered(each: aio.Client[C, Q, R]) -> aio.Client[C, Q, R]:
+            current().at_exit[id(each)] = each.close
+            return each
+
+        # A worker may have dropped its privileges, so the child must not read the key files again.
+        super().__init__(registered(client), lambda: registered(client._clone()))  # pyright: ignore[reportPrivateUsage]
+
+    peer = Attribute[PeerId]()
+    member = Attribute[PeerId | None]()
+    leader = Attribute[PeerId | None]()
+    connect = waits(aio.Client[C, Q, R].connect)
+    read_events = waits(aio.Client[C, Q, R].read_events)
+
+    @overload
+    def execute(self, command: Returning[C, T], *, timeout: Seconds | None = ...) -> Applied[T]: ...
+    @overload
+    def execute(self, command: C, *, timeout: Seconds | None = ...) -> Applied[R]: ...
+    def execute(self, command: Any, *, timeout: Seconds | None = None) -> Applied[Any]:
+        """Replicate a command exactly once; see `mosaik.Client.execute`."""
+        return call(self, lambda client: client.execute(command, timeout=timeout))
+
+    @overload
+    def query(
+        self: Client[Any, MapQuery[K], V | None],
+        query: MapItems,
+        consistency: Consistency = ...,
+        *,
+        timeout: Seconds | None = ...,
+    ) -> dict[K, V]: ...
+    @overload
+    def query(
+        self,
+        query: Returning[Q, T],
+        consistency: Consistency = ...,
+        *,
+        timeout: Seconds | None = ...,
+    ) -> T: ...
+    @overload
+    def query(
+        self, query: Q, consistency: Consistency = ..., *, timeout: Seconds | None = ...
+    ) -> R: ...
+    def query(
+        self,
+        query: Any,
+        consistency: Consistency = Consistency.STRONG,
+        *,
+        timeout: Seconds | None = None,
+    ) -> Any:
+        """Run a read-only query on a member; see `mosaik.Client.query`."""
+        return call(self, lambda client: client.query(query, consistency, timeout=timeout))
+
+    def __enter__(self) -> Self:
+        try:
+            self.connect()
+        except BaseException:
+            self.close()
+            raise
+        return self

@@ -1,0 +1,425 @@
+"""The blocking forms of the handles in `mosaik.collections`."""
+
+from __future__ import annotations
+
+from collections.abc import (
+    Awaitable,
+    Callable,
+    ItemsView,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+    ValuesView,
+)
+from collections.abc import Set as AbstractSet
+from itertools import chain, islice
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, Unpack, overload
+
+from mosaik import collections as aio
+from mosaik.blocking.group import Group
+from mosaik.blocking.handle import Attribute, Closing, Handle, call, read, reads, unwrap, waits
+from mosaik.blocking.network import Network
+from mosaik.collections import OpenOptions, QueueEntry
+from mosaik.collections.replica.elements import TypeOf
+
+__all__ = [
+    "Cell",
+    "CellReader",
+    "Collection",
+    "CollectionWhen",
+    "Map",
+    "MapReader",
+    "Once",
+    "OnceReader",
+    "PriorityQueue",
+    "PriorityQueueReader",
+    "Set",
+    "SetReader",
+    "Vec",
+    "VecReader",
+]
+
+A = TypeVar("A")
+A_co = TypeVar("A_co", bound=aio.Collection[Any], covariant=True)
+T = TypeVar("T")
+U = TypeVar("U")
+P = TypeVar("P")
+K = TypeVar("K")
+V = TypeVar("V")
+P2 = TypeVar("P2")
+K2 = TypeVar("K2")
+V2 = TypeVar("V2")
+Arguments = ParamSpec("Arguments")
+
+#: The elements that an iterator decodes in one turn of the loop.
+_BATCH: Final = 256
+
+
+def _writes(
+    method: Callable[Concatenate[A, Arguments], Awaitable[T]],
+) -> Callable[Concatenate[Any, Arguments], T]:
+    """`waits` for a writer, whose class derives from the reader's and so is typed as its handle."""
+    return waits(method)
+
+
+def _iterate(handle: Handle[A], start: Callable[[A], Iterator[T]]) -> Iterator[T]:
+    items = read(handle, start)
+    return chain.from_iterable(
+        iter(lambda: read(handle, lambda _: list(islice(items, _BATCH))), [])
+    )
+
+
+class CollectionWhen(Handle[aio.CollectionWhen]):
+    """The conditions of a collection. Each method blocks until its condition holds."""
+
+    online = waits(aio.CollectionWhen.online)
+    offline = waits(aio.CollectionWhen.offline)
+    updated = waits(aio.CollectionWhen.updated)
+    reaches = waits(aio.CollectionWhen.reaches)
+
+
+class Collection(Closing[A_co]):
+    """The base class of the blocking collections; see `mosaik.collections.Collection`.
+
+    Each read is atomic, and an iterator keeps the state from when it was created. A write may be
+    applied between two reads. Open a collection with a blocking `Network`.
+    """
+
+    name = Attribute[str]()
+    version = Attribute[int]()
+    sync = waits(aio.Collection[Any].sync)
+
+    @property
+    def group(self) -> Group[Any, Any, Any]:
+        """The underlying group, for operations such as ``inspect``, ``backup`` and ``leave``."""
+        return Group(unwrap(self).group)
+
+    def when(self, *, timeout: float | None = None) -> CollectionWhen:
+        """Return the conditions that can be waited for, as in ``users.when().online()``.
+
+        Args:
+            timeout: Seconds after which each wait raises `TimeoutError`. None waits without limit.
+        """
+        return CollectionWhen(read(self, aio.Collection[Any].when), timeout=timeout)
+
+    def __len__(self) -> int:
+        return read(self, len)
+
+
+class MapReader(Collection[aio.MapReader[K, V]], Mapping[K, V], Generic[K, V]):
+    """A read-only handle of a `Map`."""
+
+    def __getitem__(self, key: K) -> V:
+        return read(self, lambda each: each[key])
+
+    def __iter__(self) -> Iterator[K]:
+        return _iterate(self, lambda each: each.__iter__())
+
+    def values(self) -> ValuesView[V]:
+        """Return a view of the values. Writes do not affect an iteration that has begun."""
+        return _Values(self)
+
+    def items(self) -> ItemsView[K, V]:
+        """Return a view of the keys and values. Writes do not affect an iteration that has begun."""
+        return _Items(self)
+
+
+class _Values(ValuesView[V]):
+    _mapping: MapReader[object, V]
+
+    def __contains__(self, value: object) -> bool:
+        return any(each == value for each in self)
+
+    def __iter__(self) -> Iterator[V]:
+        return _iterate(self._mapping, lambda each: iter(each.values()))
+
+
+class _Items(ItemsView[K, V]):
+    _mapping: MapReader[K, V]
+
+    def __iter__(self) -> Iterator[tuple[K, V]]:
+        return _iterate(self._mapping, lambda each: iter(each.items()))
+
+
+class Map(MapReader[K, V]):
+    """The blocking form of `mosaik.collections.Map`."""
+
+    insert = _writes(aio.Map[K, V].insert)
+    extend = _writes(aio.Map[K, V].extend)
+    remove = _writes(aio.Map[K, V].remove)
+    remove_many = _writes(aio.Map[K, V].remove_many)
+    compare_exchange = _writes(aio.Map[K, V].compare_exchange)
+    clear = _writes(aio.Map[K, V].clear)
+
+    @staticmethod
+    def writer(
+        network: Network,
+        name: str,
+        key_type: TypeOf[K2],
+        value_type: TypeOf[V2],
+        **options: Unpack[OpenOptions],
+    ) -> Map[K2, V2]:
+        """Open the collection for reading and writing."""
+        return Map(
+            read(network, lambda node: aio.Map.writer(node, name, key_type, value_type, **options))
+        )
+
+    @staticmethod
+    def reader(
+        network: Network,
+        name: str,
+        key_type: TypeOf[K2],
+        value_type: TypeOf[V2],
+        **options: Unpack[OpenOptions],
+    ) -> MapReader[K2, V2]:
+        """Open the collection for reading only, as an observer."""
+        return MapReader(
+            read(network, lambda node: aio.Map.reader(node, name, key_type, value_type, **options))
+        )
+
+
+class VecReader(Collection[aio.VecReader[T]], Sequence[T], Generic[T]):
+    """A read-only handle of a `Vec`."""
+
+    get = reads(aio.VecReader[T].get)
+
+    @overload
+    def __getitem__(self, index: int) -> T: ...
+    @overload
+    def __getitem__(self, index: slice) -> list[T]: ...
+    def __getitem__(self, index: int | slice) -> T | list[T]:
+        return read(self, lambda each: each[index])
+
+    def __contains__(self, value: object) -> bool:
+        return read(self, lambda each: value in each)
+
+    def index(self, value: Any, start: int = 0, stop: int | None = None) -> int:
+        """Return the first index of a value, like `list.index`."""
+        return read(self, lambda each: each.index(value, start, stop))
+
+    def count(self, value: Any) -> int:
+        """Return the number of occurrences of a value."""
+        return read(self, lambda each: each.count(value))
+
+    def __iter__(self) -> Iterator[T]:
+        return _iterate(self, lambda each: each.__iter__())
+
+    def __reversed__(self) -> Iterator[T]:
+        return _iterate(self, lambda each: each.__reversed__())
+
+
+class Vec(VecReader[T]):
+    """The blocking form of `mosaik.collections.Vec`."""
+
+    push_back = _writes(aio.Vec[T].push_back)
+    push_front = _writes(aio.Vec[T].push_front)
+    extend = _writes(aio.Vec[T].extend)
+    insert = _writes(aio.Vec[T].insert)
+    replace = _writes(aio.Vec[T].replace)
+    swap = _writes(aio.Vec[T].swap)
+    remove = _writes(aio.Vec[T].remove)
+    pop_front = _writes(aio.Vec[T].pop_front)
+    pop_back = _writes(aio.Vec[T].pop_back)
+    truncate = _writes(aio.Vec[T].truncate)
+    clear = _writes(aio.Vec[T].clear)
+
+    @staticmethod
+    def writer(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> Vec[U]:
+        """Open the collection for reading and writing."""
+        return Vec(read(network, lambda node: aio.Vec.writer(node, name, value_type, **options)))
+
+    @staticmethod
+    def reader(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> VecReader[U]:
+        """Open the collection for reading only, as an observer."""
+        return VecReader(
+            read(network, lambda node: aio.Vec.reader(node, name, value_type, **options))
+        )
+
+
+class SetReader(Collection[aio.SetReader[T]], AbstractSet[T], Generic[T]):
+    """A read-only handle of a `Set`. Operators such as ``&`` return a plain set."""
+
+    def __contains__(self, value: object) -> bool:
+        return read(self, lambda each: value in each)
+
+    def __iter__(self) -> Iterator[T]:
+        return _iterate(self, lambda each: each.__iter__())
+
+    @classmethod
+    def _from_iterable(cls, it: Iterable[U]) -> set[U]:
+        return set(it)
+
+
+class Set(SetReader[T]):
+    """The blocking form of `mosaik.collections.Set`."""
+
+    insert = _writes(aio.Set[T].insert)
+    extend = _writes(aio.Set[T].extend)
+    remove = _writes(aio.Set[T].remove)
+    remove_many = _writes(aio.Set[T].remove_many)
+    clear = _writes(aio.Set[T].clear)
+
+    @staticmethod
+    def writer(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> Set[U]:
+        """Open the collection for reading and writing."""
+        return Set(read(network, lambda node: aio.Set.writer(node, name, value_type, **options)))
+
+    @staticmethod
+    def reader(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> SetReader[U]:
+        """Open the collection for reading only, as an observer."""
+        return SetReader(
+            read(network, lambda node: aio.Set.reader(node, name, value_type, **options))
+        )
+
+
+class CellReader(Collection[aio.CellReader[T]], Generic[T]):
+    """A read-only handle of a `Cell`. It is true if the cell has a value."""
+
+    get = reads(aio.CellReader[T].get)
+
+    def wait(self, timeout: float | None = None) -> T:
+        """Wait until this replica has a value, and return it.
+
+        Args:
+            timeout: Seconds after which to raise `TimeoutError`. None waits without limit.
+        """
+        return call(self, lambda each: each.wait(), timeout=timeout)
+
+
+class Cell(CellReader[T]):
+    """The blocking form of `mosaik.collections.Cell`."""
+
+    set = _writes(aio.Cell[T].set)
+    compare_exchange = _writes(aio.Cell[T].compare_exchange)
+    clear = _writes(aio.Cell[T].clear)
+
+    @staticmethod
+    def writer(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> Cell[U]:
+        """Open the collection for reading and writing."""
+        return Cell(read(network, lambda node: aio.Cell.writer(node, name, value_type, **options)))
+
+    @staticmethod
+    def reader(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> CellReader[U]:
+        """Open the collection for reading only, as an observer."""
+        return CellReader(
+            read(network, lambda node: aio.Cell.reader(node, name, value_type, **options))
+        )
+
+
+class OnceReader(CellReader[T]):
+    """A read-only handle of a `Once`. It is true if the value has been set."""
+
+
+class Once(OnceReader[T]):
+    """The blocking form of `mosaik.collections.Once`."""
+
+    set = _writes(aio.Once[T].set)
+
+    @staticmethod
+    def writer(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> Once[U]:
+        """Open the collection for reading and writing."""
+        return Once(read(network, lambda node: aio.Once.writer(node, name, value_type, **options)))
+
+    @staticmethod
+    def reader(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> OnceReader[U]:
+        """Open the collection for reading only, as an observer."""
+        return OnceReader(
+            read(network, lambda node: aio.Once.reader(node, name, value_type, **options))
+        )
+
+
+class PriorityQueueReader(Collection[aio.PriorityQueueReader[P, K, V]], Generic[P, K, V]):
+    """A read-only handle of a `PriorityQueue`."""
+
+    capacity = Attribute[int | None]()
+    entry = reads(aio.PriorityQueueReader[P, K, V].entry)
+    get = reads(aio.PriorityQueueReader[P, K, V].get)
+    get_min = reads(aio.PriorityQueueReader[P, K, V].get_min)
+    get_max = reads(aio.PriorityQueueReader[P, K, V].get_max)
+
+    def __contains__(self, key: object) -> bool:
+        return read(self, lambda each: key in each)
+
+    def __getitem__(self, key: K) -> V:
+        return read(self, lambda each: each[key])
+
+    def __iter__(self) -> Iterator[QueueEntry[P, K, V]]:
+        return _iterate(self, lambda each: each.__iter__())
+
+    def __reversed__(self) -> Iterator[QueueEntry[P, K, V]]:
+        return _iterate(self, lambda each: each.__reversed__())
+
+
+class PriorityQueue(PriorityQueueReader[P, K, V]):
+    """The blocking form of `mosaik.collections.PriorityQueue`."""
+
+    insert = _writes(aio.PriorityQueue[P, K, V].insert)
+    extend = _writes(aio.PriorityQueue[P, K, V].extend)
+    update_priority = _writes(aio.PriorityQueue[P, K, V].update_priority)
+    update_value = _writes(aio.PriorityQueue[P, K, V].update_value)
+    compare_exchange_value = _writes(aio.PriorityQueue[P, K, V].compare_exchange_value)
+    pop_min = _writes(aio.PriorityQueue[P, K, V].pop_min)
+    pop_max = _writes(aio.PriorityQueue[P, K, V].pop_max)
+    remove = _writes(aio.PriorityQueue[P, K, V].remove)
+    remove_many = _writes(aio.PriorityQueue[P, K, V].remove_many)
+    remove_range = _writes(aio.PriorityQueue[P, K, V].remove_range)
+    clear = _writes(aio.PriorityQueue[P, K, V].clear)
+
+    @staticmethod
+    def writer(
+        network: Network,
+        name: str,
+        priority_type: TypeOf[P2],
+        key_type: TypeOf[K2],
+        value_type: TypeOf[V2],
+        *,
+        capacity: int | None = None,
+        **options: Unpack[OpenOptions],
+    ) -> PriorityQueue[P2, K2, V2]:
+        """Open the collection for reading and writing."""
+        return PriorityQueue(
+            read(
+                network,
+                lambda node: aio.PriorityQueue.writer(
+                    node, name, priority_type, key_type, value_type, capacity=capacity, **options
+                ),
+            )
+        )
+
+    @staticmethod
+    def reader(
+        network: Network,
+        name: str,
+        priority_type: TypeOf[P2],
+        key_type: TypeOf[K2],
+        value_type: TypeOf[V2],
+        *,
+        capacity: int | None = None,
+        **options: Unpack[OpenOptions],
+    ) -> PriorityQueueReader[P2, K2, V2]:
+        """Open the collection for reading only, as an observer."""
+        return PriorityQueueReader(
+            read(
+                network,
+                lambda node: aio.PriorityQueue.reader(
+                    node, name, priority_type, key_type, value_type, capacity=capacity, **options
+                ),
+            )
+        )

@@ -1,0 +1,259 @@
+"""The blocking forms of the handles in `mosaik.coordination`."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import suppress
+from types import TracebackType
+from typing import Final, Self, TypeVar
+
+from mosaik import coordination as aio
+from mosaik.blocking.handle import Handle, call, iterate, unwrap, waits
+from mosaik.blocking.loop import current
+from mosaik.blocking.watching import Target, Watch, unwrap_target
+from mosaik.coordination.watching import DEFAULT_TIMEOUT
+from mosaik.errors import LeaseLost
+
+__all__ = ["KV", "Election", "Lease", "Lock", "LockLease"]
+
+A = TypeVar("A")
+L = TypeVar("L", bound=aio.Lease)
+
+
+class Lease(Handle[aio.Lease]):
+    """A lease that this process holds; see `mosaik.coordination.Lease`.
+
+    mosaik's thread renews it, also while the holder's thread computes or blocks. Poll `is_held`, call
+    `check`, or wait with `lost`. A forked child does not hold its parent's leases and cannot release
+    them.
+
+    Attributes:
+        id: The lease's id in the group.
+        ttl: Its time to live in seconds.
+    """
+
+    def __init__(self, wrapped: aio.Lease) -> None:
+        super().__init__(wrapped)
+        self.id: Final = wrapped.id
+        self.ttl: Final = wrapped.ttl
+
+    # These three read the clock in the caller's thread, so they see a loss even if the loop is stuck.
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the lease is certain to last without a renewal. 0 once it has ended."""
+        return 0.0 if self._is_inherited else unwrap(self).remaining
+
+    @property
+    def is_held(self) -> bool:
+        """True until the lease is released or may have expired."""
+        return self.remaining > 0
+
+    def check(self) -> None:
+        """Raise `LeaseLost` unless the lease is held."""
+        if self._is_inherited:
+            raise LeaseLost(f"lease {self.id} belongs to the parent of this process")
+        unwrap(self).check()
+
+    def lost(self, timeout: float | None = None) -> bool:
+        """Wait until the lease is lost or released, like `threading.Event.wait`.
+
+        Args:
+            timeout: Seconds to wait. None waits without limit.
+
+        Returns:
+            True if the lease is no longer held.
+        """
+        if self.is_held:
+            with suppress(TimeoutError):
+                call(self, lambda lease: lease.lost(), timeout=timeout)
+        return not self.is_held
+
+    def release(self) -> None:
+        """Stop renewing the lease and end it. Calling this again does nothing."""
+        if not self._is_inherited:
+            current().finish(unwrap(self).release)
+
+    def __enter__(self) -> Self:
+        if not self.is_held:
+            self.release()
+            self.check()
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if not self._is_inherited:
+            current().finish(lambda: unwrap(self).__aexit__(kind, error, traceback))
+
+
+class LockLease(Lease):
+    """A lease that holds a lock. Releasing it releases the lock.
+
+    Attributes:
+        token: The fencing token; see `mosaik.coordination.LockLease`.
+    """
+
+    token: int = 0
+
+    def __init__(self, wrapped: aio.LockLease) -> None:
+        super().__init__(wrapped)
+        self.token = wrapped.token
+
+
+def _acquire(handle: Handle[A], acquire: Callable[[A], Awaitable[L]]) -> L:
+    """Obtain a lease that is released if the caller is interrupted, or when the interpreter exits."""
+    holder, thread = threading.current_thread(), current()
+
+    async def work(wrapped: A) -> L:
+        lease = await acquire(wrapped)
+
+        async def release_at_exit() -> None:
+            # A daemon thread may still be in its critical section, so its lease has to expire.
+            if not (holder.daemon and holder.is_alive()):
+                await lease.release()
+
+        thread.at_exit[id(lease)] = release_at_exit
+        thread.spawn(lease.lost()).add_done_callback(lambda _: thread.at_exit.pop(id(lease)))
+        return lease
+
+    return call(handle, work, undo=lambda lease: lease.release())
+
+
+class KV(Handle[aio.KV]):
+    """The keys and values of a `KeyValue` group; see `mosaik.coordination.KV`.
+
+    Args:
+        target: A blocking `Client` or `Group`.
+    """
+
+    def __init__(self, target: Target) -> None:
+        def create() -> aio.KV:
+            return aio.KV(unwrap_target(target))
+
+        super().__init__(create(), create)
+
+    get = waits(aio.KV.get)
+    page = waits(aio.KV.page)
+    revision = waits(aio.KV.revision)
+    delete = waits(aio.KV.delete)
+    delete_prefix = waits(aio.KV.delete_prefix)
+    transaction = waits(aio.KV.transaction)
+
+    def items(self, prefix: str = "") -> Generator[aio.Item]:
+        """Yield all items with a prefix in the order of their keys, reading one `page` at a time."""
+        return iterate(self, lambda kv: kv.items(prefix))
+
+    def put(
+        self, key: str, value: bytes, *, ttl: float | None = None, lease: Lease | None = None
+    ) -> int:
+        """Set a key, and return the revision of the put."""
+        attached = unwrap(lease) if lease else None
+        return call(self, lambda kv: kv.put(key, value, ttl=ttl, lease=attached))
+
+    def compare_and_swap(
+        self,
+        key: str,
+        expected: bytes | None,
+        value: bytes | None,
+        *,
+        ttl: float | None = None,
+        lease: Lease | None = None,
+    ) -> bool:
+        """Change a key only if it has the expected value, and return whether it had."""
+        attached = unwrap(lease) if lease else None
+        return call(
+            self, lambda kv: kv.compare_and_swap(key, expected, value, ttl=ttl, lease=attached)
+        )
+
+    def lease(self, ttl: float = 10.0) -> Lease:
+        """Create a lease, which is renewed in the background until it is released."""
+        return Lease(_acquire(self, lambda kv: kv.lease(ttl)))
+
+    def watch(
+        self,
+        key: str = "",
+        *,
+        exact: bool = False,
+        since: int | None = None,
+        timeout: float = DEFAULT_TIMEOUT,
+    ) -> Watch[bytes | None]:
+        """Watch the puts and deletes of the keys with a prefix. A delete has the value None."""
+        return Watch(unwrap(self).watch(key, exact=exact, since=since, timeout=timeout))
+
+
+class Lock(Handle[aio.Lock]):
+    """A distributed lock, with the arguments and errors of `mosaik.coordination.Lock`.
+
+    ``with lock as lease`` acquires and releases it. Several threads and forked processes may share one
+    `Lock`, and exclude each other. It is not reentrant.
+    """
+
+    def __init__(
+        self,
+        target: Target,
+        name: str,
+        *,
+        ttl: float = 10.0,
+        timeout: float | None = None,
+        value: bytes = b"",
+    ) -> None:
+        def create() -> aio.Lock:
+            return aio.Lock(unwrap_target(target), name, ttl=ttl, timeout=timeout, value=value)
+
+        super().__init__(create(), create)
+        self.name: Final = name
+        #: The thread and the lease of each open ``with`` block. All but the last are lost.
+        self._entered: Final[list[tuple[int, LockLease]]] = []
+
+    state = waits(aio.Lock.state)
+
+    def acquire(self) -> LockLease:
+        """Wait for the lock. A call that fails or is interrupted leaves the queue."""
+        return LockLease(_acquire(self, aio.Lock.acquire))
+
+    def __enter__(self) -> LockLease:
+        lease = self.acquire()
+        self._entered.append((threading.get_ident(), lease))
+        return lease
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        # A block may be left by another thread than entered it, as in a generator.
+        entered, thread = self._entered[::-1], threading.get_ident()
+        entry = next((each for each in entered if each[0] == thread), entered[-1])
+        self._entered.remove(entry)
+        entry[1].__exit__(kind, error, traceback)
+
+
+class Election(Handle[aio.Election]):
+    """An election, with the arguments and errors of `mosaik.coordination.Election`."""
+
+    def __init__(self, target: Target, name: str, *, ttl: float = 10.0) -> None:
+        def create() -> aio.Election:
+            return aio.Election(unwrap_target(target), name, ttl=ttl)
+
+        super().__init__(create(), create)
+        self.name: Final = name
+
+    leader = waits(aio.Election.leader)
+
+    def campaign(self, value: bytes, *, timeout: float | None = None) -> LockLease:
+        """Wait until this process is the leader, and return the lease that makes it so."""
+        return LockLease(_acquire(self, lambda each: each.campaign(value, timeout=timeout)))
+
+    def resign(self) -> None:
+        """Release the lease of the last `campaign` that was won, so that the next candidate leads."""
+        current().finish(unwrap(self).resign)
+
+    def observe(self, *, timeout: float = DEFAULT_TIMEOUT) -> Generator[aio.Holder | None]:
+        """Yield the current leader, and then each change. None means that there is no leader."""
+        return iterate(self, lambda election: election.observe(timeout=timeout))

@@ -1,0 +1,203 @@
+"""The base class of blocking handles, and the helpers that derive their members from the async ones.
+
+``get = waits(KV.get)`` defines a blocking method with the signature and the docstring of the
+asynchronous one, for type checkers too. Only methods that are overloaded, or that take or return
+another handle, are written out.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
+from functools import wraps
+from types import TracebackType
+from typing import Any, Concatenate, Final, Generic, Never, ParamSpec, Protocol, Self, TypeVar, cast
+
+from mosaik.blocking.loop import current
+from mosaik.errors import ConfigError, WrongProcess
+
+__all__ = ["Attribute", "Closing", "Handle", "call", "iterate", "read", "reads", "unwrap", "waits"]
+
+A = TypeVar("A")
+A_co = TypeVar("A_co", covariant=True)
+T = TypeVar("T")
+P = ParamSpec("P")
+
+
+class Handle(Generic[A_co]):
+    """A blocking handle of an asynchronous object.
+
+    Args:
+        wrapped: The asynchronous object.
+        recreate: Creates an equivalent object in a forked child. Without it, a child cannot use the
+            handle.
+        timeout: Seconds after which a method raises `TimeoutError`.
+    """
+
+    def __init__(
+        self,
+        wrapped: A_co,
+        recreate: Callable[[], A_co] | None = None,
+        timeout: float | None = None,
+    ) -> None:
+        #: The object of each process. A child keeps the parent's, so that they are not finalized.
+        self._wrapped: Final = {current(): wrapped}
+        self._recreate = recreate
+        self._timeout: Final = timeout
+
+    @property
+    def _is_inherited(self) -> bool:
+        """True in a forked child that has no object of its own."""
+        return current() not in self._wrapped
+
+    def _unwrap(self) -> A_co:
+        if self._is_inherited:
+            if self._recreate is None:
+                raise WrongProcess(
+                    f"this {type(self).__name__} was opened or closed before a fork, and belongs to "
+                    "the parent process. Create it after the fork, or use a Client, which works in both"
+                )
+            # If two threads get here, both use the first object. The other has no resources yet.
+            self._wrapped.setdefault(current(), self._recreate())
+        return self._wrapped[current()]
+
+    def __repr__(self) -> str:
+        state = "of the parent process" if self._is_inherited else repr(self._unwrap())
+        return f"<blocking {type(self).__name__} {state}>"
+
+
+class _Closable(Protocol):
+    async def close(self) -> None: ...
+
+
+C_co = TypeVar("C_co", bound=_Closable, covariant=True)
+
+
+class Closing(Handle[C_co]):
+    """A handle that is closed by `close` or at the end of a ``with`` block."""
+
+    def close(self) -> None:
+        """Close the handle. In a forked child, this leaves the parent's handle open."""
+        self._recreate = None
+        if not self._is_inherited:
+            current().finish(self._unwrap().close)
+            current().at_exit.pop(id(self._unwrap()), None)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self.close()
+
+
+def unwrap(handle: Handle[A]) -> A:
+    """Return the asynchronous object of a handle in this process.
+
+    Raises:
+        ConfigError: `handle` is not a blocking handle.
+        WrongProcess: The handle belongs to the parent of this process.
+    """
+    if not isinstance(handle, Handle):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
+        raise ConfigError(f"expected a handle from mosaik.blocking, not {handle!r}")
+    return handle._unwrap()  # pyright: ignore[reportPrivateUsage]
+
+
+def call(
+    handle: Handle[A],
+    work: Callable[[A], Awaitable[T]],
+    *,
+    undo: Callable[[T], Awaitable[object]] | None = None,
+    timeout: float | None = None,
+) -> T:
+    """Await `work` on the loop, with the handle's object. See `LoopThread.run` for `undo`.
+
+    Raises:
+        TimeoutError: `timeout` seconds have passed.
+    """
+    wrapped = unwrap(handle)
+    if timeout is None:
+        return current().run(lambda: work(wrapped), undo)
+
+    async def limited() -> T:
+        try:
+            async with asyncio.timeout(timeout):
+                return await work(wrapped)
+        except TimeoutError:
+            raise TimeoutError(f"the wait did not end within {timeout:g} s") from None
+
+    return current().run(limited, undo)
+
+
+def read(handle: Handle[A], function: Callable[[A], T]) -> T:
+    """Call a synchronous function on the loop, with the handle's object."""
+
+    async def work(wrapped: A) -> T:
+        return function(wrapped)
+
+    return call(handle, work)
+
+
+def iterate(handle: Handle[A], start: Callable[[A], AsyncIterator[T]]) -> Generator[T]:
+    """Yield the items of an asynchronous iterator. The loop closes it once it is dropped."""
+    items = read(handle, start)
+    while True:
+        try:
+            yield call(handle, lambda _: anext(items))
+        except StopAsyncIteration:
+            return
+
+
+def waits(
+    method: Callable[Concatenate[A, P], Awaitable[T]],
+) -> Callable[Concatenate[Handle[A], P], T]:
+    """Return the blocking form of a method whose result is awaited."""
+
+    def blocking(self: Handle[A], /, *args: Any, **kwargs: Any) -> T:
+        bound = _bind(method, args, kwargs)
+        return call(self, bound, timeout=self._timeout)  # pyright: ignore[reportPrivateUsage]
+
+    return wraps(method)(blocking)
+
+
+def reads(method: Callable[Concatenate[A, P], T]) -> Callable[Concatenate[Handle[A], P], T]:
+    """Return the thread-safe form of a synchronous method."""
+
+    def blocking(self: Handle[A], /, *args: Any, **kwargs: Any) -> T:
+        return read(self, _bind(method, args, kwargs))
+
+    return wraps(method)(blocking)
+
+
+def _bind(
+    method: Callable[..., T], args: tuple[object, ...], kwargs: dict[str, object]
+) -> Callable[[object], T]:
+    positional = [_prepare(value) for value in args]
+    named = {name: _prepare(value) for name, value in kwargs.items()}
+    return lambda wrapped: method(wrapped, *positional, **named)
+
+
+def _prepare(argument: object) -> object:
+    """Make an argument usable on the loop. An iterator may block, so the caller's thread runs it."""
+    if isinstance(argument, Handle):
+        return unwrap(cast("Handle[object]", argument))
+    return list(cast("Iterator[object]", argument)) if isinstance(argument, Iterator) else argument
+
+
+class Attribute(Generic[T]):
+    """A read-only attribute that has the value of the asynchronous object's attribute."""
+
+    def __set_name__(self, owner: type[Handle[object]], name: str) -> None:
+        self._name = name
+
+    def __get__(self, handle: Handle[object] | None, owner: object = None) -> T:
+        if handle is None:
+            return cast("T", self)
+        return cast("T", read(handle, lambda wrapped: getattr(wrapped, self._name)))
+
+    def __set__(self, handle: Handle[object], value: Never) -> None:
+        raise AttributeError(f"{type(handle).__name__}.{self._name} is read-only")

@@ -1,0 +1,241 @@
+"""The thread that runs the event loop behind all blocking handles of a process.
+
+Theory of operation
+-------------------
+The asynchronous objects live on one event loop, in a daemon thread that the first call starts. A call
+becomes a task there, and the caller waits on a lock. Heartbeats and lease renewals therefore continue
+whatever the caller's thread does.
+
+*Interruption.* A signal handler can raise in the waiting thread at any moment. The task is then
+cancelled. If it has already succeeded, the caller will never see the result, so the call's ``undo``
+releases what the task acquired.
+
+*Fork.* A fork waits until the loop is between two turns, so that the child inherits no lock that the
+loop's thread holds, for example inside OpenSSL. The child gets a new `LoopThread`. It never runs or frees
+the parent's, because finalizing those tasks would run their cleanup code. `mosaik._util.descriptors`
+takes the parent's sockets away from the child.
+
+*Exit.* After the last non-daemon thread has ended, the unfinished calls are cancelled, and the open
+resources are closed, newest first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import ctypes
+import logging
+import os
+import selectors
+import threading
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Final, Generic, TypeVar
+
+from mosaik._util.descriptors import track_loop
+from mosaik._util.threads import LastingExecutor
+from mosaik.errors import GroupTerminated, WrongEventLoop
+
+__all__ = ["LoopThread", "current"]
+
+T = TypeVar("T")
+
+#: Seconds that an interrupted caller waits for the cleanup, which then continues in the background.
+_CLEANUP_WAIT: Final = 5.0
+#: Seconds that a fork waits for the loop. The loop may need a lock that the forking thread holds.
+_FORK_WAIT: Final = 1.0
+#: Seconds that the interpreter's exit waits for the resources to close.
+_EXIT_WAIT: Final = 15.0
+
+
+class LoopThread:
+    """An event loop in a background thread. `current` returns the one of this process.
+
+    Attributes:
+        at_exit: For each open resource, the function that closes it when the interpreter exits.
+        busy: Held by the thread except while it waits for events.
+    """
+
+    def __init__(self) -> None:
+        self.at_exit: Final[dict[object, Callable[[], Awaitable[object]]]] = {}
+        self.busy: Final = threading.RLock()
+        self._thread: Final = threading.Thread(target=self._serve, name="mosaik", daemon=True)
+        self._starting: Final = threading.RLock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._tasks: Final[set[asyncio.Task[Any]]] = set()
+        self._is_exiting = False
+
+    def run(
+        self,
+        work: Callable[[], Awaitable[T]],
+        undo: Callable[[T], Awaitable[object]] | None = None,
+    ) -> T:
+        """Call and await `work` on the loop, and return its result. An interruption cancels it.
+
+        Args:
+            work: Starts the operation.
+            undo: Called with the result if the caller was interrupted too late to cancel `work`.
+
+        Raises:
+            WrongEventLoop: The caller runs on this loop, and would wait for itself.
+            GroupTerminated: The interpreter is exiting. A daemon thread gets `SystemExit` instead,
+                which ends it silently.
+        """
+        loop, call = self._running_loop(), _Call(work, self.spawn)
+        try:
+            loop.call_soon_threadsafe(call.start)
+            call.finished.acquire()
+        except BaseException:
+            if not self._is_exiting:
+                cleanup = asyncio.run_coroutine_threadsafe(call.abandon(undo), loop)
+                with suppress(Exception):
+                    cleanup.result(_CLEANUP_WAIT)
+            raise
+        assert call.task is not None
+        if self._is_exiting:
+            raise _exit_error()
+        return call.task.result()
+
+    def finish(self, work: Callable[[], Awaitable[object]]) -> None:
+        """Like `run`, for work that releases something. An interruption does not cancel it."""
+        if self._is_exiting:
+            return
+
+        async def complete() -> None:
+            await work()
+
+        future = asyncio.run_coroutine_threadsafe(complete(), self._running_loop())
+        future.result()
+
+    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Start a task that is cancelled when the interpreter exits. Call this on the loop."""
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def _running_loop(self) -> asyncio.AbstractEventLoop:
+        if threading.get_ident() == self._thread.ident:
+            raise WrongEventLoop(
+                "a blocking handle was used on mosaik's own event loop, for example in a state "
+                "machine or a ticket function, where it would wait forever. Call it from another thread"
+            )
+        if self._is_exiting:
+            raise _exit_error()
+        with self._starting:
+            if self._loop is None:
+                loop = asyncio.SelectorEventLoop(_Selector(self.busy))
+                loop.set_default_executor(LastingExecutor(thread_name_prefix="mosaik"))
+                track_loop(loop)
+                self._loop = loop
+                self._thread.start()
+            return self._loop
+
+    def _serve(self) -> None:
+        assert self._loop is not None
+        with self.busy:
+            self._loop.run_forever()
+            self._loop.close()
+
+    def stop(self) -> None:
+        """Cancel the calls, close the open resources and end the thread."""
+        self._is_exiting = True
+        if self._loop is not None:
+            asyncio.run_coroutine_threadsafe(self._shut_down(), self._loop)
+            self._thread.join(_EXIT_WAIT)
+
+    async def _shut_down(self) -> None:
+        closers = list(self.at_exit.values())
+        await _cancel(set(self._tasks))
+        for close in reversed(closers):
+            try:
+                await close()
+            except Exception:
+                logging.getLogger("mosaik.blocking").exception("could not close a handle at exit")
+        await _cancel(asyncio.all_tasks() - {asyncio.current_task()})
+        asyncio.get_running_loop().stop()
+
+
+class _Call(Generic[T]):
+    """One blocking call. Its methods run on the loop."""
+
+    def __init__(
+        self,
+        work: Callable[[], Awaitable[T]],
+        spawn: Callable[[Coroutine[Any, Any, T]], asyncio.Task[T]],
+    ) -> None:
+        self._work = work
+        self._spawn = spawn
+        self.task: asyncio.Task[T] | None = None
+        #: Released when the task is done. Unlike an `Event`, a plain lock survives any interruption.
+        self.finished: Final = threading.Lock()
+        self.finished.acquire()
+
+    def start(self) -> None:
+        self.task = self._spawn(self._perform())
+        self.task.add_done_callback(lambda _: self.finished.release())
+
+    async def _perform(self) -> T:
+        return await self._work()
+
+    async def abandon(self, undo: Callable[[T], Awaitable[object]] | None) -> None:
+        if self.task is not None:
+            await _cancel({self.task})
+            if not self.task.cancelled() and self.task.exception() is None and undo is not None:
+                await undo(self.task.result())
+
+
+class _Selector(selectors.DefaultSelector):
+    """A selector that releases a lock while it waits."""
+
+    def __init__(self, busy: threading.RLock) -> None:
+        super().__init__()
+        self._busy = busy
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        self._busy.release()
+        try:
+            return super().select(timeout)
+        finally:
+            self._busy.acquire()
+
+
+async def _cancel(tasks: set[asyncio.Task[Any]]) -> None:
+    for task in tasks:
+        task.cancel()
+    if tasks:
+        await asyncio.wait(tasks)
+
+
+def _exit_error() -> BaseException:
+    if threading.current_thread().daemon:
+        return SystemExit()
+    return GroupTerminated("the interpreter is exiting, and mosaik has closed its handles")
+
+
+_current = LoopThread()
+
+
+def current() -> LoopThread:
+    """Return this process's loop thread. A forked child has another one than its parent."""
+    return _current
+
+
+def _after_fork_in_parent() -> None:
+    with suppress(RuntimeError):  # The wait for the lock timed out.
+        _current.busy.release()
+
+
+def _after_fork_in_child() -> None:
+    global _current  # noqa: PLW0603 - a fact about the process
+    # A container would not do, because the interpreter clears those when it exits.
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(_current))
+    _current = LoopThread()
+
+
+os.register_at_fork(
+    before=lambda: _current.busy.acquire(timeout=_FORK_WAIT),
+    after_in_parent=_after_fork_in_parent,
+    after_in_child=_after_fork_in_child,
+)
+atexit.register(lambda: _current.stop())  # noqa: PLW0108 - a fork replaces `_current`

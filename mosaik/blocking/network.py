@@ -1,0 +1,175 @@
+"""The blocking forms of `mosaik.Network` and of the builder that joins a group."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any, Generic, Self, TypeVar
+
+from mosaik import network as aio
+from mosaik.blocking.group import Group
+from mosaik.blocking.handle import Attribute, Closing, Handle, call, read, reads, unwrap
+from mosaik.blocking.loop import current
+from mosaik.config import Config
+from mosaik.discovery import DiscoveryConfig
+from mosaik.groups import ConsensusConfig, GroupKey, SnapshotPolicy, builder, manager
+from mosaik.machines.state_machine import StateMachine
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.peer import SecretKey
+from mosaik.storage.contract import GroupLog, Store
+from mosaik.storage.protocol import Storage
+from mosaik.tickets.validator import TicketValidator
+from mosaik.transport import Identity
+
+__all__ = ["Groups", "KeyStage", "MachineStage", "Network", "StorageStage"]
+
+C = TypeVar("C")
+Q = TypeVar("Q")
+R = TypeVar("R")
+S_co = TypeVar(
+    "S_co",
+    bound=builder.KeyStage
+    | builder.MachineStage[Any, Any, Any]
+    | builder.StorageStage[Any, Any, Any],
+    covariant=True,
+)
+
+
+class Network(Closing[aio.Network]):
+    """A node that runs in this process. It has the arguments and errors of `mosaik.Network`.
+
+    Use it in a ``with`` block, or call `start`. It runs until `close` or the interpreter's exit. A
+    forked child cannot use a node that its parent has created, and gets `WrongProcess`.
+
+    The node shares the interpreter lock with the application. Code that holds the lock for an election
+    timeout, as some C extensions do, makes the node look dead to its peers.
+    """
+
+    def __init__(
+        self,
+        name: str | Digest | None = None,
+        *,
+        data_dir: str | os.PathLike[str] | None = None,
+        identity: Identity | SecretKey | str | os.PathLike[str] | None = None,
+        bootstrap: Iterable[str] | None = None,
+        listen: str | None = None,
+        advertise: Sequence[str] = (),
+        source: str | None = None,
+        allow_group_access: bool | None = None,
+        transport: aio.TransportFactory | None = None,
+        discovery: DiscoveryConfig | None = None,
+        config: Config | None = None,
+    ) -> None:
+        super().__init__(
+            aio.Network(
+                name,
+                data_dir=data_dir,
+                identity=identity,
+                bootstrap=bootstrap,
+                listen=listen,
+                advertise=advertise,
+                source=source,
+                allow_group_access=allow_group_access,
+                transport=transport,
+                discovery=discovery,
+                config=config,
+            )
+        )
+
+    @classmethod
+    def from_config(cls, path: str | os.PathLike[str] | None = None) -> Self:
+        """Create a node from a configuration file and the environment."""
+        return cls(config=Config.load(path))
+
+    @classmethod
+    def from_settings(cls, config: Config) -> Self:
+        """Create a node from settings that are already loaded."""
+        return cls(config=config)
+
+    name = Attribute[str]()
+    network_id = Attribute[Digest]()
+    config = Attribute[Config]()
+    identity = Attribute[Identity]()
+    peer = Attribute[PeerId]()
+    durable = Attribute[bool]()
+    data_dir = Attribute[Path | None]()
+    storage_url = Attribute[str | None]()
+    addresses = Attribute[tuple[str, ...]]()
+    local = Attribute[aio.LocalNode]()
+    renew_tickets = reads(aio.Network.renew_tickets)
+
+    def start(self) -> None:
+        """Load the identity, listen for connections and start discovery. ``with`` calls this."""
+        network = unwrap(self)
+        current().at_exit[id(network)] = network.close
+        call(self, aio.Network.start, undo=lambda _: network.close())
+
+    def groups(self) -> Groups:
+        """Return the node's group manager. Call `with_key` on it to start joining a group."""
+        return Groups(read(self, aio.Network.groups))
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+
+class Groups(Handle[manager.Groups]):
+    """The groups of a node. `Network.groups` returns it."""
+
+    def with_key(self, key: GroupKey) -> KeyStage:
+        """Start joining the group that has this key; see `mosaik.groups.builder`."""
+        return KeyStage(read(self, lambda groups: groups.with_key(key)))
+
+
+class _Stage(Handle[S_co]):
+    """The steps that every stage offers. Only ``join`` needs the loop."""
+
+    def with_consensus_config(self, config: ConsensusConfig) -> Self:
+        """Return a new stage with these consensus parameters."""
+        return self._next(unwrap(self).with_consensus_config(config))
+
+    def with_snapshots(self, policy: SnapshotPolicy | None) -> Self:
+        """Return a new stage with this snapshot policy, or without snapshots."""
+        return self._next(unwrap(self).with_snapshots(policy))
+
+    def require_ticket(self, validator: TicketValidator) -> Self:
+        """Return a new stage that admits only peers with a ticket which ``validator`` accepts."""
+        return self._next(unwrap(self).require_ticket(validator))
+
+    def _next(self, stage: Any) -> Self:
+        return type(self)(stage)
+
+
+class KeyStage(_Stage[builder.KeyStage]):
+    """The builder stage after `Groups.with_key`."""
+
+    def with_state_machine(self, machine: StateMachine[C, Q, R]) -> MachineStage[C, Q, R]:
+        """Set the state machine that the group replicates."""
+        return MachineStage(unwrap(self).with_state_machine(machine))
+
+    def join(self) -> Group[None, None, None]:
+        """Join the group with the `NoOp` state machine and the configured storage."""
+        return Group(read(self, builder.KeyStage.join))
+
+
+class MachineStage(_Stage[builder.MachineStage[C, Q, R]], Generic[C, Q, R]):
+    """The builder stage after `KeyStage.with_state_machine`."""
+
+    def with_log_storage(
+        self, storage: str | Storage[C] | Store | GroupLog[C], *, allow_volatile: bool = False
+    ) -> StorageStage[C, Q, R]:
+        """Set where this node stores the group's log."""
+        return StorageStage(unwrap(self).with_log_storage(storage, allow_volatile=allow_volatile))
+
+    def join(self) -> Group[C, Q, R]:
+        """Start the group with the configured storage. ``group.when().online()`` waits for it."""
+        return Group(read(self, lambda stage: stage.join()))
+
+
+class StorageStage(_Stage[builder.StorageStage[C, Q, R]], Generic[C, Q, R]):
+    """The builder stage after `MachineStage.with_log_storage`."""
+
+    def join(self) -> Group[C, Q, R]:
+        """Start the group on this node. ``group.when().online()`` waits for it."""
+        return Group(read(self, lambda stage: stage.join()))

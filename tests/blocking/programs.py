@@ -1,0 +1,97 @@
+"""Programs that fork or exit. Usage: ``python -m tests.blocking.programs NAME ARGUMENT``."""
+
+from __future__ import annotations
+
+import gc
+import logging
+import os
+import sys
+import threading
+from contextlib import suppress
+from typing import Any
+
+from mosaik.blocking import KV, Client, Lock, Network
+from mosaik.errors import LeaseLost, WrongProcess
+from mosaik.machines import KeyValue
+from tests.blocking.support import ALONE, KEY, join, until
+
+
+def connect(address: str) -> Client[Any, Any, Any]:
+    return Client("test", bootstrap=[address], key=KEY, machine=KeyValue())
+
+
+def wait_for(child: int) -> None:
+    assert os.waitpid(child, 0)[1] == 0
+
+
+def fork_with_client(address: str) -> None:
+    client = connect(address)
+    kv, lock, parent = KV(client), Lock(client, "forked"), client.peer
+    events = kv.watch("forked/", since=kv.revision())
+    assert events.poll(0) is None
+    with client, lock as lease:
+        if (child := os.fork()) == 0:
+            gc.collect()
+            assert client.peer != parent
+            assert not lease.is_held
+            with suppress(LeaseLost):
+                lease.check()
+                raise AssertionError("the child holds the lease")
+            lease.release()
+            kv.put("forked/child", b"")
+            Lock(connect(address), "left by the child").acquire()
+            sys.exit()  # This leaves both blocks, and runs the exit handlers.
+        wait_for(child)
+        kv.put("forked/parent", b"")
+        assert [next(events).key, next(events).key] == ["forked/child", "forked/parent"]
+        holder = lock.state().holder
+        assert holder is not None
+        assert holder.token == lease.token
+        assert Lock(client, "left by the child").state().holder is None
+
+
+def fork_with_node(directory: str) -> None:
+    with Network("test", data_dir=directory) as network, join(network, KEY, KeyValue()) as group:
+        kv, address = KV(group), network.addresses[0]
+        if (child := os.fork()) == 0:
+            for use in (network.groups, group.inspect, kv.revision):
+                with suppress(WrongProcess):
+                    use()
+                    raise AssertionError("the child used the node")
+            with connect(address) as client:
+                KV(client).revision()
+            sys.exit()
+        wait_for(child)
+        assert kv.put("after", b"") == 1
+
+
+def exit_with_open_handles(address: str) -> None:
+    client = connect(address.replace("127.0.0.1", "localhost"))
+
+    def hold_forever() -> None:
+        with Lock(client, "daemon"):
+            threading.Event().wait()
+
+    def after_main() -> None:
+        threading.main_thread().join()
+        lock = Lock(client, "exit")
+        lock.acquire()
+        threading.Thread(target=lock.acquire, daemon=True).start()
+        threading.Thread(target=hold_forever, daemon=True).start()
+        until(lambda: lock.state().waiters and Lock(client, "daemon").state().holder)
+
+    threading.Thread(target=after_main).start()
+
+
+def exit_with_open_node(directory: str) -> None:
+    network = Network("test", data_dir=directory)
+    network.start()
+    stage = network.groups().with_key(KEY).with_consensus_config(ALONE)
+    group = stage.with_state_machine(KeyValue()).with_log_storage("sqlite").join()
+    print(KV(group).put("key", b""))
+    globals()["group"] = group
+
+
+if __name__ == "__main__":
+    logging.basicConfig(level=logging.ERROR)  # A node that is alone warns about that.
+    globals()[sys.argv[1]](sys.argv[2])

@@ -1,0 +1,111 @@
+"""The blocking classes have the members and the signatures of the asynchronous ones."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from importlib import import_module
+from typing import Any, Final, get_args, get_type_hints
+
+import pytest
+
+import mosaik
+from mosaik import blocking, collections, coordination
+from mosaik.blocking.handle import Attribute, Handle
+from mosaik.groups import builder, manager, session, when
+
+ASYNC_MODULES: Final = (coordination, collections, builder, manager, session, when, mosaik)
+#: Members that hand out objects of the event loop, or that only the library calls.
+ONLY_ASYNC: Final = {
+    "Group": {"bonds"},
+    "Groups": {"close", "join", "validators"},
+    "Network": {"discovery", "register", "transport"},
+}
+#: Members that replace `asyncio.timeout`: new ones, and those that gain a ``timeout`` argument.
+ONLY_BLOCKING: Final = {"Watch": {"poll"}}
+WITH_TIMEOUT: Final = {"when", "lost", "wait"}
+PROTOCOLS: Final = {
+    "__aenter__": "__enter__",
+    "__aexit__": "__exit__",
+    "__aiter__": "__iter__",
+    "__anext__": "__next__",
+} | {name: name for name in ("__contains__", "__getitem__", "__iter__", "__len__", "__reversed__")}
+#: The classes that applications construct themselves.
+CONSTRUCTED: Final = {"Client", "Election", "KV", "Lock", "Network"}
+
+
+def pairs() -> dict[str, tuple[type[Any], type[Any]]]:
+    found: dict[str, tuple[type[Any], type[Any]]] = {}
+    for part in ("client", "collections", "coordination", "group", "network", "watching"):
+        module = import_module(f"mosaik.blocking.{part}")
+        for name in module.__all__:
+            cls: Any = getattr(module, name)
+            if inspect.isclass(cls) and Handle in cls.__mro__:
+                home = next(each for each in ASYNC_MODULES if hasattr(each, name))
+                found[name] = cls, getattr(home, name)
+    return found
+
+
+PAIRS: Final = pairs()
+
+
+def members(cls: type[Any]) -> set[str]:
+    names = {PROTOCOLS.get(name, name) for name in dir(cls)}
+    return {name for name in names if name in PROTOCOLS.values() or name[0] != "_"}
+
+
+def shape(function: Any) -> list[tuple[object, ...]]:
+    """Return the parameters and the result, without what makes them asynchronous."""
+
+    def plain(annotation: object) -> str:
+        text = re.sub(r"\baio\.|Async", "", str(annotation))
+        text = re.sub(r"^(?:Pending|Awaitable)\[(.*)\]$", r"\1", text)
+        return text.replace("Generator[bytes, None]", "Generator[bytes]")
+
+    signature = inspect.signature(function)
+    listed = [p for p in signature.parameters.values() if p.name != "self"]
+    return [
+        (plain(signature.return_annotation),),
+        *((p.name, p.kind, p.default, plain(p.annotation)) for p in listed),
+    ]
+
+
+def test_every_async_handle_has_a_blocking_form() -> None:
+    for module in (coordination, collections):
+        for name in set(module.__all__) - {"Target"}:
+            cls = getattr(module, name)
+            methods = inspect.getmembers_static(cls, inspect.iscoroutinefunction)
+            if methods:
+                assert name in blocking.__all__
+
+
+@pytest.mark.parametrize("name", PAIRS)
+def test_blocking_class_has_the_members_of_the_async_one(name: str) -> None:
+    ours, theirs = PAIRS[name]
+    assert members(theirs) - members(ours) == ONLY_ASYNC.get(name, set())
+    extra = members(ours) - members(theirs) - set(PROTOCOLS.values())
+    # The async classes set some attributes in their constructors.
+    attributes = {each for each in extra if isinstance(getattr(ours, each), Attribute | property)}
+    assert extra - attributes == ONLY_BLOCKING.get(name, set())
+
+
+@pytest.mark.parametrize("name", PAIRS)
+def test_blocking_members_have_the_signatures_of_the_async_ones(name: str) -> None:
+    ours, theirs = PAIRS[name]
+    shared = (members(ours) & members(theirs)) - set(PROTOCOLS.values())
+    for member in shared | ({"__init__"} if name in CONSTRUCTED else set[str]()):
+        mine, other = getattr(ours, member), getattr(theirs, member)
+        if isinstance(mine, Attribute):
+            assert get_args(vars(mine)["__orig_class__"]) == (get_type_hints(other.fget)["return"],)
+        elif isinstance(mine, property):
+            assert shape(mine.fget) == shape(other.fget), member
+        elif member in WITH_TIMEOUT:
+            assert shape(mine)[-1][0] == "timeout"
+            assert shape(mine)[1:-1] == shape(other)[1:], member
+        elif callable(mine):
+            assert not inspect.iscoroutinefunction(mine)
+            assert shape(mine) == shape(other), member
+
+
+def test_watch_function_has_the_signature_of_the_async_one() -> None:
+    assert shape(blocking.watch) == shape(coordination.watch)
