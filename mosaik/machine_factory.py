@@ -6,16 +6,16 @@ from importlib import import_module
 from typing import Any, TypeGuard
 
 from mosaik.errors import ConfigError
-from mosaik.machines.map import Map
+from mosaik.machines.key_value import KeyValue
 from mosaik.machines.state_machine import StateMachine
 
 __all__ = ["create_machine"]
 
 
 def create_machine(name: str | None) -> StateMachine[Any, Any, Any]:
-    """Call the factory at ``package.module:name``. The default is a map of strings."""
+    """Call the factory at ``package.module:name``. The default is `KeyValue`."""
     if name is None:
-        return Map(str, str)
+        return KeyValue()
     module, _, attribute = name.partition(":")
     try:
         machine: object = getattr(import_module(module), attribute)()

@@ -6,7 +6,7 @@ from mosaik.machines.declarations.methods import command, query
 from mosaik.machines.events import Event, EventHistory, EventPage, EventRequest
 from mosaik.machines.key_value import KeyValue
 from mosaik.machines.machine import Machine
-from mosaik.machines.map import Map
+from mosaik.machines.map import Map, string_map
 from mosaik.machines.noop import NoOp
 from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.machines.timers import Timers
@@ -31,4 +31,5 @@ __all__ = [
     "Timers",
     "command",
     "query",
+    "string_map",
 ]

@@ -22,7 +22,7 @@ from mosaik.primitives.encoding.fingerprint import describe_shape
 from mosaik.primitives.encoding.type_info import find_unhashable
 from mosaik.primitives.ids import Digest
 
-__all__ = ["Map", "MapCommand", "MapItems", "MapQuery"]
+__all__ = ["Map", "MapCommand", "MapItems", "MapQuery", "string_map"]
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -304,3 +304,8 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
     def supports_snapshots(self) -> bool:
         """False for a subclass that adds attributes or overrides `apply`, but not `snapshot`."""
         return has_complete_snapshots(self, Map, _ATTRIBUTES)
+
+
+def string_map() -> Map[str, str]:
+    """Return a `Map` of strings. A configuration file names it as ``mosaik.machines:string_map``."""
+    return Map(str, str)

@@ -43,9 +43,9 @@ class TicketCluster:
             self.issue(node, OPS, 3600)
 
     def configure(self, node: ClusterNode, issuer: str) -> None:
-        group = {"key_file": "group.key", "issuer_keys": ["ops.pub", "guests.pub"]}
+        group = {"issuer_keys": ["ops.pub", "guests.pub"]}
         group |= {"issuer": issuer, "ticket_file": f"{node.name}.ticket"}
-        cast("dict[str, Any]", node.settings)["group"] = group
+        cast("dict[str, Any]", node.settings)["group"] = node.settings["group"] | group
 
     def issue(self, node: ClusterNode, key: Es256SigningKey, seconds: float) -> None:
         """Write a node's ticket, and make the node reload it if it is running."""

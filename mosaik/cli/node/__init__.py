@@ -37,7 +37,7 @@ _COMMANDS: Final = {
 @click.option("--storage", metavar="URL", help="Backend name or storage URL.")
 @click.option("--key-file", metavar="FILE", help="Group key file.")
 @click.option(
-    "--machine", metavar="MODULE:NAME", help="State machine factory.  [default: a map of strings]"
+    "--machine", metavar="MODULE:NAME", help="State machine factory.  [default: KeyValue]"
 )
 @click.option("--allow-group-access", is_flag=True, help=GROUP_ACCESS_HELP)
 @click.option(

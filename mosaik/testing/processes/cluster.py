@@ -131,7 +131,7 @@ class Cluster:
         """The addresses at which the nodes can be reached, for use as bootstrap addresses."""
         self._listen_addresses: Final = addresses[nodes:]
         shared: dict[str, Any] = {
-            "group": {"key_file": "group.key"} | ({"machine": machine} if machine else {}),
+            "group": {"key_file": "group.key", "machine": machine or "mosaik.machines:string_map"},
             "consensus": self.settings,
             **({"snapshots": dict(snapshots)} if snapshots else {}),
         }
