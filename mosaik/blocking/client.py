@@ -27,6 +27,9 @@ __all__ = ["Client"]
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
+C2 = TypeVar("C2")
+Q2 = TypeVar("Q2")
+R2 = TypeVar("R2")
 T = TypeVar("T")
 K = TypeVar("K")
 V = TypeVar("V")
@@ -71,16 +74,26 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
             )
         )
 
+    @overload
+    @classmethod
+    def from_config(
+        cls, path: str | os.PathLike[str] | None = ..., *, machine: StateMachine[C2, Q2, R2]
+    ) -> Client[C2, Q2, R2]: ...
+    @overload
+    @classmethod
+    def from_config(
+        cls, path: str | os.PathLike[str] | None = ..., *, machine: None = ...
+    ) -> Client[Any, Any, Any]: ...
     @classmethod
     def from_config(
         cls,
         path: str | os.PathLike[str] | None = None,
         *,
-        machine: StateMachine[C, Q, R] | None = None,
-    ) -> Client[C, Q, R]:
+        machine: StateMachine[Any, Any, Any] | None = None,
+    ) -> Client[Any, Any, Any]:
         """Create a client from a configuration file; see `mosaik.Client.from_config`."""
-        self = cls.__new__(cls)
-        self._adopt(aio.Client[C, Q, R].from_config(path, machine=machine))
+        self: Client[Any, Any, Any] = cls.__new__(cls)
+        self._adopt(aio.Client.from_config(path, machine=machine))
         return self
 
     def _adopt(self, client: aio.Client[C, Q, R]) -> None:

@@ -140,7 +140,7 @@ class LoopThread:
     def stop(self) -> None:
         """Cancel the calls, close the open resources and end the thread."""
         self._is_exiting = True
-        if self._loop is not None:
+        if self._loop is not None and self._thread.is_alive():
             asyncio.run_coroutine_threadsafe(self._shut_down(), self._loop)
             self._thread.join(_EXIT_WAIT)
 

@@ -47,6 +47,9 @@ __all__ = ["Client"]
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
+C2 = TypeVar("C2")
+Q2 = TypeVar("Q2")
+R2 = TypeVar("R2")
 T = TypeVar("T")
 K = TypeVar("K")
 V = TypeVar("V")
@@ -129,13 +132,23 @@ class Client(Generic[C, Q, R]):
         self._is_closed = False
         self._pid = os.getpid()
 
+    @overload
+    @classmethod
+    def from_config(
+        cls, path: str | os.PathLike[str] | None = ..., *, machine: StateMachine[C2, Q2, R2]
+    ) -> Client[C2, Q2, R2]: ...
+    @overload
+    @classmethod
+    def from_config(
+        cls, path: str | os.PathLike[str] | None = ..., *, machine: None = ...
+    ) -> Client[Any, Any, Any]: ...
     @classmethod
     def from_config(
         cls,
         path: str | os.PathLike[str] | None = None,
         *,
-        machine: StateMachine[C, Q, R] | None = None,
-    ) -> Client[C, Q, R]:
+        machine: StateMachine[Any, Any, Any] | None = None,
+    ) -> Client[Any, Any, Any]:
         """Create a client from a configuration file and the environment. A member's file works too.
 
         It reads ``name`` and ``bootstrap`` from ``[network]``, the key, machine and ticket settings

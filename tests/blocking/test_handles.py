@@ -71,7 +71,8 @@ def interrupted(when: Callable[[], object] | None = None) -> Generator[None]:
     try:
         with ThreadPoolExecutor(1) as pool, pytest.raises(KeyboardInterrupt):  # noqa: PT012
             if when is not None:
-                pool.submit(lambda: (until(when), press_ctrl_c()))
+                pool.submit(until, when)
+                pool.submit(press_ctrl_c)
             yield
     finally:
         signal.signal(signal.SIGINT, previous)

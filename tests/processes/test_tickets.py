@@ -43,7 +43,7 @@ class TicketCluster:
             self.issue(node, OPS, 3600)
 
     def configure(self, node: ClusterNode, issuer: str) -> None:
-        group = {"issuer_keys": ["ops.pub", "guests.pub"]}
+        group: dict[str, Any] = {"issuer_keys": ["ops.pub", "guests.pub"]}
         group |= {"issuer": issuer, "ticket_file": f"{node.name}.ticket"}
         cast("dict[str, Any]", node.settings)["group"] = node.settings["group"] | group
 
