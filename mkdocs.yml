@@ -62,6 +62,7 @@ nav:
           - how-to/use-the-key-value-store.md
           - how-to/use-locks-and-elections.md
           - how-to/watch-changes.md
+          - how-to/use-without-asyncio.md
           - how-to/choose-storage.md
           - how-to/require-tickets.md
       - Test:
@@ -96,6 +97,7 @@ nav:
           - reference/api/machines.md
           - reference/api/collections.md
           - reference/api/coordination.md
+          - reference/api/blocking.md
           - reference/api/storage.md
           - reference/api/tickets.md
           - reference/api/errors.md
