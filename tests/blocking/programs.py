@@ -84,6 +84,11 @@ def exit_with_open_handles(address: str) -> None:
 
 
 def exit_with_open_node(directory: str) -> None:
+    threading.Thread(target=write_after_main, args=[directory]).start()
+
+
+def write_after_main(directory: str) -> None:
+    threading.main_thread().join()  # Python has now shut down all thread pools.
     network = Network("test", data_dir=directory)
     network.start()
     stage = network.groups().with_key(KEY).with_consensus_config(ALONE)
