@@ -58,6 +58,7 @@ nav:
           - how-to/write-a-state-machine.md
           - how-to/implement-state-machine.md
           - how-to/retry-commands.md
+          - how-to/use-a-client.md
           - how-to/use-collections.md
           - how-to/use-the-key-value-store.md
           - how-to/use-locks-and-elections.md
@@ -93,6 +94,7 @@ nav:
       - reference/benchmarks.md
       - Python API:
           - reference/api/groups.md
+          - reference/api/client.md
           - reference/api/network.md
           - reference/api/machines.md
           - reference/api/collections.md

@@ -58,6 +58,8 @@ def _scalar(of: inspect.Type) -> Any:
     match of:
         case inspect.IntType():
             return max(1, of.ge or 0)
+        case inspect.FloatType():
+            return 0.5
         case inspect.BytesType():
             return b"\x07" * (of.min_length or 16)
         case inspect.StrType():

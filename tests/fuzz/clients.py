@@ -1,0 +1,113 @@
+"""Fuzz targets for the client protocol: its decoders, and a running member."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import AsyncExitStack
+from functools import cache
+from typing import Any, Final
+
+from mosaik.client.connection import connect
+from mosaik.groups.clients import wire
+from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.machines import Counter
+from mosaik.machines.events import EventRequest
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
+from mosaik.transport import Link
+from tests.client.member import Member, member
+from tests.fuzz.examples import encodings
+from tests.fuzz.network import CODEC
+from tests.fuzz.target import Target, round_trip
+from tests.waiting import turns
+
+__all__ = ["TARGETS"]
+
+CODECS: Final[tuple[Codec[Any], ...]] = (
+    wire.hello_codec,
+    wire.answer_codec,
+    wire.requests_codec,
+    wire.replies_codec,
+    wire.event_page_codec,
+)
+OUTCOMES: Final = OutcomeCodec(Counter())
+
+
+def messages() -> Iterator[bytes]:
+    for codec in CODECS:
+        yield from encodings(codec)
+    yield OUTCOMES.encode_error(KeyError("key"))
+    yield OUTCOMES.encode_result({"a": (1, {2.5})})
+
+
+def requests() -> Iterator[bytes]:
+    command = Codec[Any](Counter().command_type).encode(Counter.Increment(1))
+    query = Codec[Any](Counter().query_type).encode(Counter.Value())
+    items = [
+        wire.Request(1, wire.Kind.COMMAND, command),
+        wire.Request(2, wire.Kind.COMMAND, wrap(SessionHeader(SessionOp.OPEN, 7))),
+        wire.Request(3, wire.Kind.COMMAND, wrap(SessionHeader(SessionOp.COMMAND, 7, 1), command)),
+        wire.Request(4, wire.Kind.STRONG_QUERY, query),
+        wire.Request(5, wire.Kind.WEAK_QUERY, query),
+        wire.Request(6, wire.Kind.EVENTS, wire.event_request_codec.encode(EventRequest())),
+        wire.Request(6, wire.Kind.CANCEL),
+    ]
+    for part in (items, *([each] for each in items)):
+        yield wire.requests_codec.encode(wire.Requests(b"", 0, part))
+
+
+class Victim:
+    """A running member, and a link on which it has accepted a client."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.new_event_loop()
+        self.errors: list[dict[str, Any]] = []
+        self.loop.set_exception_handler(lambda _, context: self.errors.append(context))
+        self._stack = AsyncExitStack()
+        self._member: Member = self.loop.run_until_complete(
+            self._stack.enter_async_context(member(Counter()))
+        )
+        self._credentials = self._member.client(Counter())._credentials
+        self._link: Link | None = None
+
+    async def send(self, frame: bytes) -> None:
+        node, credentials = self._member, self._credentials
+        if self._link is None or self._link.closed:
+            transport = node.hub.bind(credentials.secret, credentials.network)
+            self._link = (await connect(transport, node.network.addresses[0], credentials)).link
+            self._link.on_frame = lambda _: None
+        self._link.send(frame)
+        await turns(4)
+        await node.group.execute(Counter.Reset())  # It raises if the frame has stopped the group.
+
+
+@cache
+def victim() -> Victim:
+    return Victim()
+
+
+def served(data: bytes) -> None:
+    """Check that no frame stops the group or raises an unexpected error on the member."""
+    try:
+        victim().loop.run_until_complete(victim().send(data))
+    except Exception as error:
+        raise AssertionError("the member stopped serving") from error
+    assert not victim().errors, victim().errors
+
+
+def requests_of_running_member() -> Iterator[bytes]:
+    victim()  # Start it here, because each check has a budget of time and memory.
+    return requests()
+
+
+TARGETS: Final = {
+    "client-wire": Target(
+        messages,
+        (*map(round_trip, CODECS), OUTCOMES.decode_error, OUTCOMES.decode_result),
+        (*CODEC, "mosaik.groups.clients.outcomes"),
+    ),
+    "client-requests": Target(
+        requests_of_running_member, (served,), ("mosaik.groups.clients.connection",)
+    ),
+}
