@@ -40,8 +40,9 @@ log = logging.getLogger("mosaik.client")
 _STAGGER: Final = 0.25
 #: Seconds between searches. The delay doubles after each failure.
 _MIN_DELAY: Final = 0.05
-#: Its maximum while calls cannot be served, and otherwise.
+#: Its maximum while calls cannot be served; if a member may also be overloaded; and otherwise.
 _MAX_URGENT_DELAY: Final = 1.0
+_MAX_OVERLOAD_DELAY: Final = 4.0
 _MAX_DELAY: Final = 10.0
 #: The most addresses that are learned from members.
 _MAX_ADDRESSES: Final = 64
@@ -115,7 +116,9 @@ class Router:
         # A node that is unreachable now may yet accept the client.
         if not any(isinstance(error, DialError) for error in errors):
             self._dispatcher.on_refused(errors[0])
-        await self._back_off(is_urgent=True)
+        causes = {error.cause for error in errors if isinstance(error, DialError)}
+        may_be_overloaded = causes & {DialCause.TIMEOUT, DialCause.TLS}
+        await self._back_off(_MAX_OVERLOAD_DELAY if may_be_overloaded else _MAX_URGENT_DELAY)
 
     async def _improve(self, current: Connection) -> None:
         status = current.status
@@ -132,7 +135,7 @@ class Router:
 
         found, _ = await self._search(addresses, is_better, until_changed=not status.draining)
         if found is None:
-            await self._back_off(is_urgent=bool(status.problem))
+            await self._back_off(_MAX_URGENT_DELAY if status.problem else _MAX_DELAY)
             return
         try:
             if current.status.leader is not None or current.status.draining:
@@ -232,17 +235,14 @@ class Router:
                 task.cancel()
         return next(iter(found), None), errors
 
-    async def _back_off(self, *, is_urgent: bool) -> None:
-        """Wait before the next search. The long delays apply only while no call needs the search."""
+    async def _back_off(self, limit: float) -> None:
+        """Wait before the next search. A delay above ``limit`` ends when the client has a call."""
         delay, self._delay = self._delay, min(2 * self._delay, _MAX_DELAY)
-        await self._wait(min(delay, _MAX_URGENT_DELAY))
-        if delay > _MAX_URGENT_DELAY:
+        await self._wait(min(delay, limit))
+        if delay > limit:
             with suppress(TimeoutError):
-                async with asyncio.timeout(delay - _MAX_URGENT_DELAY):
-                    if is_urgent:
-                        await self._dispatcher.wait_for_call(self._changed)
-                    else:
-                        await self._changed.wait()
+                async with asyncio.timeout(delay - limit):
+                    await self._dispatcher.wait_for_call(self._changed)
 
     async def _wait(self, seconds: float) -> None:
         if seconds <= 0:

@@ -29,6 +29,7 @@ import socket
 from collections import Counter
 from collections.abc import Callable, Container, Sequence
 from ipaddress import ip_address
+from ssl import SSLContext
 from typing import Final
 
 from mosaik._util.descriptors import new_socket
@@ -210,7 +211,9 @@ class TlsTransport:
         self._bootstrap = [HostPort.parse(address) for address in bootstrap]
         #: Set when listening on all interfaces without ``advertise``.
         self._announced: AnnouncedAddresses | None = None
-        self._server_context = server_context(secret)
+        self._secret = secret
+        #: Created by `start`, because a client never listens.
+        self._server_context: SSLContext | None = None
         self._client_context = client_context(secret)
         self._quiet = RateLimitedLog(log)
         self._accept: Callable[[Link], None] = _refuse
@@ -236,6 +239,7 @@ class TlsTransport:
                 machine.
         """
         self._accept = accept
+        self._server_context = server_context(self._secret)
         if self._source is not None:
             # Fail early. Otherwise every dial would fail and the node would stay isolated.
             check_local_address(self._source[0])

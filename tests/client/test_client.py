@@ -196,8 +196,7 @@ async def test_client_from_a_members_file_connects_over_tls(tmp_path: Path) -> N
                 f'[network]\nname = "app"\ndata_dir = "data"\nlisten = "{network.addresses[0]}"\n'
                 '[group]\nkey_file = "group.key"\nmachine = "mosaik.machines:Counter"\n'
             )
-            client: Client[Any, Any, Any] = Client.from_config(tmp_path / "node.toml")
-            async with client:
+            async with Client.from_config(tmp_path / "node.toml") as client:
                 assert (await client.execute(ADD)).result == 1
     assert not (tmp_path / "data").exists()
 

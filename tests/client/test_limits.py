@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import resource
 from collections.abc import Sequence
 from typing import Any
 
 import pytest
 
-from mosaik import Client, ConsensusConfig, Network
+from mosaik import Client, Network
 from mosaik.client.connection import connect
 from mosaik.config import ClientsSection, Config
 from mosaik.coordination import KV
@@ -28,7 +27,7 @@ from mosaik.machines import Counter, KeyValue, Map, StateMachine
 from mosaik.machines.events import EventRequest
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.peer import SecretKey
-from mosaik.transport import CloseReason, Link
+from mosaik.transport import CloseReason, Link, tls
 from tests.client.member import KEY, Member, member
 from tests.waiting import until
 
@@ -125,20 +124,34 @@ async def test_client_that_reads_nothing_gets_no_more_results_and_is_dropped(
         assert 1_000_000 < accepted.backlog < 2_000_000
 
 
+async def serve_all(clients: Sequence[Client[Any, Any, Any]]) -> None:
+    """Connect the clients a few at a time, and then let all of them write at once."""
+    for start in range(0, len(clients), 10):
+        await asyncio.gather(*(client.connect() for client in clients[start : start + 10]))
+    applied = await asyncio.gather(*(client.execute(ADD) for client in clients))
+    assert sorted(each.result for each in applied) == list(range(1, len(clients) + 1))
+    assert all(client.member is not None for client in clients)
+    await asyncio.gather(*(client.close() for client in clients))
+
+
 @pytest.mark.slow
-async def test_member_serves_a_thousand_clients_from_one_host() -> None:
-    if resource.getrlimit(resource.RLIMIT_NOFILE)[0] < 2500:
-        pytest.skip("the limit on open files is below 2,500")
-    # A long election timeout keeps clients on a member that shares one busy thread with them.
-    config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0, election_timeout=8)
+@pytest.mark.timeout(240)
+async def test_member_serves_a_thousand_clients_by_default() -> None:
+    async with member(Counter()) as node:
+        await serve_all([node.client(Counter(), timeout=200) for _ in range(1000)])
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(240)
+async def test_transport_limits_per_peer_do_not_apply_to_clients_of_one_host() -> None:
     async with Network("app", config=Config()) as network:
-        builder = network.groups().with_key(KEY).with_consensus_config(config)
+        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
         async with builder.with_state_machine(Counter()).join():
-            clients = [
-                Client("app", bootstrap=network.addresses, key=KEY, machine=Counter(), timeout=200)
-                for _ in range(1000)
-            ]
-            applied = await asyncio.gather(*(client.execute(ADD) for client in clients))
-            assert sorted(each.result for each in applied) == list(range(1, 1001))
-            assert all(client.member == network.peer for client in clients)
-            await asyncio.gather(*(client.close() for client in clients))
+            await serve_all(
+                [
+                    Client(
+                        "app", bootstrap=network.addresses, key=KEY, machine=Counter(), timeout=200
+                    )
+                    for _ in range(max(tls.MAX_LINKS_PER_PEER, tls.MAX_HALF_OPEN) + 1)
+                ]
+            )

@@ -57,7 +57,7 @@ def test_client_of_older_members_may_use_only_their_version() -> None:
 def test_upgraded_member_refuses_a_command_whose_version_is_not_in_force() -> None:
     machines = iter([Old, New, New])
     with with_clients(lambda: next(machines)()) as (cluster, clients):
-        upgraded = [node for node in cluster.nodes if isinstance(node.machine, New)]
+        upgraded = [node for node in cluster.nodes if node.machine and node.machine.version == 2]
         if cluster.leader not in upgraded:
             leader = cluster.leader
             cluster.run(leader, cluster.group(leader).transfer_leadership(upgraded[0].peer_id))

@@ -57,6 +57,10 @@ def requests() -> Iterator[bytes]:
         yield wire.requests_codec.encode(wire.Requests(b"", 0, part))
 
 
+def discard(_: bytes) -> None:
+    """Ignore the member's replies."""
+
+
 class Victim:
     """A running member, and a link on which it has accepted a client."""
 
@@ -76,7 +80,7 @@ class Victim:
         if self._link is None or self._link.closed:
             transport = node.hub.bind(credentials.secret, credentials.network)
             self._link = (await connect(transport, node.network.addresses[0], credentials)).link
-            self._link.on_frame = lambda _: None
+            self._link.on_frame = discard
         self._link.send(frame)
         await turns(4)
         await node.group.execute(Counter.Reset())  # It raises if the frame has stopped the group.
