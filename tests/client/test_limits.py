@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import resource
 from collections.abc import Sequence
 from typing import Any
 
@@ -12,7 +13,7 @@ from mosaik import Client, Network
 from mosaik.client.connection import connect
 from mosaik.config import ClientsSection, Config
 from mosaik.coordination import KV
-from mosaik.errors import ConfigError, LinkClosed
+from mosaik.errors import ConfigError, DialError, LinkClosed
 from mosaik.groups.clients import connection
 from mosaik.groups.clients.wire import (
     PROTOCOL,
@@ -28,7 +29,7 @@ from mosaik.machines.events import EventRequest
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import CloseReason, Link, tls
-from tests.client.member import KEY, Member, member
+from tests.client.member import ALONE, KEY, Member, member
 from tests.waiting import until
 
 ADD = Counter.Increment(1)
@@ -96,6 +97,19 @@ async def test_silent_client_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(connection, "IDLE_TIMEOUT", 0.01)
     async with member(Counter()) as node:
         assert await close_code(await raw_link(node)) == CloseReason.TIMEOUT
+
+
+async def test_clients_cannot_use_the_last_file_descriptors(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def limit(_: int) -> tuple[int, int]:
+        return 257, 257
+
+    async with member(Counter()) as node, node.client(Counter()):
+        monkeypatch.setattr(resource, "getrlimit", limit)
+        with pytest.raises(DialError, match="ulimit -n"):
+            async with node.client(Counter(), timeout=0.3):
+                pass
 
 
 async def test_watches_leave_room_for_other_calls() -> None:

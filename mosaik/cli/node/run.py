@@ -7,10 +7,11 @@ import ctypes
 import gc
 import logging
 import os
+import resource
 import signal
 import sys
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, Final, TypeVar
 
 from mosaik.cli.config import load_key_and_machine
@@ -43,6 +44,10 @@ def run_node(load: Callable[[], Config], *, events: bool, control: bool, apply_t
         apply_trace: Record every applied command.
     """
     config = load()
+    # Each client takes a file descriptor, and the usual soft limit is only 1,024.
+    most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    with suppress(ValueError, OSError):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     logging.basicConfig(
         level=logging.INFO,
         format="%(asctime)s %(levelname)s %(name)s: %(message)s",

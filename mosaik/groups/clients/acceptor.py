@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hmac
 import logging
+import resource
 from collections.abc import Callable, Iterable
 from typing import Final
 
@@ -25,6 +26,8 @@ _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 _HELLO_TIMEOUT: Final = 5.0
 #: The most links that may wait for that. At the limit, the oldest is closed.
 _MAX_HALF_OPEN: Final = 256
+#: File descriptors that clients may not use, because the stores and the bonds need them.
+_RESERVED_FILES: Final = 256
 
 
 class ClientAcceptor:
@@ -88,8 +91,7 @@ class ClientAcceptor:
             each for each in groups if each.config.components["machine"] == hello.machine.hex()
         ]
         if len(family) == 1:
-            is_full = sum(map(len, self._services.values())) >= self._limits.max_clients
-            self._service(family[0]).admit(link, hello, proof, is_full=is_full)
+            self._service(family[0]).admit(link, hello, proof, self._limit_reached())
             return
         if family:
             reason = "several groups have this key and this machine; give each group its own key"
@@ -97,6 +99,16 @@ class ClientAcceptor:
             names = ", ".join(sorted({type(running.machine).__name__ for running in groups}))
             reason = f"the group runs {names} with another signature; use the members' machine"
         refuse(link, Refusal(proof, RefusalCause.MACHINE, reason))
+
+    def _limit_reached(self) -> str:
+        """Return the limit that keeps the node from serving another client, or an empty string."""
+        count = sum(map(len, self._services.values()))
+        if count >= self._limits.max_clients:
+            return f"it serves at most {self._limits.max_clients} clients ([clients] max_clients)"
+        files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        if count + _RESERVED_FILES >= files != resource.RLIM_INFINITY:
+            return f"it serves {count} clients and may open only {files} files (ulimit -n)"
+        return ""
 
     def _service(self, running: RunningGroup) -> ClientService:
         service = self._services.get(running)

@@ -72,14 +72,14 @@ class ClientService:
     def __len__(self) -> int:
         return len(self._connections)
 
-    def admit(self, link: Link, hello: Hello, proof: bytes, *, is_full: bool) -> None:
+    def admit(self, link: Link, hello: Hello, proof: bytes, limit_reached: str) -> None:
         """Serve or refuse a client that has proved the key.
 
         Args:
             link: The client's link.
             hello: Its first frame.
             proof: This member's proof for the link.
-            is_full: The node has reached its limit of clients.
+            limit_reached: Why the node can serve no further client, or empty if it can.
 
         Raises:
             CodecError: The client's entry is invalid.
@@ -94,10 +94,8 @@ class ClientService:
             refuse(link, Refusal(proof, RefusalCause.TICKET, NO_TICKET))
             return
         status = self._publish_status()
-        if is_full or status.draining:
-            reason = status.problem
-            if is_full:
-                reason = f"it serves at most {limits.max_clients} clients ([clients] max_clients)"
+        if limit_reached or status.draining:
+            reason = limit_reached or status.problem
             refuse(link, Refusal(proof, RefusalCause.UNAVAILABLE, reason, status.members))
             return
         version = min(hello.version, running.machine.version)
