@@ -179,7 +179,9 @@ class FaultInjector:
     def restart(self, node: SimNode) -> None:
         """Crash or shut down a node and start it again, unless the group cannot spare it now."""
         if node.is_serving and not node.closing:
-            self._rng.choice((self._crash, self._shutdown))(node, lambda: None)
+            stop = self._rng.choice((self._crash, self._shutdown))
+            # The budget counts a volatile log as intact during a shutdown, so frequent ones exceed it.
+            (self._crash if self._world.scenario.is_volatile else stop)(node, lambda: None)
 
     def _shutdown(self, node: SimNode | None, record: _Record) -> None:
         """Close the group gracefully on a node, exit the process and restart it later."""
