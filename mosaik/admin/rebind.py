@@ -176,5 +176,6 @@ def _require_decodable(
         except CodecError as error:
             raise ConfigError(
                 f"cannot rebind the log: {type(machine).__name__} cannot decode the command in entry "
-                f"{entry.index} ({error}); to start a separate group, use a new group key"
+                f"{entry.index} ({error}). If the application has its own state machine, name it with "
+                '[group] machine = "module:name". To start a separate group, use a new group key'
             ) from error

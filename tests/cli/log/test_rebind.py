@@ -150,6 +150,10 @@ def test_rebind_refuses_machine_that_cannot_decode_log(
     settings.write_text(text.replace("mosaik.machines:Counter", "mosaik.machines:NoOp"))
     assert main(["log", "rebind", "--config", str(settings)]) == 1
     assert "NoOp cannot decode the command in entry 1" in capsys.readouterr().err
+    # An application that embeds the node has had no reason to configure its machine.
+    settings.write_text(text.replace('machine = "mosaik.machines:Counter"', ""))
+    assert main(["log", "rebind", "--config", str(settings)]) == 1
+    assert "[group] machine" in capsys.readouterr().err
     settings.write_text(text)
     assert main(["log", "rebind", "--config", str(settings)]) == 0
     assert "already" in capsys.readouterr().out

@@ -201,6 +201,7 @@ async def test_online_raises_on_nodes_that_replay_a_failing_command(nodes: Nodes
     await asyncio.gather(first.group.close(), second.group.close())
     errors = await asyncio.gather(first.failure(Broken()), second.failure(Broken()))
     assert [type(error) for error in errors] == [ApplyError] * 2
+    assert "To refuse a command, raise mosaik.Rejected" in str(errors[0])
 
 
 async def test_join_refuses_a_version_out_of_range(nodes: Nodes) -> None:
