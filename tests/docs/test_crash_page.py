@@ -1,4 +1,4 @@
-"""The tests of the crash-recovery guide pass, and fail for a nondeterministic machine."""
+"""The cluster tests of the guides pass, and fail for a nondeterministic machine."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from mosaik.storage import list_backends
-from tests.docs.pages import DOCS, ROOT, files
+from tests.docs.pages import DOCS, ROOT, files, python_blocks
 
 PAGE = DOCS / "how-to" / "test-crash-recovery.md"
 
@@ -57,6 +57,16 @@ def test_every_test_of_the_page_passes(tmp_path: Path) -> None:
     done = run(tmp_path)
     assert done.returncode == 0, done.stdout
     assert "4 passed" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(110)
+def test_cluster_test_of_the_upgrade_page_passes(tmp_path: Path) -> None:
+    page = DOCS / "how-to" / "upgrade-an-application.md"
+    (tmp_path / "stock.py").write_text(python_blocks(page)[0])
+    (tmp_path / "test_upgrade.py").write_text(files(page)["test_upgrade.py"])
+    done = run(tmp_path)
+    assert "1 passed" in done.stdout, done.stdout
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ import msgspec
 
 from mosaik.groups import Consistency, Group
 from mosaik.machines import StateMachine
-from mosaik.primitives.encoding.codec import decode_json, to_plain
+from mosaik.primitives.encoding.codec import decode_json, to_json, to_plain
 
 __all__ = ["EventWriter", "ReportEvent", "StdioRequest", "serve_requests"]
 
@@ -94,20 +94,31 @@ class StdioRequest(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         id: Returned in the response.
         op: ``execute`` and ``query`` take a command or a query as ``value``. ``status`` returns the
-            leader and the log position. ``transfer_leadership`` transfers leadership to another
-            voter. ``wait_applied`` waits until the applied index reaches ``value``.
+            leader, the log position and the machine version. ``transfer_leadership`` transfers
+            leadership to another voter. ``upgrade`` calls `Group.upgrade`. ``wait_applied`` waits
+            until the applied index reaches ``value``.
             ``measure_stall`` watches the event loop for ``value`` seconds and returns its longest
             stall.
         value: The argument, in msgspec's JSON encoding.
+        class_name: The class of ``value``, which selects a member of a union that has no tags.
         strong: Whether a query must be linearizable.
+        tagged: Whether the unions within the result get tags, so that the caller can restore them.
     """
 
     id: int
     op: Literal[
-        "execute", "query", "wait_applied", "measure_stall", "status", "transfer_leadership"
+        "execute",
+        "query",
+        "wait_applied",
+        "measure_stall",
+        "status",
+        "transfer_leadership",
+        "upgrade",
     ]
     value: msgspec.Raw = msgspec.Raw(b"null")
+    class_name: str = ""
     strong: bool = True
+    tagged: bool = False
 
 
 async def serve_requests(
@@ -158,19 +169,24 @@ async def _respond(
         report("response", id=request.id, error=f"{type(error).__name__}: {error}")
 
 
+def _describe(result: object, request: StdioRequest) -> dict[str, Any]:
+    value = to_json(result) if request.tagged else result
+    return {"result": value, "class_name": type(result).__name__}
+
+
 async def _perform(
     request: StdioRequest, group: Group[Any, Any, Any], machine: StateMachine[Any, Any, Any]
 ) -> Any:
     match request.op:
         case "execute":
-            command = decode_json(request.value, machine.command_type)
+            command = decode_json(request.value, machine.command_type, request.class_name)
             applied = await group.execute(command)
-            return {"index": int(applied), "result": applied.result}
+            return {"index": int(applied), **_describe(applied.result, request)}
         case "query":
-            query = decode_json(request.value, machine.query_type)
-            return await group.query(
-                query, Consistency.STRONG if request.strong else Consistency.WEAK
-            )
+            query = decode_json(request.value, machine.query_type, request.class_name)
+            consistency = Consistency.STRONG if request.strong else Consistency.WEAK
+            result: Any = await group.query(query, consistency)
+            return _describe(result, request)
         case "wait_applied":
             index = msgspec.json.decode(request.value, type=int)
             return int(await group.when().committed().reaches(index))
@@ -179,10 +195,13 @@ async def _perform(
         case "transfer_leadership":
             await group.transfer_leadership()
             return None
+        case "upgrade":
+            return await group.upgrade()
         case "status":
             return {
                 "leader": str(group.leader) if group.leader else None,
                 "is_leader": group.is_leader,
                 "applied": int(group.committed),
                 "log_position": tuple(map(int, group.log_position)),
+                "machine_version": group.machine_version,
             }

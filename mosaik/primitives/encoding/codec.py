@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, Generic, TypeVar
 
 import msgspec
@@ -13,13 +14,13 @@ from mosaik.errors import CodecError, FrameTooLarge
 from mosaik.primitives.encoding.annotations import check_since
 from mosaik.primitives.encoding.canonical import encode_canonical, has_fixed_order
 from mosaik.primitives.encoding.conversion import Convert, from_wire, to_wire
-from mosaik.primitives.encoding.records import is_model
+from mosaik.primitives.encoding.records import is_model, is_record
 from mosaik.primitives.encoding.round_trip import describe_loss, equal
 from mosaik.primitives.encoding.unknown_fields import UnknownFields
-from mosaik.primitives.encoding.wire_type import wire_type
+from mosaik.primitives.encoding.wire_type import union_member, wire_type
 from mosaik.primitives.ids import Digest
 
-__all__ = ["Codec", "decode_json", "to_plain"]
+__all__ = ["Codec", "convert_json", "decode_json", "to_json", "to_plain"]
 
 T = TypeVar("T")
 
@@ -43,11 +44,44 @@ def _from_plain(of: type, value: Any) -> Any:
     raise NotImplementedError(f"Decoding objects of type {of.__name__} is unsupported")
 
 
-def decode_json(encoded: bytes | msgspec.Raw, of: Any) -> Any:
-    """Decode JSON as a value of any type that `Codec` supports. It raises msgspec's errors."""
-    wire = wire_type(of)
-    value = msgspec.json.decode(encoded, type=wire)
-    convert = None if wire is of else from_wire(inspect.type_info(wire))
+def to_json(value: Any) -> Any:
+    """Return the JSON form of a value for a receiver that knows its type; see `decode_json`.
+
+    Only the value's class is known here. So the unions within it get tags, but the value gets none.
+    """
+    convert = _json_converter(value.__class__)
+    return msgspec.to_builtins(convert(value) if convert else value, enc_hook=to_plain)
+
+
+@lru_cache(maxsize=256)
+def _json_converter(cls: Any) -> Convert | None:
+    return to_wire(inspect.type_info(wire_type(cls))) if is_record(cls) else None
+
+
+def decode_json(encoded: bytes | msgspec.Raw, of: Any, class_name: str = "") -> Any:
+    """Decode JSON as a value of any type that `Codec` supports.
+
+    Args:
+        encoded: The JSON text.
+        of: The type.
+        class_name: The name of the value's class, which stands in for a missing tag.
+
+    Raises:
+        ValueError: The text is not a value of the type, or has a field that the type lacks.
+    """
+    wire = wire_type(union_member(of, class_name))
+    value, info = msgspec.json.decode(encoded, type=wire), inspect.type_info(wire)
+    if (unknown := UnknownFields(info)).are_possible:
+        unknown.check(msgspec.msgpack.encode(msgspec.json.decode(encoded)))
+    convert = from_wire(info)
+    return convert(value) if convert else value
+
+
+def convert_json(plain: Any, of: Any, class_name: str = "") -> Any:
+    """Convert parsed JSON to a type. The arguments are those of `decode_json`."""
+    wire = wire_type(union_member(of, class_name))
+    value = msgspec.convert(plain, wire, str_keys=True)
+    convert = from_wire(inspect.type_info(wire))
     return convert(value) if convert else value
 
 

@@ -34,7 +34,7 @@ from mosaik.primitives.encoding.annotations import (
 )
 from mosaik.primitives.encoding.records import RecordField, is_model, is_object_class, is_record
 
-__all__ = ["UNSET_FIELDS", "original_of", "wire_type"]
+__all__ = ["UNSET_FIELDS", "original_of", "union_member", "wire_type"]
 
 #: The keys of the tag, and of the names of a model's unset fields. Pydantic allows no such field names.
 _TAG_FIELD: Final = "_type"
@@ -59,6 +59,14 @@ def wire_type(of: Any) -> Any:
 def original_of(cls: Any) -> Any:
     """Return the class that a stand-in replaces, or any other class itself."""
     return getattr(cls, "__stands_for__", cls)
+
+
+def union_member(of: Any, class_name: str) -> Any:
+    """Return the dataclass, attrs class or model of a union that has this name, or else the union."""
+    for member in union_members(of):
+        if is_object_class(cls := class_in(member)) and cls.__name__ == class_name:
+            return member
+    return of
 
 
 def _needs_tags(part: Any) -> bool:

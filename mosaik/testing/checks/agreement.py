@@ -54,6 +54,9 @@ async def assert_replicas_agree(nodes: Iterable[ClusterNode]) -> int:
     earlier runs: replaying the log must reproduce what was acknowledged. A node that restored a
     snapshot must have the state of the nodes that applied the snapshot's commands.
 
+    States and results are compared between runs of the same machine version only, because another
+    version may hold the same data in other attributes and classes.
+
     Args:
         nodes: A `Cluster` created with `instrumented=True`, or some of its nodes. The `cluster`
             fixture is instrumented.
@@ -210,6 +213,10 @@ def _restore_difference(
         later = [record for at, record in trace.items() if at > end and first is None]
         if index == RESTORED or any(not _differing_parts([restored, each]) for each in later):
             continue
+        # The snapshot may be from either side of a migration.
+        is_migrated = any(each.precedes_migration for each in (trace[index], *later))
+        if is_migrated or trace[index].version != restored.version:
+            continue
         records = {name: restored, other: trace[index]}
         if parts := _differing_parts(records.values()):
             lines = [
@@ -250,14 +257,15 @@ def _first_command_difference(
                 "other nodes applied"
             )
             return ReplicasDiffer(index, (), message)
-        parts = _differing_parts(records.values())
-        if parts or len({record.result_digest for record in records.values()}) > 1:
-            # The state inside an `apply_batch` call is unknown, so the divergence may have begun at
-            # any entry since the last agreed state.
-            first = min(
-                (i for trace in traces.values() for i in trace if i > last_agreed), default=index
-            )
-            return ReplicasDiffer(index, parts, _format_difference(index, records, parts, first))
+        for version in sorted({record.version for record in records.values()}):
+            alike = {name: record for name, record in records.items() if record.version == version}
+            parts = _differing_parts(alike.values())
+            if parts or len({record.result_digest for record in alike.values()}) > 1:
+                # The state inside an `apply_batch` call is unknown, so the divergence may have
+                # begun at any entry since the last agreed state.
+                later = (i for trace in traces.values() for i in trace if i > last_agreed)
+                message = _format_difference(index, alike, parts, min(later, default=index))
+                return ReplicasDiffer(index, parts, message)
         if all(record.state is not None for record in records.values()):
             last_agreed = index
     return None

@@ -74,6 +74,8 @@ class TraceRecord(msgspec.Struct, frozen=True, array_like=True):
         command: The command's truncated `repr`.
         result: The truncated `repr` of the result or exception.
         raised: Whether the machine raised an exception.
+        version: The version of the machine's code.
+        precedes_migration: Whether the state was migrated before the next command.
     """
 
     index: int
@@ -82,6 +84,8 @@ class TraceRecord(msgspec.Struct, frozen=True, array_like=True):
     command: str
     result: str
     raised: bool = False
+    version: int = 1
+    precedes_migration: bool = False
 
 
 class QueryMutation(msgspec.Struct, frozen=True, array_like=True):
@@ -118,6 +122,7 @@ class TracingMachine(StateMachine[Any, Any, Any]):
         self._data_dir: Final = Path(data_dir)
         self._file: BinaryIO | None = None
         self._last_state: Mapping[str, PartSnapshot] = self._describe_state()
+        self._last_record: TraceRecord | None = None
         self._index = 0
 
     @property
@@ -156,6 +161,8 @@ class TracingMachine(StateMachine[Any, Any, Any]):
     def migrate(self, version: int) -> None:
         self._machine.migrate(version)
         self._last_state = self._describe_state()
+        if self._last_record is not None:  # The later line for an index replaces the earlier one.
+            self._append(msgspec.structs.replace(self._last_record, precedes_migration=True))
 
     def query(self, query: Any) -> Any:
         """Return the wrapped machine's result.
@@ -213,6 +220,7 @@ class TracingMachine(StateMachine[Any, Any, Any]):
 
     def _end_run(self) -> None:
         self._last_state = self._describe_state()
+        self._last_record = None
         self._index = 0
         if self._file is not None:
             self._file.close()
@@ -256,7 +264,8 @@ class TracingMachine(StateMachine[Any, Any, Any]):
         if self._file is None:
             number = len(_trace_files(self._data_dir)) + 1
             self._file = (self._data_dir / f"{TRACE_FILE_PREFIX}{number}").open("xb", buffering=0)
-        self._file.write(_encode(record) + b"\n")
+        self._last_record = msgspec.structs.replace(record, version=self.version)
+        self._file.write(_encode(self._last_record) + b"\n")
 
 
 class _BatchTracingMachine(TracingMachine):

@@ -61,7 +61,7 @@ class Cluster:
         consensus: `ConsensusConfig` options. `bootstrap_expect` defaults to the number of nodes.
         snapshots: `SnapshotPolicy` options, as in the `[snapshots]` section.
         machine: The state machine's class or factory, as `package.module:name`. The default is a
-            `Map` of strings.
+            `Map` of strings. To mix versions, pass one for each node.
         result_type: The type that results are converted to, such as `Balance | None`. By default
             results keep their JSON form: a dict for a struct, a list for a tuple or set, a string
             for bytes.
@@ -82,8 +82,8 @@ class Cluster:
         key: The group key.
 
     Raises:
-        ConfigError: The number of `hosts` differs from `nodes`, or `hosts` is combined with
-            `instrumented`, or containers are combined with `path`.
+        ConfigError: The number of machines or `hosts` differs from `nodes`, or `hosts` is combined
+            with `instrumented`, or containers are combined with `path`.
     """
 
     def __init__(
@@ -94,7 +94,7 @@ class Cluster:
         storage: str = "sqlite",
         consensus: Mapping[str, Any] | None = None,
         snapshots: Mapping[str, Any] | None = None,
-        machine: str | None = None,
+        machine: str | Sequence[str] | None = None,
         result_type: Any = Any,
         network: str = "mosaik-cluster",
         wrapper: Sequence[str] = (),
@@ -112,6 +112,7 @@ class Cluster:
                 "a container can import only from mounted directories; use "
                 "containers(..., path=...)"
             )
+        machines = _machine_per_node(machine, nodes)
         self.directory: Final = Path(directory).absolute()
         self.network: Final = network
         self.settings: Final[Mapping[str, Any]] = {
@@ -131,7 +132,6 @@ class Cluster:
         """The addresses at which the nodes can be reached, for use as bootstrap addresses."""
         self._listen_addresses: Final = addresses[nodes:]
         shared: dict[str, Any] = {
-            "group": {"key_file": "group.key", "machine": machine or "mosaik.machines:string_map"},
             "consensus": self.settings,
             **({"snapshots": dict(snapshots)} if snapshots else {}),
         }
@@ -141,7 +141,7 @@ class Cluster:
             # order, which would hide a nondeterministic state machine.
             environ["PYTHONHASHSEED"] = "random"
         self.nodes: Final = tuple(
-            self._make_node(number, storage, shared, wrapper, environ, host)
+            self._make_node(number, storage, machines[number - 1], shared, wrapper, environ, host)
             for number, host in enumerate(hosts or [None] * nodes, 1)
         )
         self._proxy = self._make_proxy() if instrumented else None
@@ -157,6 +157,7 @@ class Cluster:
         self,
         number: int,
         storage: str,
+        machine: str | None,
         shared: Mapping[str, Any],
         wrapper: Sequence[str],
         environ: Mapping[str, str],
@@ -180,7 +181,8 @@ class Cluster:
                 "advertise": [address],
                 "source": source_address(number),
             }
-        settings = {"network": network, "storage": {"url": url}, **shared}
+        group = {"key_file": "group.key", "machine": machine or "mosaik.machines:string_map"}
+        settings = {"network": network, "storage": {"url": url}, "group": group, **shared}
         python = [*wrapper, sys.executable] if host is None else host.python_command(wrapper)
         kill = os.kill if host is None else host.kill
         return ClusterNode(
@@ -233,6 +235,31 @@ class Cluster:
     async def kill(self) -> None:
         """Kill all nodes at the same time with SIGKILL, and wait for them to exit."""
         await asyncio.gather(*(node.kill() for node in self.nodes))
+
+    async def rolling_upgrade(self, machine: str) -> int:
+        """Deploy a state machine on one node after another, and put its version in force.
+
+        Stopped nodes go first, so that the quorum is kept, and the leader goes last. Nodes that
+        already run the machine are skipped. For single steps, use `ClusterNode.deploy`.
+
+        Args:
+            machine: The state machine's class or factory, as `package.module:name`.
+
+        Returns:
+            The version in force. Every node has applied its migration.
+
+        Raises:
+            ProcessEnded: A node exited or did not come online; see `ClusterNode.deploy`.
+            RequestFailed: `Group.upgrade` failed.
+        """
+        for node in sorted(self.nodes, key=lambda it: (it.is_running, it.leader_term is not None)):
+            if not node.is_running or node.settings["group"]["machine"] != machine:
+                await node.deploy(machine)
+        leader = await self.leader()
+        version: int = await leader.process.request("upgrade")
+        applied = (await leader.status())["applied"]
+        await asyncio.gather(*(node.wait_applied(applied) for node in self.nodes))
+        return version
 
     def kill_remaining(self) -> list[str]:
         """Kill the nodes that are still running and stop the proxy, without needing an event loop.
@@ -411,6 +438,17 @@ class Cluster:
         await self.kill()
         if self._proxy is not None:
             self._proxy.close()
+
+
+def _machine_per_node(machine: str | Sequence[str] | None, nodes: int) -> Sequence[str | None]:
+    if machine is None or isinstance(machine, str):
+        return [machine] * nodes
+    if len(machine) != nodes:
+        raise ConfigError(
+            f"{len(machine)} machines were given for {nodes} nodes; pass one for each node, or a "
+            "single string"
+        )
+    return machine
 
 
 def _require_running(nodes: Iterable[ClusterNode]) -> list[ClusterNode]:

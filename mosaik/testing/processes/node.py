@@ -10,9 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-import msgspec
-
-from mosaik.primitives.encoding.codec import to_plain
+from mosaik.primitives.encoding.codec import convert_json, to_json
 from mosaik.primitives.ids import PeerId
 from mosaik.testing.processes.process import Process, ProcessEvent, SignalSender
 
@@ -109,6 +107,23 @@ class ClusterNode:
         await self.kill()
         await self.start()
 
+    async def deploy(self, machine: str) -> None:
+        """Stop the node gracefully, start it with another state machine, and wait until it is online.
+
+        This is one step of a rolling upgrade or of a rollback. Later restarts keep the new machine.
+
+        Args:
+            machine: The state machine's class or factory, as `package.module:name`.
+
+        Raises:
+            ProcessEnded: The node exited or did not come online. The message includes the end of
+                its log, which says so if the group refused the machine.
+        """
+        await self.stop()
+        self.settings["group"]["machine"] = machine
+        await self.start()
+        await self.wait_online()
+
     def pause(self) -> None:
         """Pause the node with SIGSTOP. Its connections stay open, but it does not respond."""
         self.process.send_signal(signal.SIGSTOP)
@@ -152,9 +167,8 @@ class ClusterNode:
                 applied.
             msgspec.ValidationError: The result does not match the cluster's `result_type`.
         """
-        value = msgspec.to_builtins(command, enc_hook=to_plain)
-        reply = await self.process.request("execute", value=value, timeout=timeout)
-        return reply["index"], self._convert_result(reply["result"])
+        reply = await self.process.request("execute", **self._describe(command), timeout=timeout)
+        return reply["index"], self._convert_result(reply)
 
     async def query(
         self, query: Any, *, strong: bool = True, timeout: float = DEFAULT_TIMEOUT
@@ -175,13 +189,17 @@ class ClusterNode:
             ProcessEnded: The node exited, or the timeout expired.
             msgspec.ValidationError: The result does not match the cluster's `result_type`.
         """
-        value = msgspec.to_builtins(query, enc_hook=to_plain)
-        reply = await self.process.request("query", value=value, strong=strong, timeout=timeout)
+        reply = await self.process.request(
+            "query", **self._describe(query), strong=strong, timeout=timeout
+        )
         return self._convert_result(reply)
 
+    def _describe(self, request: object) -> dict[str, Any]:
+        tagged = self._result_type is not Any
+        return {"value": to_json(request), "class_name": type(request).__name__, "tagged": tagged}
+
     def _convert_result(self, reply: Any) -> Any:
-        # Replies are JSON, in which all object keys are strings.
-        return msgspec.convert(reply, self._result_type, str_keys=True)
+        return convert_json(reply["result"], self._result_type, reply["class_name"])
 
     async def wait_applied(self, index: int, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Wait until this node has applied the log up to `index`.
@@ -207,7 +225,8 @@ class ClusterNode:
 
         Returns:
             A mapping with `leader` (the leader's peer id), `is_leader`, `applied` (the
-            applied index) and `log_position` (the term and index of the last entry).
+            applied index), `log_position` (the term and index of the last entry) and
+            `machine_version` (the version in force).
         """
         status: Mapping[str, Any] = await self.process.request("status")
         return status
