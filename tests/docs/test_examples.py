@@ -1,0 +1,43 @@
+"""The tests of the example applications pass when they are run as each README says."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from importlib.util import find_spec
+from pathlib import Path
+
+import pytest
+
+from tests.docs.pages import ROOT
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(340)
+@pytest.mark.parametrize(
+    ("example", "modules"),
+    [("replicated-sqlite", []), ("reservations", ["fastapi", "uvicorn", "httpx"])],
+    ids=["replicated-sqlite", "reservations"],
+)
+def test_example_passes_its_tests(tmp_path: Path, example: str, modules: list[str]) -> None:
+    for module in modules:
+        if find_spec(module) is None:
+            pytest.skip(f"{module} is not installed")
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", f"--basetemp={tmp_path}"]
+    with subprocess.Popen(
+        command,
+        cwd=ROOT / "examples" / example,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        process_group=0,
+    ) as process:
+        try:
+            output, _ = process.communicate(timeout=300)
+        finally:
+            with suppress(ProcessLookupError):  # After a timeout, its nodes are still running.
+                os.killpg(process.pid, signal.SIGKILL)
+    assert process.returncode == 0, output
