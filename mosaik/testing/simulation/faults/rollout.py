@@ -27,8 +27,10 @@ __all__ = ["Rollout"]
 # All times are in virtual seconds.
 _MEAN_STEP_SECONDS: Final = 1.5
 _POLL_SECONDS: Final = 1.0
+#: Time for a node to leave its group, or to join it again.
+_CLOSE_SECONDS: Final = 6.0
 #: Time to put the newest version in force once the faults have stopped.
-_FINISH_TIMEOUT: Final = 90.0
+_FINISH_TIMEOUT: Final = 150.0
 #: The fraction of steps that roll a node back, if one runs code that is newer than the version in force.
 _ROLLBACK_RATE: Final = 0.15
 
@@ -91,6 +93,26 @@ class Rollout:
                 return
             self._advance(NEWEST_VERSION)
             world.run_for(_POLL_SECONDS)
+            if world.scenario.is_volatile:
+                self._hand_over()
+
+    def _hand_over(self) -> None:
+        """Restart an old node of a healthy volatile group. The budget may never allow its crash."""
+        nodes = self._world.nodes
+        old = next((node for node in nodes if node.running_version < NEWEST_VERSION), None)
+        if old is None or old.group is None or not all(map(_is_settled, nodes)):
+            return
+        old.code_version, old.closing = NEWEST_VERSION, True
+        old.spawn(old.group.close)
+        self._world.run_for(_CLOSE_SECONDS)
+        old.crash(persist_write=True)
+        old.start()
+        self._world.run_for(_CLOSE_SECONDS)
+
+
+def _is_settled(node: SimNode) -> bool:
+    view = node.core.view if node.core is not None else None
+    return view is not None and view.online and view.commit_index == view.last_index > 0
 
 
 def _is_upgraded(node: SimNode) -> bool:
