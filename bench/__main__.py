@@ -1,4 +1,4 @@
-"""``make bench``: measures storage backends, three-node groups, machines and snapshots.
+"""``make bench``: measures storage backends, three-node groups, machines, snapshots and clients.
 
 ``make bench ARGS="--only groups --runs 1 --seconds 2"`` is a quick look.
 """
@@ -11,11 +11,14 @@ import logging
 import os
 import platform
 import sys
+import tempfile
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from pathlib import Path
 
 from bench import machines, snapshots
 from bench.chart import draw, draw_disk_usage
+from bench.clients import crowd, locks, startup
 from bench.contestant import Contestant
 from bench.group_etcd import Etcd
 from bench.group_mosaik import Mosaik
@@ -39,6 +42,8 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
     parser.add_argument("--only", choices=PARTS)
     parser.add_argument("--puts", type=int, default=3_000_000, help="length of the snapshot runs")
+    parser.add_argument("--keys", type=int, default=1_000_000, help="size of the clients' group")
+    parser.add_argument("--clients", type=int, default=1000, help="clients connected at once")
     parser.add_argument("--runs", type=int, default=5, help="alternating runs (default 5)")
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
     parser.add_argument("--outstanding", type=int, nargs="*", default=list(OUTSTANDING))
@@ -87,7 +92,25 @@ def _machines(options: argparse.Namespace) -> str:
     return run_async(machines.run(options.runs * options.seconds))
 
 
-PARTS = {"storage": _storage, "groups": _groups, "machines": _machines, "snapshots": _snapshots}
+def _clients(options: argparse.Namespace) -> str:
+    storage, runs, seconds = options.stores[-1], options.runs, options.seconds
+    with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as name:
+        directory = Path(name)
+        parts = (
+            run_async(startup.run(directory, storage, keys=options.keys, runs=2 * runs + 1)),
+            run_async(locks.run(directory, storage, runs=min(runs, 3), seconds=seconds)),
+            run_async(crowd.run(directory, storage, clients=options.clients, seconds=2 * seconds)),
+        )
+    return "\n\n".join(parts)
+
+
+PARTS = {
+    "storage": _storage,
+    "groups": _groups,
+    "machines": _machines,
+    "snapshots": _snapshots,
+    "clients": _clients,
+}
 
 
 def _draw_chart(contestants: Sequence[Contestant], results: Results) -> None:

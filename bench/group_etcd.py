@@ -81,7 +81,7 @@ class Etcd:
 
     async def measure(self, outstanding: int, seconds: float, warm_up: float) -> Sample:
         """Run h2load against the leader."""
-        leader = await self._leader()
+        leader = await self.leader()
         connections = -(-outstanding // STREAMS)
         log = self._directory / "requests.log"
         log.unlink(missing_ok=True)
@@ -107,7 +107,7 @@ class Etcd:
             raise RuntimeError(f"h2load failed: {output.decode(errors='replace')[-2000:]}")
         return read_requests(log, seconds)
 
-    async def _leader(self) -> str:
+    async def leader(self) -> str:
         """Wait for a leader, and return its client URL."""
         command = [
             "etcdctl",

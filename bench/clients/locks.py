@@ -1,0 +1,85 @@
+"""Handoffs per second of one contended lock, on mosaik and on etcd."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from importlib.metadata import version
+from itertools import pairwise
+from pathlib import Path
+from statistics import median
+from typing import Final
+
+import mosaik
+from bench.clients.processes import key_value_group, leader_config, workers
+from bench.contestant import NotRun
+from bench.group_etcd import Etcd
+from mosaik.testing.processes.process import Process
+
+__all__ = ["run"]
+
+#: The numbers of contending processes.
+CONTENDERS: Final = (2, 8)
+#: Seconds in which the contenders connect and queue. They are not counted.
+_WARM_UP: Final = 0.5
+
+
+async def run(directory: Path, storage: str, *, runs: int, seconds: float) -> str:
+    """Measure the locks in turn, ``runs`` times, and return a table. Both groups run throughout."""
+    rates: defaultdict[tuple[int, str], list[float]] = defaultdict(list)
+    etcd = Etcd()
+    try:
+        await etcd.start(directory / "etcd")
+        names = {
+            "mosaik": f"mosaik {mosaik.__version__}, {storage}, `Lock`",
+            "etcd": f"{etcd.name}, its lock service through etcd3gw {version('etcd3gw')}",
+            "etcd_polls": f"{etcd.name}, etcd3gw's `Lock` retried in a loop",
+        }
+        async with (
+            key_value_group(directory / "locks", storage) as cluster,
+            workers(directory, max(CONTENDERS)) as processes,
+        ):
+            for count in CONTENDERS * runs:
+                for lock in names:
+                    target = await (leader_config(cluster) if lock == "mosaik" else etcd.leader())
+                    rates[count, lock].append(
+                        await _measure(processes[:count], lock, target, seconds)
+                    )
+    except NotRun as reason:
+        return f"Lock handoffs: not run: {reason}"
+    finally:
+        await etcd.stop()
+    lines = [
+        "| lock | processes | handoffs/s (median, range) | of etcd's best |",
+        "|---|--:|--:|--:|",
+    ]
+    for (count, lock), samples in rates.items():
+        best = max(median(rates[count, each]) for each in names if each != "mosaik")
+        rate = f"{median(samples):,.0f} ({min(samples):,.0f}-{max(samples):,.0f})"
+        lines.append(f"| {names[lock]} | {count} | {rate} | {median(samples) / best:.2f} |")
+    return "\n".join(lines)
+
+
+async def _measure(processes: Sequence[Process], lock: str, target: str, seconds: float) -> float:
+    async def contend(until: float) -> list[list[float]]:
+        return await asyncio.gather(
+            *(
+                each.request(lock, target=target, until=until, timeout=seconds + 60)
+                for each in processes
+            )
+        )
+
+    await contend(0)  # Each process imports its client library.
+    start = time.monotonic() + _WARM_UP
+    return _count_handoffs(await contend(start + seconds), start, start + seconds) / seconds
+
+
+def _count_handoffs(times: Sequence[Sequence[float]], start: float, until: float) -> int:
+    """Count the acquisitions in an interval that follow one by another contender."""
+    ordered = sorted((entered, number) for number, own in enumerate(times) for entered in own)
+    return sum(
+        previous != number and start <= entered < until
+        for (_, previous), (entered, number) in pairwise(ordered)
+    )
