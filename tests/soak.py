@@ -129,6 +129,16 @@ def _kill(backend: str) -> Callable[[int], Mapping[str, int]]:
     return kill
 
 
+def _clients(check: str) -> Callable[[int], Mapping[str, int]]:
+    def run(number: int) -> Mapping[str, int]:
+        command = [sys.executable, "-m", "tests.processes.support.clients", check]
+        command += ["--faults", "50", "--seed", str(number)]
+        done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
+        return {name: int(count) for name, count in json.loads(done.stdout).items()}
+
+    return run
+
+
 def _million(number: int) -> Mapping[str, int]:
     """Copy a log of a million entries through every backend and back."""
     return around(STATE / f"million-{number}")
@@ -177,6 +187,14 @@ PARTS: Final[Mapping[str, SoakPart]] = {
             _kill(name),
         )
         for name in ("sqlite", "lmdb", "rocksdb", "postgres", "mariadb")
+    },
+    **{
+        f"clients-{check}": SoakPart(summary, 6, _clients(check))
+        for check, summary in (
+            ("counter", "300 leaders killed while clients increment a counter"),
+            ("history", "300 leaders paused, cut off or killed, checking clients' linearizability"),
+            ("fencing", "300 faults of lock holders, leaders and clocks, checking exclusion"),
+        )
     },
     "fuzz": SoakPart("30 minutes of fuzzing all decoders", 30, _fuzz),
     "stalls": SoakPart("30 replays of 10,000,000 entries without a stall", 30, _stalls),

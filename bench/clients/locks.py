@@ -64,12 +64,11 @@ async def run(directory: Path, storage: str, *, runs: int, seconds: float) -> st
 
 async def _measure(processes: Sequence[Process], lock: str, target: str, seconds: float) -> float:
     async def contend(until: float) -> list[list[float]]:
-        return await asyncio.gather(
-            *(
-                each.request(lock, target=target, until=until, timeout=seconds + 60)
-                for each in processes
-            )
-        )
+        calls = [
+            each.request(lock, target=target, until=until, timeout=seconds + 60)
+            for each in processes
+        ]
+        return list(await asyncio.gather(*calls))
 
     await contend(0)  # Each process imports its client library.
     start = time.monotonic() + _WARM_UP

@@ -8,6 +8,7 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any, Final
 
+from mosaik.client import Client
 from mosaik.errors import MosaikError, Offline
 from mosaik.groups import Group
 from mosaik.testing.linearizability import History
@@ -16,7 +17,7 @@ from mosaik.testing.processes.process import NotRunning, RequestFailed
 
 __all__ = ["AcknowledgedCommand", "Recorder"]
 
-_Target = ClusterNode | Group[Any, Any, Any]
+_Target = ClusterNode | Group[Any, Any, Any] | Client[Any, Any, Any]
 
 
 @dataclass(frozen=True)
@@ -76,7 +77,7 @@ class Recorder:
         """Execute a command and record its outcome.
 
         Args:
-            target: The node process or in-process group to submit the command to.
+            target: The node process, in-process group or `Client` to submit the command to.
             command: The state machine command.
             client: A label for the caller, shown when a check fails.
 
@@ -108,7 +109,7 @@ class Recorder:
         """Run a linearizable query and record its result.
 
         Args:
-            target: The node process or in-process group to query.
+            target: The node process, in-process group or `Client` to query.
             query: The state machine query.
             client: A label for the caller, shown when a check fails.
 

@@ -56,7 +56,7 @@ def test_every_test_of_the_page_passes(tmp_path: Path) -> None:
     write(tmp_path)
     done = run(tmp_path)
     assert done.returncode == 0, done.stdout
-    assert "4 passed" in done.stdout
+    assert "5 passed" in done.stdout
 
 
 @pytest.mark.slow

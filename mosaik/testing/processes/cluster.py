@@ -13,14 +13,17 @@ import signal
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import product
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
+from mosaik.client import Client
 from mosaik.errors import ConfigError
 from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.key import GroupKey
+from mosaik.machine_factory import create_machine
 from mosaik.primitives.ids import PeerId
 from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference
@@ -36,6 +39,7 @@ from mosaik.testing.processes.node import DEFAULT_TIMEOUT, ClusterNode
 from mosaik.testing.processes.ports import free_ports
 from mosaik.testing.processes.process import NotRunning
 from mosaik.testing.processes.proxy import Proxy, ProxyThread
+from mosaik.transport.tls import TlsTransport
 
 __all__ = ["Cluster"]
 
@@ -215,6 +219,33 @@ class Cluster:
     def node_of(self, peer: PeerId) -> ClusterNode | None:
         """Return the node with the given peer id, or None. All nodes must have been started once."""
         return next((node for node in self.nodes if node.peer == peer), None)
+
+    def client(self, *, beside: ClusterNode | None = None, **options: Any) -> Client[Any, Any, Any]:
+        """Return a new `Client` of the group. `async with` connects and closes it.
+
+        ```python
+        async with cluster.client() as client:
+            await client.execute(command)
+        ```
+
+        Args:
+            beside: The node whose side of every `partition` and `cut` the client is on. By default,
+                the client reaches all nodes through any partition.
+            **options: Further arguments of `Client`, such as `timeout`. `machine` defaults to a new
+                instance of the first node's, which this process must be able to import.
+
+        Raises:
+            ConfigError: The machine cannot be imported, an option is invalid, or `beside` is given
+                and the cluster is not instrumented.
+        """
+        if "machine" not in options:
+            options["machine"] = create_machine(self.nodes[0].settings["group"].get("machine"))
+        if beside is not None:
+            self._require_proxy()
+            options["transport"] = partial(
+                TlsTransport, source=beside.settings["network"]["source"]
+            )
+        return Client(self.network, bootstrap=self.addresses, key=self.key, **options)
 
     async def start(self) -> None:
         """Start every node that is not running, and wait until each one listens.
