@@ -346,10 +346,9 @@ class SnapshotManager:
         policy, size = self.policy, self._applier.applied_bytes - self._last_bytes
         applied = self._applier.applied
         has_grown = applied - self._last_index >= policy.entries or size >= policy.size
-        is_wanted = (
-            self._last_index < self._wanted_index <= applied
-            or self._last_index < self._full_index <= applied
-        )
+        if self._can_take and self._last_index < self._wanted_index <= applied:
+            return True  # Even if the policy is disabled: the peer has no other way to recover.
+        is_wanted = self._last_index < self._full_index <= applied
         if not (policy.enabled and self._can_take):
             return False
         if is_wanted or self._last_index < applied == self._digests.point:
@@ -461,7 +460,8 @@ class SnapshotManager:
         self._last_index, self._last_bytes = last.index, applied_bytes
         self._last_size = capture.size
         self._warn_of_results(capture.unavailable)
-        self._prune_target = inventory.prune_target(snapshot)
+        may_prune = self.policy.enabled or bool(self._serving)
+        self._prune_target = inventory.prune_target(snapshot) if may_prune else 0
         prune_to = self._prunable(inventory, self._view())
         self._compact(snapshot, prune_to)
         if not await self._wait_for_log(

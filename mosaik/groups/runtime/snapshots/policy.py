@@ -37,8 +37,8 @@ class SnapshotPolicy:
             memory for a log in memory.
         store: A `SnapshotStore` to use instead of `url`. The caller closes it.
         rate: The most bytes per second that this node sends to members that download a snapshot.
-        enabled: If False, only `Group.snapshot` takes snapshots. The node still receives, restores
-            and serves them.
+        enabled: If False, only `Group.snapshot` prunes the log. The node still receives, restores
+            and serves snapshots, and takes one for a member that has lost its own.
 
     Raises:
         ConfigError: A value has the wrong type or is out of range, or both `url` and `store` are set.

@@ -36,13 +36,19 @@ async def test_lost_snapshot_is_replaced_from_peer(members: Members, spoil: Any)
 
 
 @pytest.mark.slow
-async def test_peer_takes_snapshot_for_member_that_lost_its_own(members: Members) -> None:
-    _, _, victim = await members.form(3)
+@pytest.mark.parametrize("enabled", [True, False])
+async def test_peer_takes_snapshot_for_member_that_lost_its_own(
+    members: Members, enabled: bool
+) -> None:
+    """A peer whose policy is disabled takes one too, but keeps its whole log."""
+    *peers, victim = await members.form(3, enabled=enabled)
     await count_and_prune(victim)
     await victim.group.close()
     victim.files[0].unlink()
     victim.start()
     assert await victim.value() == 10
+    if not enabled:
+        assert [peer.group._driver._pruning_index for peer in peers] == [0, 0]
 
 
 @pytest.mark.slow
