@@ -7,7 +7,7 @@ import os
 import sys
 import time
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import TYPE_CHECKING, Any, NamedTuple, TextIO
 
 import click
 
@@ -17,9 +17,27 @@ from mosaik.cli.output import progress_bar
 from mosaik.errors import ConfigError
 
 if TYPE_CHECKING:
-    from mosaik.testing.simulation import Scenario
+    from mosaik.testing.simulation import Scenario, SeedResult
 
 __all__ = ["simulate"]
+
+
+class _Kind(NamedTuple):
+    """The options that select the kind of scenario. At most one is set."""
+
+    quorum_loss: bool
+    upgrades: bool
+    coordination: bool
+
+    def scenario(self, seed: int) -> Scenario:
+        from mosaik.testing.simulation.runner import scenario_for_seed
+
+        return scenario_for_seed(seed, **self._asdict())
+
+    def run(self, seed: int) -> SeedResult:
+        from mosaik.testing.simulation.runner import run_seed
+
+        return run_seed(seed, self.scenario(seed))
 
 
 @click.command()
@@ -37,6 +55,11 @@ __all__ = ["simulate"]
 )
 @click.option(
     "--upgrades", is_flag=True, help="Also upgrade and roll back the nodes' code during the faults."
+)
+@click.option(
+    "--coordination",
+    is_flag=True,
+    help="Run clients that use keys, leases, locks and watches, and inject faults into them too.",
 )
 @click.option("--trace", is_flag=True, help="Print every event (one seed only).")
 @click.option("--shrink/--no-shrink", default=True, help="Minimize a failing scenario.")
@@ -70,6 +93,7 @@ def simulate(
     seed: int | None,
     quorum_loss: bool,
     upgrades: bool,
+    coordination: bool,
     trace: bool,
     shrink: bool,
     workers: int | None,
@@ -88,8 +112,9 @@ def simulate(
     changes = {name: value for name, value in changes.items() if value is not None}
     from mosaik.testing.simulation.seeds import MIN_SEEDS
 
-    if upgrades and quorum_loss:
-        raise click.UsageError("--upgrades and --quorum-loss cannot be combined")
+    kind = _Kind(quorum_loss, upgrades, coordination)
+    if sum(kind) > 1:
+        raise click.UsageError("--quorum-loss, --upgrades and --coordination cannot be combined")
     if trace or changes:
         if seed is None:
             raise click.UsageError(
@@ -101,49 +126,26 @@ def simulate(
             )
         seeds = None
     if seed is not None and seeds is None:
-        passed = _run_one(
-            seed, quorum_loss, upgrades, trace, shrink and not trace, changes, as_json
-        )
+        passed = _run_one(seed, kind, trace, shrink and not trace, changes, as_json)
     else:
         workers = workers or os.cpu_count() or 1
-        passed = _run_many(
-            seed or 0, seeds or MIN_SEEDS, quorum_loss, upgrades, shrink, workers, as_json
-        )
+        passed = _run_many(seed or 0, seeds or MIN_SEEDS, kind, shrink, workers, as_json)
     if not passed:
         raise click.exceptions.Exit(1)
 
 
 def _run_many(
-    first: int,
-    seeds: int,
-    quorum_loss: bool,
-    upgrades: bool,
-    shrink: bool,
-    workers: int,
-    as_json: bool,
+    first: int, seeds: int, kind: _Kind, shrink: bool, workers: int, as_json: bool
 ) -> bool:
     from mosaik.testing.simulation import Summary, run_seeds
-    from mosaik.testing.simulation.runner import (
-        MIN_COVERAGE,
-        MIN_UPGRADE_COVERAGE,
-        replay_command,
-        run_quorum_loss,
-        run_seed,
-        run_upgrades,
-        scenario_for_seed,
-    )
-
-    def drawn(seed: int) -> Scenario:
-        return scenario_for_seed(seed, quorum_loss=quorum_loss, upgrades=upgrades)
+    from mosaik.testing.simulation.runner import min_coverage, replay_command
 
     def replay(seed: int) -> str:
-        return replay_command(seed, drawn(seed), quorum_loss=quorum_loss)
+        return replay_command(seed, kind.scenario(seed), quorum_loss=kind.quorum_loss)
 
-    coverage = {} if quorum_loss else MIN_UPGRADE_COVERAGE if upgrades else MIN_COVERAGE
-    summary, started = Summary(coverage, replay), time.monotonic()
+    summary, started = Summary(min_coverage(kind.scenario(first)), replay), time.monotonic()
     with progress_bar("simulating", seeds, "seeds") as count:
-        run = run_quorum_loss if quorum_loss else run_upgrades if upgrades else run_seed
-        for result in run_seeds(run, first, seeds, workers=workers):
+        for result in run_seeds(kind.run, first, seeds, workers=workers):
             summary.add(result)
             if result.violation:  # print it now, since a long run may be interrupted
                 failed = f"seed {result.seed}: {result.violation}\n  replay: {replay(result.seed)}"
@@ -154,14 +156,14 @@ def _run_many(
     lines = list(summary.lines())
     if shrink and summary.failures:
         seed = summary.failures[0].seed
-        minimized = _shrink(seed, drawn(seed), quorum_loss)
+        minimized = _shrink(seed, kind.scenario(seed))
         report |= minimized
         lines += _shrunk_lines(minimized)
     click.echo(json.dumps(report, indent=2) if as_json else "\n".join(lines))
     return summary.passed
 
 
-def _shrink(seed: int, scenario: Scenario, quorum_loss: bool) -> dict[str, dict[str, str]]:
+def _shrink(seed: int, scenario: Scenario) -> dict[str, dict[str, str]]:
     """Shrink a failing scenario, and return the fields to add to the report."""
     from mosaik.testing.simulation.runner import replay_command, shrink
 
@@ -169,7 +171,7 @@ def _shrink(seed: int, scenario: Scenario, quorum_loss: bool) -> dict[str, dict[
         minimized = shrink(seed, scenario, progress=lambda: count(1))
     if minimized is None:
         return {}
-    command = replay_command(seed, minimized.scenario, quorum_loss=quorum_loss)
+    command = replay_command(seed, minimized.scenario, quorum_loss=scenario.quorum_loss)
     return {"shrunk": {"replay": command, "violation": minimized.result.violation}}
 
 
@@ -181,22 +183,14 @@ def _shrunk_lines(minimized: dict[str, dict[str, str]]) -> list[str]:
 
 
 def _run_one(
-    seed: int,
-    quorum_loss: bool,
-    upgrades: bool,
-    trace: bool,
-    shrink: bool,
-    changes: dict[str, Any],
-    as_json: bool,
+    seed: int, kind: _Kind, trace: bool, shrink: bool, changes: dict[str, Any], as_json: bool
 ) -> bool:
-    from mosaik.testing.simulation.runner import replay_command, run_seed, scenario_for_seed
+    from mosaik.testing.simulation.runner import replay_command, run_seed
 
-    scenario = _customize(
-        scenario_for_seed(seed, quorum_loss=quorum_loss, upgrades=upgrades), changes
-    )
+    scenario = _customize(kind.scenario(seed), changes)
     result = run_seed(seed, scenario, trace=_trace_stream(as_json) if trace else None)
-    replay = replay_command(seed, scenario, quorum_loss=quorum_loss)
-    minimized = _shrink(seed, scenario, quorum_loss) if shrink and result.violation else {}
+    replay = replay_command(seed, scenario, quorum_loss=kind.quorum_loss)
+    minimized = _shrink(seed, scenario) if shrink and result.violation else {}
     if as_json:
         report = {
             "seed": seed,
@@ -223,15 +217,16 @@ def _trace_stream(as_json: bool) -> TextIO:
 
 
 def _customize(scenario: Scenario, changes: dict[str, Any]) -> Scenario:
-    from mosaik.testing.simulation.scenario import FAULTS
+    from mosaik.testing.simulation.scenario import CLIENT_FAULTS, FAULTS
 
     fault_list = changes.pop("faults", None)
     if fault_list is not None:
+        known = {**FAULTS, **CLIENT_FAULTS} if scenario.coordination else FAULTS
         names = [name.strip() for name in fault_list.split(",") if name.strip()]
         for name in names:
-            if name not in FAULTS:
-                raise ConfigError(f"unknown fault {name!r}; {did_you_mean(name, FAULTS)}")
-        faults = {name: scenario.faults.get(name, FAULTS[name]) for name in names}
+            if name not in known:
+                raise ConfigError(f"unknown fault {name!r}; {did_you_mean(name, known)}")
+        faults = {name: scenario.faults.get(name, known[name]) for name in names}
         changes |= {"faults": faults}
     if changes:
         # A customized scenario has no minimum counts unless the user sets them.

@@ -14,6 +14,7 @@ from typing import Any, Final
 from mosaik.consensus.membership import durability
 from mosaik.errors import ClusterLost, GroupTerminated
 from mosaik.machines import Map
+from mosaik.machines.key_value import Put
 from mosaik.primitives.membership import Configuration, Member, Role
 from mosaik.testing.simulation.checks import Property
 from mosaik.testing.simulation.faults.minority_failure import check_minority_failure
@@ -22,7 +23,7 @@ from mosaik.testing.simulation.workload.clients import Clients
 from mosaik.testing.simulation.world.node import SimNode
 from mosaik.testing.simulation.world.world import World
 
-__all__ = ["check_recovery"]
+__all__ = ["check_recovery", "require_convergence"]
 
 # All times are in virtual seconds.
 _POLL_SECONDS: Final = 0.25
@@ -41,7 +42,7 @@ _FINAL_REQUEST_TIMEOUT: Final = 4.0
 _DEAD_VOTER_RATE: Final = 0.2
 #: The fraction of runs that corrupt every disk.
 _SCATTERED_CORRUPTION_RATE: Final = 0.25
-#: The map key that probe commands write. No client uses it.
+#: The key that probe commands write. No client uses it.
 _PROBE_KEY: Final = "probe"
 
 
@@ -54,19 +55,20 @@ def check_recovery(world: World, clients: Clients) -> int:
     Raises:
         Violation: The group did not converge in time, or a safety property was violated.
     """
-    _require_convergence(world)
+    require_convergence(world)
     check_minority_failure(world, partial(_probe, world))
-    _require_convergence(world, _QUICK_RECOVERY_TIMEOUT)
+    require_convergence(world, _QUICK_RECOVERY_TIMEOUT)
     if world.rng.random() < _DEAD_VOTER_RATE:
         _check_dead_voter_loses_vote(world)
     _check_closed_voter_is_replaced(world)
     if world.rng.random() < _SCATTERED_CORRUPTION_RATE and not world.scenario.is_volatile:
         inject_scattered_corruption(world)
-        _require_convergence(world)
+        require_convergence(world)
     return _send_final_requests(world, clients)
 
 
-def _require_convergence(world: World, timeout: float = _RECOVERY_TIMEOUT) -> None:
+def require_convergence(world: World, timeout: float = _RECOVERY_TIMEOUT) -> None:
+    """Run until every node serves and has applied the whole log. Raise `Violation` at the timeout."""
     deadline = world.now + timeout
     probes: dict[SimNode, int] = {}
     problem = "convergence was never checked"
@@ -94,7 +96,7 @@ def _check_dead_voter_loses_vote(world: World) -> None:
         f"{victim.name} has been down for {_DEAD_VOTER_TIMEOUT:g} s and is still a voter",
     )
     victim.start()
-    _require_convergence(world)
+    require_convergence(world)
 
 
 def _check_closed_voter_is_replaced(world: World) -> None:
@@ -117,7 +119,7 @@ def _check_closed_voter_is_replaced(world: World) -> None:
         f"{node.name} closed the group {_CLOSED_VOTER_TIMEOUT:g} s ago and was not replaced: {after}",
     )
     node.start()
-    _require_convergence(world)
+    require_convergence(world)
 
 
 def _any_configuration(world: World) -> Configuration:
@@ -192,6 +194,8 @@ def _probe(world: World, node: SimNode, probes: dict[SimNode, int]) -> None:
     assert loop is not None
     assert group is not None
     probes[node] = 0
+    is_map = not world.scenario.coordination
+    command = Map.Insert(_PROBE_KEY, len(probes)) if is_map else Put(_PROBE_KEY, b"")
 
     def on_done(future: asyncio.Future[Any]) -> None:
         if future.exception() is None:
@@ -204,7 +208,7 @@ def _probe(world: World, node: SimNode, probes: dict[SimNode, int]) -> None:
 
     with loop.as_running():
         try:
-            group.execute(Map.Insert(_PROBE_KEY, len(probes))).add_done_callback(on_done)
+            group.execute(command).add_done_callback(on_done)
         except (GroupTerminated, ClusterLost):
             retry_later()  # the node is leaving, or is quarantined and waits for the operator
 

@@ -10,15 +10,18 @@ from dataclasses import replace
 from typing import Final, NamedTuple, TextIO
 
 from mosaik.testing.simulation.checks import Property, Violation
-from mosaik.testing.simulation.scenario import Scenario, draw_scenario
+from mosaik.testing.simulation.scenario import Scenario, draw_scenario, with_coordination
 from mosaik.testing.simulation.seeds import SeedResult
 from mosaik.testing.simulation.simulation import Simulation
 
 __all__ = [
+    "MIN_COORDINATION_COVERAGE",
     "MIN_COVERAGE",
     "MIN_UPGRADE_COVERAGE",
     "ShrinkResult",
+    "min_coverage",
     "replay_command",
+    "run_coordination",
     "run_quorum_loss",
     "run_seed",
     "run_upgrades",
@@ -51,14 +54,38 @@ MIN_UPGRADE_COVERAGE: Final = {
     "terminated: MachineTooOld": 0.1,
     "installs": 1.0,
 }
+#: The same for seeds with coordination.
+MIN_COORDINATION_COVERAGE: Final = {
+    "non-vacuous histories": 0.8,
+    "increments": 10.0,
+    "weak reads": 50.0,
+    "acquisitions": 5.0,
+    "error: LeaseLost": 1.0,
+    "leases expired": 5.0,
+    "events watched": 50.0,
+    "error: Compacted": 1.0,
+    "elections": 1.0,
+    "installs": 1.0,
+}
 
 
-def scenario_for_seed(seed: int, *, quorum_loss: bool = False, upgrades: bool = False) -> Scenario:
+def min_coverage(scenario: Scenario) -> dict[str, float]:
+    """Return the minimum coverage of a batch of scenarios of this kind."""
+    if scenario.quorum_loss:
+        return {}
+    if scenario.coordination:
+        return MIN_COORDINATION_COVERAGE
+    return MIN_UPGRADE_COVERAGE if scenario.upgrades else MIN_COVERAGE
+
+
+def scenario_for_seed(
+    seed: int, *, quorum_loss: bool = False, upgrades: bool = False, coordination: bool = False
+) -> Scenario:
     """Return the scenario that a seed draws; see `draw_scenario`. One with upgrades has snapshots."""
     drawn = draw_scenario(random.Random(seed), quorum_loss=quorum_loss)
     if upgrades:
         return replace(drawn, upgrades=True, snapshot_entries=drawn.snapshot_entries or 20)
-    return drawn
+    return with_coordination(drawn) if coordination else drawn
 
 
 def run_seed(
@@ -115,6 +142,11 @@ def run_upgrades(seed: int) -> SeedResult:
     return run_seed(seed, scenario_for_seed(seed, upgrades=True))
 
 
+def run_coordination(seed: int) -> SeedResult:
+    """Run one seed with a scenario in which real clients use keys, leases, locks and watches."""
+    return run_seed(seed, scenario_for_seed(seed, coordination=True))
+
+
 def replay_command(
     seed: int, scenario: Scenario | None = None, *, quorum_loss: bool = False
 ) -> str:
@@ -126,12 +158,17 @@ def replay_command(
         quorum_loss: Whether the run used `--quorum-loss`.
     """
     upgrades = scenario is not None and scenario.upgrades
-    drawn = scenario_for_seed(seed, quorum_loss=quorum_loss, upgrades=upgrades)
+    coordination = scenario is not None and scenario.coordination
+    drawn = scenario_for_seed(
+        seed, quorum_loss=quorum_loss, upgrades=upgrades, coordination=coordination
+    )
     words = ["mosaik simulate", f"--seed {seed}"]
     if quorum_loss:
         words.append("--quorum-loss")
     if upgrades:
         words.append("--upgrades")
+    if coordination:
+        words.append("--coordination")
     if scenario is not None and scenario != drawn:
         # Any override resets both minimums to zero, and one option is needed to trigger that.
         words += _overrides(scenario, drawn) or ["--min-commands 0"]

@@ -4,10 +4,18 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
-__all__ = ["FAULTS", "RELIABLE", "NetworkQuality", "Scenario", "draw_scenario"]
+__all__ = [
+    "CLIENT_FAULTS",
+    "FAULTS",
+    "RELIABLE",
+    "NetworkQuality",
+    "Scenario",
+    "draw_scenario",
+    "with_coordination",
+]
 
 #: Every fault type, with the default mean time between two occurrences in virtual seconds.
 #: The order determines what each seed draws.
@@ -41,6 +49,23 @@ FAULTS: Final[Mapping[str, float]] = {
     "join": 20.0,
     "corrupt snapshot": 10.0,
 }
+
+#: The same for the faults of client processes, which exist only with `Scenario.coordination`.
+CLIENT_FAULTS: Final[Mapping[str, float]] = {
+    "client crash": 10.0,
+    "client pause": 5.0,
+    "client partition": 4.0,
+    "client in minority": 12.0,
+    "client clock drift": 15.0,
+    "client clock jump": 6.0,
+}
+#: The member faults that every scenario with coordination has, and those that it keeps if drawn.
+_COORDINATION_FAULTS: Final = ("crash leader", "isolate leader", "pause leader", "clock jump")
+_OPTIONAL_COORDINATION_FAULTS: Final = (
+    *("crash", "power failure", "shutdown", "pause", "clock drift", "slow disk"),
+    *("partition", "one-way partition", "slow network", "connection reset"),
+    *("leadership transfer", "join"),
+)
 
 #: A node count that is larger than any simulated group.
 _ALL_NODES: Final = 99
@@ -105,6 +130,8 @@ class Scenario:
         corrupt_tails: With `quorum_loss`, corrupt the last entries instead of wiping the disks. The
             group may continue if those entries were never acknowledged.
         upgrades: Restart nodes with newer code, and sometimes with older code, during the faults.
+        coordination: Run `KeyValue` instead of `Map`. Each client is a process with a `Client`, and
+            has several calls in flight. See `with_coordination`.
     """
 
     nodes: int = 3
@@ -127,6 +154,12 @@ class Scenario:
     quorum_loss: bool = False
     corrupt_tails: bool = False
     upgrades: bool = False
+    coordination: bool = False
+
+    @property
+    def clock_rates(self) -> tuple[float, float]:
+        """The slowest and the fastest speed of a clock that drifts. Leases tolerate a ratio of 1.11."""
+        return (0.95, 1.05) if self.coordination else (0.8, 1.25)
 
     @property
     def is_volatile(self) -> bool:
@@ -194,4 +227,21 @@ def draw_scenario(rng: random.Random, *, quorum_loss: bool = False) -> Scenario:
         corrupt_tails=quorum_loss and rng.random() < 0.5,
         volatile_nodes=0 if quorum_loss else rng.choice((0, 0, 0, 0, 0, 0, 1, 2, 2, _ALL_NODES)),
         snapshot_entries=rng.choice((0, 15, 30, 60)),
+    )
+
+
+def with_coordination(drawn: Scenario) -> Scenario:
+    """Turn a scenario into one with real clients, frequent snapshots and no loss of data on disks."""
+    faults = {
+        name: mean for name, mean in drawn.faults.items() if name in _OPTIONAL_COORDINATION_FAULTS
+    }
+    faults |= {name: drawn.faults.get(name, FAULTS[name]) for name in _COORDINATION_FAULTS}
+    return replace(
+        drawn,
+        coordination=True,
+        faults={**faults, **CLIENT_FAULTS},
+        think_seconds=0.4,
+        snapshot_entries=drawn.snapshot_entries or 20,
+        volatile_nodes=0,
+        split_bootstrap=False,
     )

@@ -14,6 +14,9 @@ A run has three phases:
 3. Recovery. All faults stop. The group must serve again within a bounded time, all state machines
    must be equal, and the client history must be linearizable (`liveness`).
 
+With `Scenario.coordination` the clients are processes of their own, which suffer faults too
+(`workload.coordination`).
+
 Safety properties (`checks`) are checked in every phase: after each step of a consensus core, before
 and after each write to disk, and on each response to a client.
 """
@@ -30,9 +33,10 @@ from mosaik.testing.simulation.faults.operator import Operator
 from mosaik.testing.simulation.faults.quorum_loss import QuorumLoss
 from mosaik.testing.simulation.faults.rollout import Rollout
 from mosaik.testing.simulation.faults.split_bootstrap import run_split_bootstrap
-from mosaik.testing.simulation.liveness import check_recovery
+from mosaik.testing.simulation.liveness import check_recovery, require_convergence
 from mosaik.testing.simulation.scenario import Scenario
 from mosaik.testing.simulation.workload.clients import Clients
+from mosaik.testing.simulation.workload.coordination import CoordinationWorkload
 from mosaik.testing.simulation.workload.pending_calls import PendingCalls
 from mosaik.testing.simulation.workload.sessions import SessionClients
 from mosaik.testing.simulation.world.node import SimNode
@@ -79,6 +83,7 @@ class Simulation:
         self.scenario: Final = self.world.scenario
         self.ledger: Final = self.world.ledger
         self.clients: Final = Clients(self.world)
+        self._coordination: Final = CoordinationWorkload(self.world)
         self._pending: Final = PendingCalls()
         self._sessions: Final = SessionClients(self.world, self.clients, self._pending)
         budget = FaultBudget(self.world)
@@ -98,7 +103,10 @@ class Simulation:
         with self.world.activate():
             self._start_nodes()
             self._run_fault_phase()
-            self._run_recovery_phase()
+            if self.scenario.coordination:
+                self._finish_coordination()
+            else:
+                self._run_recovery_phase()
         return self
 
     @property
@@ -123,7 +131,10 @@ class Simulation:
         scenario, world = self.scenario, self.world
         self._fault_phase_start = world.now
         world.network.quality = scenario.network
-        self.clients.start(scenario.clients)
+        if scenario.coordination:
+            self._coordination.start()
+        else:
+            self.clients.start(scenario.clients)
         self.faults.start()
         if scenario.quorum_loss:
             self.quorum_loss.schedule()
@@ -134,7 +145,7 @@ class Simulation:
             self.ledger.require(
                 world.now < _MAX_OVERRUN * scenario.seconds,
                 Property.LIVENESS,
-                f"only {len(self.clients.results.acknowledged)} commands and {self.faults.count} "
+                f"only {self.ledger.counts['acknowledged']} commands and {self.faults.count} "
                 f"faults in {world.now:.0f} s",
             )
             for node in world.nodes:
@@ -148,9 +159,15 @@ class Simulation:
         if scenario.quorum_loss:
             return self.quorum_loss.has_occurred
         return (
-            len(self.clients.results.acknowledged) >= scenario.min_commands
+            self.ledger.counts["acknowledged"] >= scenario.min_commands
             and self.faults.count >= scenario.min_faults
         )
+
+    def _finish_coordination(self) -> None:
+        self.faults.stop()
+        self._coordination.active = False
+        require_convergence(self.world)
+        self._coordination.finish()
 
     def _run_recovery_phase(self) -> None:
         self.faults.stop()
@@ -191,7 +208,8 @@ class Simulation:
     # -- NodeListener -------------------------------------------------------------------------------
 
     async def on_joined(self, node: SimNode, group: Group[Any, Any, Any]) -> None:
-        await self._sessions.run(node, group)
+        if not self.scenario.coordination:
+            await self._sessions.run(node, group)
 
     def on_crashed(self, node: SimNode) -> None:
         self.clients.on_crashed(node)

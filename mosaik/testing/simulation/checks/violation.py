@@ -60,6 +60,16 @@ class Property(StrEnum):
     ALL_MEMBERS_UPGRADED = "Activation Waits for Every Member"
     VERSION_IN_FORCE = "Replicas Follow the Version in Force"
 
+    # Clients of a `KeyValue` group.
+    COUNTER = "Counter Is Exact"
+    MONOTONIC_READS = "Weak Reads Never Go Back"
+    TOKENS_RISE = "Fencing Tokens Only Rise"
+    ONE_HOLDER = "One Holder at a Time"
+    HOLDER_STOPS_FIRST = "Holder Stops before Expiry"
+    LEASE_LASTS = "Lease Lasts Its TTL after Each Renewal"
+    TTL_RESTARTS = "New Leader Restarts Every TTL"
+    WATCH = "Watcher Sees Every Event Once"
+
     # Checked at all times.
     NO_BUG_REPORTED = "No Internal Error"
 

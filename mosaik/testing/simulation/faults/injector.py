@@ -20,6 +20,7 @@ from mosaik.testing.simulation.faults.corruption import (
 from mosaik.testing.simulation.faults.operator import Operator
 from mosaik.testing.simulation.scenario import RELIABLE
 from mosaik.testing.simulation.workload.clients import ONE_SHOT_CLIENT, Clients
+from mosaik.testing.simulation.world.client import SimClient
 from mosaik.testing.simulation.world.disk import NORMAL_COMMIT_SECONDS, DiskImage
 from mosaik.testing.simulation.world.node import SimNode
 from mosaik.testing.simulation.world.world import World
@@ -66,8 +67,8 @@ class FaultInjector:
             "connection reset": self._connection_reset,
             "pause": lambda record: self._pause(world.random_node(), record),
             "pause leader": lambda record: self._pause(world.random_leader(), record),
-            "clock drift": self._clock_drift,
-            "clock jump": self._clock_jump,
+            "clock drift": lambda record: self._clock_drift(world.random_node(), record),
+            "clock jump": lambda record: self._clock_jump(world.random_node(), record),
             "slow disk": self._slow_disk,
             "sync failure": self._sync_failure,
             "disk full": self._disk_full,
@@ -84,6 +85,12 @@ class FaultInjector:
             "remove member": operator.remove_member,
             "join": operator.add_joiner,
             "corrupt snapshot": self._corrupt_snapshot,
+            "client crash": self._client_crash,
+            "client pause": lambda record: self._pause(world.random_client(), record),
+            "client partition": lambda record: self._run_script(self._client_partition(record)),
+            "client in minority": lambda record: self._run_script(self._client_in_minority(record)),
+            "client clock drift": lambda record: self._clock_drift(world.random_client(), record),
+            "client clock jump": lambda record: self._clock_jump(world.random_client(), record),
         }
 
     # -- scheduling ---------------------------------------------------------------------------------
@@ -110,6 +117,10 @@ class FaultInjector:
                 node.sync_wall_clock()
                 node.loop.resume()
             node.start()
+        for client in world.client_processes:
+            if client.loop is not None:
+                client.loop.resume()
+            client.start()
 
     def _schedule(self, name: str, mean_seconds: float) -> None:
         def inject() -> None:
@@ -205,22 +216,20 @@ class FaultInjector:
 
         node.spawn(close)
 
-    def _pause(self, node: SimNode | None, record: _Record) -> None:
+    def _pause(self, node: SimNode | SimClient | None, record: _Record) -> None:
         loop = node.loop if node is not None else None
         if loop is not None and not loop.is_paused:
             record()
             loop.pause()
             self._later(0.2, 4.0, loop.resume)
 
-    def _clock_drift(self, record: _Record) -> None:
-        node = self._world.random_node()
+    def _clock_drift(self, node: SimNode | SimClient | None, record: _Record) -> None:
         if node is not None and node.loop is not None:
             record()
-            node.loop.set_clock_rate(self._rng.uniform(0.8, 1.25))
+            node.loop.set_clock_rate(self._rng.uniform(*self._world.scenario.clock_rates))
 
-    def _clock_jump(self, record: _Record) -> None:
+    def _clock_jump(self, node: SimNode | SimClient | None, record: _Record) -> None:
         """Move a wall clock forward or back by a second, a minute or a year."""
-        node = self._world.random_node()
         if node is not None and node.loop is not None:
             record()
             sign = self._rng.choice((1, -1))
@@ -243,7 +252,7 @@ class FaultInjector:
         record()
         self._isolate({node.peer}, 1.5, 4.0)
         for _ in range(2):
-            if node.is_serving:
+            if node.is_serving and not self._world.scenario.coordination:
                 command = Map.Insert("cut off", self._rng.getrandbits(30))
                 self._clients.send(ONE_SHOT_CLIENT, node, command)
 
@@ -284,6 +293,43 @@ class FaultInjector:
                 self._world.scheduler.after(
                     self._rng.random() * 0.5, partial(end.reset, died=False)
                 )
+
+    # -- client processes ---------------------------------------------------------------------------
+
+    def _client_crash(self, record: _Record) -> None:
+        client = self._world.random_client()
+        if client is not None:
+            record()
+            client.crash(power_loss=self._rng.random() < 0.3)
+            self._later(0.05, 3.0, client.start)
+
+    def _client_partition(self, record: _Record) -> Iterator[float]:
+        """Slow a client's traffic, and then cut it off from some or all nodes, in one or both ways.
+
+        The last replies before the partition are late, so a holder may overestimate its lease.
+        """
+        client, network, rng = self._world.random_client(), self._world.network, self._rng
+        if client is None:
+            return
+        record()
+        network.extra_delay[client.peer] = rng.uniform(0.0, 0.3)
+        yield rng.uniform(0.0, 1.5)
+        network.extra_delay.pop(client.peer, None)
+        nodes = [node.peer for node in self._world.nodes]
+        sides = [[client.peer], rng.choice((nodes, nodes, rng.sample(nodes, len(nodes) // 2)))]
+        rng.shuffle(sides)
+        self._later(0.5, 4.0, network.partition(sides[0], sides[1], one_way=rng.random() < 0.3))
+
+    def _client_in_minority(self, record: _Record) -> Iterator[float]:
+        """Isolate a node. When it has fallen behind, let a client reach only that node."""
+        client, node = self._world.random_client(), self._world.random_node()
+        if client is None or node is None:
+            return
+        record()
+        self._isolate({node.peer}, 3.0, 4.0)
+        yield self._rng.uniform(0.3, 1.0)
+        others = [other.peer for other in self._world.nodes if other is not node]
+        self._later(2.0, 3.0, self._world.network.partition([client.peer], others, one_way=False))
 
     # -- disks --------------------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from typing import Final
 from zlib import crc32
 
 from mosaik.testing.simulation.checks import Ledger, Property, Violation
+from mosaik.testing.simulation.checks.key_value import KeyValueRecord
 from mosaik.testing.simulation.scenario import Scenario, draw_scenario
 from mosaik.testing.simulation.world.network import SimNetwork
 from mosaik.testing.simulation.world.scheduler import Scheduler
@@ -26,6 +27,7 @@ class RunContext:
         rng: The source of the simulator's own random choices.
         entropy: The source of randomness for the code under test. It is separate from `rng`, so that
             a new draw in the library does not shift the simulator's draws.
+        key_value: What the group has done, in a scenario with `Scenario.coordination`.
         addresses: The address of every node, in order of creation.
         synced_files: The content of each open file at its last sync, by descriptor. A power failure
             restores it. Watermarks are the only real files.
@@ -40,6 +42,9 @@ class RunContext:
         self.entropy: Final = random.Random(self.rng.random())
         self.scheduler: Final = Scheduler()
         self.ledger: Final = Ledger(ignored)
+        has_drift = "clock drift" in self.scenario.faults
+        max_clock_rate = self.scenario.clock_rates[1] if has_drift else 1.0
+        self.key_value: Final = KeyValueRecord(self.require, max_clock_rate)
         self.network: Final = SimNetwork(self.scheduler, self.rng)
         self.addresses: Final[list[str]] = []
         self.synced_files: Final[dict[int, bytes]] = {}

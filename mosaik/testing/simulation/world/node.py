@@ -13,7 +13,7 @@ from mosaik.errors import MachineTooOld, MosaikError
 from mosaik.groups import ConsensusConfig, Group, GroupKey, Groups, SnapshotPolicy
 from mosaik.groups.bonds.wire import PROTOCOL as BONDS
 from mosaik.groups.config import Observer
-from mosaik.machines import Map
+from mosaik.machines import Map, StateMachine
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
@@ -23,6 +23,7 @@ from mosaik.testing.simulation.checks.results import MachineState
 from mosaik.testing.simulation.checks.versions import required_version, version_in_force
 from mosaik.testing.simulation.world.context import RunContext
 from mosaik.testing.simulation.world.disk import SimDisk
+from mosaik.testing.simulation.world.key_value import RecordingKeyValue
 from mosaik.testing.simulation.world.loop import VirtualLoop
 from mosaik.testing.simulation.world.machine import RecordingMap, VersionedMap
 from mosaik.testing.simulation.world.network import SimTransport, address_of
@@ -32,10 +33,10 @@ from mosaik.testing.simulation.world.store import SimStore
 from mosaik.testing.simulation.world.writer import SimWorker
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["NodeListener", "SimNode"]
+__all__ = ["GROUP_KEY", "NETWORK_ID", "NodeListener", "SimNode"]
 
-_NETWORK_ID: Final = Digest("simulation")
-_GROUP_KEY: Final = GroupKey.from_secret("a simulated group")
+NETWORK_ID: Final = Digest("simulation")
+GROUP_KEY: Final = GroupKey.from_secret("a simulated group")
 _DISCOVERY_CONFIG: Final = DiscoveryConfig(max_backoff=2.0)
 #: Every node uses this many of the first nodes as its bootstrap peers.
 _BOOTSTRAP_PEERS: Final = 3
@@ -74,7 +75,7 @@ class _SimHost:
 
     def __init__(self, transport: SimTransport, discovery: Discovery) -> None:
         self.peer: Final = transport.peer
-        self.network_id: Final = _NETWORK_ID
+        self.network_id: Final = NETWORK_ID
         self.durable: Final = True
         self.data_dir: Final[Path | None] = None
         self.storage_url: Final[str | None] = None
@@ -137,6 +138,7 @@ class SimNode(MonitoredNode):
         loop: The event loop of the process.
         group: The group handle of the process.
         machine: The state machine of the process.
+        key_value: Takes the place of `machine` in a scenario with `Scenario.coordination`.
         machine_states: The states in which its machines were observed, in all its processes.
         live_store: The store that the process has opened.
         worker: The writer of that store.
@@ -157,6 +159,7 @@ class SimNode(MonitoredNode):
         self.loop: VirtualLoop | None = None
         self.group: Group[Any, Any, Any] | None = None
         self.machine: RecordingMap | None = None
+        self.key_value: RecordingKeyValue | None = None
         self.machine_states: Final[list[MachineState]] = []
         self.live_store: SimStore | None = None
         self.worker: SimWorker | None = None
@@ -280,7 +283,7 @@ class SimNode(MonitoredNode):
         addresses = self._context.addresses[:_BOOTSTRAP_PEERS]
         discovery = Discovery(
             self._secret,
-            _NETWORK_ID,
+            NETWORK_ID,
             transport,
             bootstrap=[address for address in addresses if address != transport.address],
             config=_DISCOVERY_CONFIG,
@@ -290,10 +293,9 @@ class SimNode(MonitoredNode):
         await transport.start(host.dispatch)
         await discovery.start()
         groups = Groups(host)
-        machine = self.machine = self._create_machine()
         group = self.group = (
-            groups.with_key(_GROUP_KEY)
-            .with_state_machine(machine)
+            groups.with_key(GROUP_KEY)
+            .with_state_machine(self._create_machine())
             .with_log_storage(self.disk.url, allow_volatile=self.disk.volatile)
             .with_consensus_config(self._consensus_config())
             .with_snapshots(self._policy)
@@ -303,7 +305,14 @@ class SimNode(MonitoredNode):
         group._running.task.add_done_callback(partial(self._on_terminated, loop))  # pyright: ignore[reportPrivateUsage]
         await self._listener.on_joined(self, group)
 
-    def _create_machine(self) -> RecordingMap:
+    def _create_machine(self) -> StateMachine[Any, Any, Any]:
+        if self._context.scenario.coordination:
+            self.key_value = RecordingKeyValue(self._context, self.name)
+            return self.key_value
+        self.machine = self._create_map()
+        return self.machine
+
+    def _create_map(self) -> RecordingMap:
         if not self._context.scenario.upgrades:
             return RecordingMap(self.record_machine, self._on_restore)
         newest = self._context.ledger.newest_code
@@ -380,7 +389,7 @@ class SimNode(MonitoredNode):
             self.disk.wipe()
         self.core = None
         loop.kill()
-        group, self.group, self.machine = self.group, None, None
+        group, self.group, self.machine, self.key_value = self.group, None, None, None
         if group is not None:
             group._open = False  # pyright: ignore[reportPrivateUsage]  # avoids the warning about an unclosed group
         self._listener.on_crashed(self)

@@ -17,6 +17,7 @@ from mosaik.consensus.parameters import Parameters
 from mosaik.storage.contract import Store
 from mosaik.testing.simulation.checks import Property, monitor
 from mosaik.testing.simulation.scenario import Scenario
+from mosaik.testing.simulation.world.client import SimClient
 from mosaik.testing.simulation.world.context import RunContext
 from mosaik.testing.simulation.world.loop import VirtualLoop
 from mosaik.testing.simulation.world.node import NodeListener, SimNode
@@ -38,6 +39,7 @@ class World(RunContext):
 
     Attributes:
         nodes: All nodes, running or not, in order of creation.
+        client_processes: The processes that hold no replica, running or not.
         steps: Total number of steps of all consensus cores.
         allows_solo_bootstrap: Whether a node may currently bootstrap a cluster alone.
     """
@@ -51,6 +53,7 @@ class World(RunContext):
     ) -> None:
         super().__init__(seed, scenario, ignored)
         self.nodes: Final[list[SimNode]] = []
+        self.client_processes: Final[list[SimClient]] = []
         self.steps = 0
         self.allows_solo_bootstrap = self.scenario.split_bootstrap
         self._listener: Final = listener
@@ -58,7 +61,7 @@ class World(RunContext):
 
     @contextmanager
     def activate(self) -> Generator[None]:
-        """Redirect the library's system calls to this world. Crash all nodes on exit."""
+        """Redirect the library's system calls to this world. Crash all processes on exit."""
         patches = patch_system(
             self,
             open_store=self._open_store,
@@ -71,6 +74,8 @@ class World(RunContext):
             finally:
                 for node in self.nodes:
                     node.crash(persist_write=False)
+                for client in self.client_processes:
+                    client.crash()
 
     def add_node(self) -> SimNode:
         """Create a node without starting it."""
@@ -92,6 +97,11 @@ class World(RunContext):
         """Return a random node that considers itself the leader, or None if there is none."""
         leaders = [node for node in self.nodes if node.is_leader]
         return self.rng.choice(leaders) if leaders else None
+
+    def random_client(self) -> SimClient | None:
+        """Return a random running client process, or None if there is none."""
+        running = [client for client in self.client_processes if client.loop is not None]
+        return self.rng.choice(running) if running else None
 
     def _node_named(self, name: str) -> SimNode:
         return next(node for node in self.nodes if node.name == name)
@@ -133,6 +143,8 @@ class World(RunContext):
         self.steps += 1
         with self.checking():
             view = monitor.after_step(self.ledger, node, effects, before)
+        if view.is_leader:
+            self.key_value.on_leading(view.term, self.now)
         position = f"t{view.term} i{view.last_index} c{view.commit_index}"
         self.trace(f"{node.name} {view.role} {position} {len(effects.send)}")
         self.ledger.counts["fetches"] += len(effects.fetch)
