@@ -41,6 +41,8 @@ def _scenario_changes(bug: Bug) -> str:
         )
     if bug.upgrades:
         changes.append("`--upgrades`")
+    if bug.coordination:
+        changes.append("`--coordination`")
     if len(bug.ignored) > 3:
         changes.append("all other checks disabled")
     else:

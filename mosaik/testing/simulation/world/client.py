@@ -6,6 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from mosaik.client import Client
+from mosaik.coordination import lease
 from mosaik.machines.key_value import KeyValue
 from mosaik.primitives.peer import SecretKey
 from mosaik.testing.simulation.checks.key_value import HISTORY_EVENTS
@@ -81,4 +82,7 @@ class SimClient:
         self.loop = self._running = None
         transport.crash(power_loss=power_loss)
         loop.kill()
+        # These tasks never finish, and the global set would keep the whole run in memory.
+        cleanups = lease._cleanups  # pyright: ignore[reportPrivateUsage]
+        cleanups -= {task for task in cleanups if task.get_loop() is loop}
         client._is_closed = True  # pyright: ignore[reportPrivateUsage]  # avoids the warning about an unclosed client

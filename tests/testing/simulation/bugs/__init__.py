@@ -4,7 +4,14 @@ Each bug replaces functions of the library by name for the duration of one test.
 detect it, and the correct code must pass the same seed.
 """
 
-from tests.testing.simulation.bugs import consensus, runtime, snapshots, storage, upgrades
+from tests.testing.simulation.bugs import (
+    consensus,
+    coordination,
+    runtime,
+    snapshots,
+    storage,
+    upgrades,
+)
 from tests.testing.simulation.bugs.registry import BUGS, MIN_COMMANDS, Bug
 
 __all__ = [
@@ -12,6 +19,7 @@ __all__ = [
     "MIN_COMMANDS",
     "Bug",
     "consensus",
+    "coordination",
     "runtime",
     "snapshots",
     "storage",

@@ -33,6 +33,7 @@ class Bug:
         quorum_loss: Use scenarios that destroy data on a majority of the voters.
         corrupt_tails: The quorum loss corrupts log tails instead of wiping disks.
         upgrades: Use scenarios that upgrade the nodes' code.
+        coordination: Use scenarios with real clients of a `KeyValue` group.
         ignored: Properties that would detect the bug earlier. They are disabled to show its
             consequence.
     """
@@ -48,6 +49,7 @@ class Bug:
     quorum_loss: bool
     corrupt_tails: bool
     upgrades: bool
+    coordination: bool
     ignored: frozenset[Property]
 
 
@@ -64,6 +66,7 @@ def bug(
     quorum_loss: bool = False,
     corrupt_tails: bool = False,
     upgrades: bool = False,
+    coordination: bool = False,
     ignored: Iterable[Property] = (),
 ) -> Callable[[Plant], Plant]:
     """Register a planted bug under the name of its function. See `Bug` for the arguments."""
@@ -83,6 +86,7 @@ def bug(
                 quorum_loss=quorum_loss,
                 corrupt_tails=corrupt_tails,
                 upgrades=upgrades,
+                coordination=coordination,
                 ignored=frozenset(ignored),
             )
         )

@@ -51,7 +51,9 @@ def scenario(bug: Bug, seed: int) -> Scenario:
     if bug.scenario is not None:
         return bug.scenario
     drawn = replace(
-        scenario_for_seed(seed, quorum_loss=bug.quorum_loss, upgrades=bug.upgrades),
+        scenario_for_seed(
+            seed, quorum_loss=bug.quorum_loss, upgrades=bug.upgrades, coordination=bug.coordination
+        ),
         corrupt_tails=bug.corrupt_tails,
     )
     if not bug.snapshots:
