@@ -241,7 +241,9 @@ def with_coordination(drawn: Scenario) -> Scenario:
         coordination=True,
         faults={**faults, **CLIENT_FAULTS},
         think_seconds=0.4,
-        snapshot_entries=drawn.snapshot_entries or 20,
+        seconds=15.0,
+        min_commands=120,
+        snapshot_entries=drawn.snapshot_entries // 2 or 10,
         volatile_nodes=0,
         split_bootstrap=False,
     )

@@ -15,6 +15,7 @@ from tests.testing.simulation.bugs.search import (
     recorded_seeds,
     scenario,
 )
+from tests.testing.simulation.test_coordination import COORDINATION_SEEDS
 from tests.testing.simulation.test_seeds import PARTS, SEEDS
 
 
@@ -27,8 +28,10 @@ def test_planted_bug_is_detected(bug: Bug) -> None:
     if os.environ.get("MOSAIK_RECORD_SEEDS"):
         record_seed(bug, seed)
 
-    # The correct code must pass the same run. `test_seeds` already covers the unmodified scenarios.
-    if scenario(bug, seed) != scenario_for_seed(seed) or seed >= PARTS * SEEDS:
+    # The correct code must pass the same run. Other tests cover the first unmodified scenarios.
+    covered = COORDINATION_SEEDS if bug.coordination else PARTS * SEEDS
+    unmodified = scenario_for_seed(seed, coordination=bug.coordination)
+    if scenario(bug, seed) != unmodified or seed >= covered:
         Simulation(seed, scenario(bug, seed)).run()
 
 
@@ -51,5 +54,13 @@ def test_every_end_to_end_property_detects_some_bug() -> None:
         Property.STOPS_ON_QUORUM_LOSS,
         Property.LIVENESS,
         Property.STORE_CONTRACT,
+        Property.COUNTER,
+        Property.MONOTONIC_READS,
+        Property.TOKENS_RISE,
+        Property.ONE_HOLDER,
+        Property.HOLDER_STOPS_FIRST,
+        Property.LEASE_LASTS,
+        Property.TTL_RESTARTS,
+        Property.WATCH,
     }
     assert needed <= {which for bug in BUGS for which in bug.detected_by}

@@ -20,10 +20,24 @@ from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire
 from mosaik.machines.timers import Timers
 from mosaik.primitives.position import Cursor
-from mosaik.testing.simulation import Property
+from mosaik.testing.simulation import NetworkQuality, Property, Scenario
 from tests.testing.simulation.bugs.registry import bug
 
 __all__: list[str] = []
+
+
+def _slow_scenario(fault: str, *, clients: int = 3, think_seconds: float = 0.4) -> Scenario:
+    """Return a scenario with one frequent fault, and a network on which calls take long."""
+    return Scenario(
+        coordination=True,
+        clients=clients,
+        think_seconds=think_seconds,
+        seconds=12.0,
+        min_commands=0,
+        min_faults=0,
+        faults={fault: 0.5},
+        network=NetworkQuality(delay_seconds=(0.04, 0.08)),
+    )
 
 
 def _retry_without_session(patch: pytest.MonkeyPatch) -> None:
@@ -43,7 +57,13 @@ def client_retries_outside_its_session(patch: pytest.MonkeyPatch) -> None:
     _retry_without_session(patch)
 
 
-@bug(Property.COUNTER, seeds=20, coordination=True, ignored=[Property.LINEARIZABLE])
+@bug(
+    Property.COUNTER,
+    seeds=10,
+    coordination=True,
+    scenario=_slow_scenario("connection reset", clients=2, think_seconds=0.05),
+    ignored=[Property.LINEARIZABLE],
+)
 def increment_is_retried_outside_its_session(patch: pytest.MonkeyPatch) -> None:
     """The retry of a successful compare-and-swap reports a failure."""
     _retry_without_session(patch)
@@ -61,7 +81,12 @@ def client_forgets_the_index_that_it_has_seen(patch: pytest.MonkeyPatch) -> None
     patch.setattr(Dispatcher, "on_replies", on_replies_and_forget)
 
 
-@bug(Property.TTL_RESTARTS, seeds=20, coordination=True, faults={"leadership transfer": 1.0})
+@bug(
+    Property.TTL_RESTARTS,
+    seeds=10,
+    coordination=True,
+    scenario=_slow_scenario("leadership transfer"),
+)
 def expiry_is_valid_in_any_term(patch: pytest.MonkeyPatch) -> None:
     """A deposed leader forwards an expiry to its successor."""
     is_valid = LeaseTable.is_valid
@@ -72,7 +97,7 @@ def expiry_is_valid_in_any_term(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LeaseTable, "is_valid", ignoring_term)
 
 
-@bug(Property.LEASE_LASTS, seeds=20, coordination=True, faults={"slow disk": 1.0})
+@bug(Property.LEASE_LASTS, seeds=20, coordination=True, scenario=_slow_scenario("slow disk"))
 def expiry_ignores_a_later_renewal(patch: pytest.MonkeyPatch) -> None:
     """A renewal is confirmed while the expiry is already behind it in the log."""
 
@@ -143,7 +168,7 @@ def holder_learns_of_loss_only_from_its_timer(patch: pytest.MonkeyPatch) -> None
     Property.TTL_RESTARTS,
     seeds=10,
     coordination=True,
-    faults={"clock jump": 2.0},
+    scenario=_slow_scenario("clock jump"),
 )
 def leader_measures_ttls_on_the_wall_clock(patch: pytest.MonkeyPatch) -> None:
     """A clock that jumps forward ends every lease."""
