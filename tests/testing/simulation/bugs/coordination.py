@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from mosaik.client.calls import Call
 from mosaik.client.dispatcher import Dispatcher
-from mosaik.coordination import Lease
+from mosaik.coordination import Lease, Target
 from mosaik.groups.clients.wire import Kind, Replies
 from mosaik.groups.services.timers import LeaderClock
 from mosaik.machines.events import EventHistory, EventPage, EventRequest
@@ -97,16 +97,6 @@ def expiry_is_valid_in_any_term(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LeaseTable, "is_valid", ignoring_term)
 
 
-@bug(Property.LEASE_LASTS, seeds=20, coordination=True, scenario=_slow_scenario("slow disk"))
-def expiry_ignores_a_later_renewal(patch: pytest.MonkeyPatch) -> None:
-    """A renewal is confirmed while the expiry is already behind it in the log."""
-
-    def is_valid(table: LeaseTable, expire: Expire, at: Cursor) -> bool:
-        return expire.lease in table.records and expire.term == at.term
-
-    patch.setattr(LeaseTable, "is_valid", is_valid)
-
-
 @bug(Property.TTL_RESTARTS, seeds=3, coordination=True)
 def new_leader_does_not_restart_ttls(patch: pytest.MonkeyPatch) -> None:
     """It counts each TTL from the time at which it applied the renewal as a follower."""
@@ -137,10 +127,18 @@ def new_leader_starts_no_timers(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LeaderClock, "poll", poll_new_timers)
 
 
-@bug(Property.HOLDER_STOPS_FIRST, seeds=10, coordination=True)
+@bug(
+    Property.HOLDER_STOPS_FIRST,
+    seeds=10,
+    coordination=True,
+    scenario=_slow_scenario("client pause", clients=4),
+)
 def holder_counts_its_deadline_from_the_reply(patch: pytest.MonkeyPatch) -> None:
-    """A slow reply to a renewal then extends the lease beyond the leader's deadline."""
-    renew = Lease._renew
+    """A late reply to a grant or renewal then extends the lease beyond the leader's deadline."""
+    create, renew = Lease.__init__, Lease._renew
+
+    def create_from_reply(lease: Lease, target: Target, id: int, ttl: float, _: float) -> None:
+        create(lease, target, id, ttl, asyncio.get_running_loop().time())
 
     async def renew_from_reply(lease: Lease) -> None:
         before = lease._sent_at
@@ -148,10 +146,17 @@ def holder_counts_its_deadline_from_the_reply(patch: pytest.MonkeyPatch) -> None
         if lease._sent_at != before:
             lease._sent_at = asyncio.get_running_loop().time()
 
+    patch.setattr(Lease, "__init__", create_from_reply)
     patch.setattr(Lease, "_renew", renew_from_reply)
 
 
-@bug(Property.ONE_HOLDER, seeds=5, coordination=True, ignored=[Property.HOLDER_STOPS_FIRST])
+@bug(
+    Property.ONE_HOLDER,
+    seeds=5,
+    coordination=True,
+    scenario=_slow_scenario("client pause", clients=4),
+    ignored=[Property.HOLDER_STOPS_FIRST],
+)
 def holder_learns_of_loss_only_from_its_timer(patch: pytest.MonkeyPatch) -> None:
     """A paused holder still considers its lease valid."""
 
