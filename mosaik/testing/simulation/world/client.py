@@ -61,7 +61,7 @@ class SimClient:
             machine=KeyValue(history_events=HISTORY_EVENTS),
             timeout=_TIMEOUT,
             identity=self._secret,
-            transport=lambda *_: transport,
+            transport=lambda _secret, _network: transport,
         )
         self._running = (transport, client)
         loop.call_soon(lambda: loop.create_task(self._main(client)))
