@@ -32,7 +32,7 @@ class KeyValueModel:
         """Return the key of an input. Pass this function to a `Recorder`."""
         return input.then[0].key if isinstance(input, Transaction) else input.key
 
-    def initial(self, key: Hashable) -> bytes | None:
+    def initial(self, key: Hashable) -> Any:
         """Return None, because every key starts absent."""
         del key
 
