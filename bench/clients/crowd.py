@@ -8,6 +8,7 @@ import time
 from contextlib import AsyncExitStack
 from pathlib import Path
 from statistics import quantiles
+from typing import Final
 
 from bench.clients.processes import key_value_group
 from bench.snapshot_member import peak_memory
@@ -15,9 +16,12 @@ from mosaik.coordination import KV
 
 __all__ = ["run"]
 
+#: The clients that connect at a time. All share this process, so more would slow each handshake.
+_CONNECTING: Final = 20
+
 
 async def run(directory: Path, storage: str, *, clients: int, seconds: float) -> str:
-    """Connect all clients at once, keep each one busy, and return a summary. A failed call raises."""
+    """Connect the clients, keep each one busy, and return a summary. A failed call raises."""
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))  # The nodes inherit it.
     async with key_value_group(directory / "crowd", storage) as cluster, AsyncExitStack() as stack:
@@ -26,7 +30,9 @@ async def run(directory: Path, storage: str, *, clients: int, seconds: float) ->
         crowd = [cluster.client(timeout=60) for _ in range(clients)]
         stack.push_async_callback(lambda: asyncio.gather(*(each.close() for each in crowd)))
         started = time.monotonic()
-        await asyncio.gather(*(KV(each).put("hello", b"") for each in crowd))
+        for first in range(0, clients, _CONNECTING):
+            batch = crowd[first : first + _CONNECTING]
+            await asyncio.gather(*(KV(each).put("hello", b"") for each in batch))
         connected = time.monotonic()
         latencies = await asyncio.gather(
             *(_use(KV(each), str(n), connected + seconds) for n, each in enumerate(crowd))
@@ -38,8 +44,8 @@ async def run(directory: Path, storage: str, *, clients: int, seconds: float) ->
     calls = [latency for own in latencies for latency in own]
     percentiles = quantiles(calls, n=100)
     return (
-        f"{clients:,} clients started at once on a `{storage}` group, and all had their first result "
-        f"after {connected - started:.1f} s. They then made {len(calls) / elapsed:,.0f} calls/s "
+        f"{clients:,} clients connected to a `{storage}` group, {_CONNECTING} at a time, "
+        f"in {connected - started:.1f} s. They then made {len(calls) / elapsed:,.0f} calls/s "
         f"(p50 {percentiles[49] * 1000:.0f} ms, p99 {percentiles[98] * 1000:.0f} ms), at least "
         f"{min(map(len, latencies))} each, and none failed. Connected to the leader: {on_leader:,}. "
         f"Its peak memory grew by {growth / 1024:.0f} KiB per client. Elections: {elections}."
