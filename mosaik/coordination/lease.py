@@ -18,6 +18,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Final, Self
 
+from mosaik._util.loops import require_loop
 from mosaik.coordination.target import RETRY_DELAY, Target, execute
 from mosaik.errors import LeaseLost, MosaikError, Offline, OutcomeUnknown
 from mosaik.machines.key_value import Renew, Revoke
@@ -35,13 +36,13 @@ _CLEANUP_WAIT: Final = 2.0
 _cleanups: Final[set[asyncio.Task[None]]] = set()
 
 
-async def clean_up(work: Callable[[], Awaitable[object]], ttl: float) -> None:
+async def clean_up(work: Callable[[], Awaitable[object]]) -> None:
     """Run a revocation that outlives a cancelled caller. If it fails, the lease expires by itself."""
 
     async def run() -> None:
-        with suppress(MosaikError, TimeoutError):
-            async with asyncio.timeout(max(ttl, _CLEANUP_WAIT)):
-                await work()
+        # The target's timeout ends this. The TTL would be too early, because an election restarts it.
+        with suppress(MosaikError):
+            await work()
 
     task = asyncio.create_task(run())
     _cleanups.add(task)
@@ -96,6 +97,7 @@ class Lease:
 
     async def lost(self) -> None:
         """Wait until the lease is no longer held, because it was lost or released."""
+        require_loop(self._loop, self)
         if self.is_held:
             await asyncio.wait([self._renewer])
 
@@ -131,13 +133,14 @@ class Lease:
         It does not raise if the group is unavailable. It then returns after two seconds, and the
         lease ends after its TTL at the latest, counted while the group has a leader.
         """
+        require_loop(self._loop, self)
         if self._is_released:
             return
         self._is_released = True
         if self.is_held:
             self._ending = "it was released"
         self._renewer.cancel()
-        await clean_up(lambda: execute(self._target, Revoke(self.id)), self.ttl)
+        await clean_up(lambda: execute(self._target, Revoke(self.id)))
 
     async def __aenter__(self) -> Self:
         if not self.is_held:

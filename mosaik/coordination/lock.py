@@ -103,7 +103,7 @@ class Lock:
         try:
             claim = await asyncio.shield(reply)
         except asyncio.CancelledError:
-            await clean_up(lambda: self._withdraw(reply), self._request.ttl)
+            await clean_up(lambda: self._withdraw(reply))
             raise
         if claim is None:
             raise LockUnavailable(f"the lock {self.name!r} is held; pass a timeout to wait for it")

@@ -79,6 +79,23 @@ def test_acquire_cancelled_at_any_moment_leaves_nothing_behind(is_held: bool) ->
         cluster.run(node, scenario(Lock(cluster.group(node), "job")))
 
 
+def test_release_during_an_outage_longer_than_the_ttl_frees_the_lock_when_it_ends() -> None:
+    with simulated() as cluster:
+        node = cluster.followers[0]
+        lock = Lock(cluster.group(node), "job", ttl=5)
+        lease = cluster.run(node, lock.acquire())
+        others = [each for each in cluster.nodes if each is not node]
+        for other in others:
+            other.crash()
+        cluster.run(node, lease.release())
+        cluster.run_for(15)
+        for other in others:
+            other.start()
+        assert cluster.leader
+        cluster.run_for(2.5)  # The new leader has restarted the TTL.
+        assert cluster.run(node, lock.state()).holder is None
+
+
 def test_waiter_finds_its_grant_after_the_event_was_compacted() -> None:
     with simulated(partial(KeyValue, history_events=2)) as cluster:
         leader, node = cluster.leader, cluster.followers[0]
