@@ -27,6 +27,7 @@ __all__ = [
     "INTERNAL",
     "MAX_PAGE_BYTES",
     "MAX_PAGE_EVENTS",
+    "MAX_SCANNED",
     "MAX_WAIT",
     "Event",
     "EventHistory",
@@ -46,7 +47,7 @@ MAX_PAGE_BYTES: Final = 256 << 10
 #: The longest time that a request may wait, in seconds.
 MAX_WAIT: Final = 60.0
 #: The most events that one request examines. That takes about a millisecond.
-_MAX_SCANNED: Final = 5000
+MAX_SCANNED: Final = 5000
 
 
 class Event(msgspec.Struct, Generic[V_co], frozen=True, array_like=True, gc=False):
@@ -187,7 +188,7 @@ class EventHistory:
                 size += _size(event)
                 if len(found) == request.limit or size >= MAX_PAGE_BYTES:
                     break
-            if position - since == _MAX_SCANNED:
+            if position - since == MAX_SCANNED:
                 break
         return EventPage(tuple(found), position)
 

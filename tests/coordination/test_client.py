@@ -8,8 +8,10 @@ import pytest
 
 from mosaik import Client, ConsensusConfig, GroupKey, Network
 from mosaik.coordination import KV, Election, Event, Holder, Item, Lock, Put
-from mosaik.errors import Compacted, LockUnavailable, Rejected
-from mosaik.machines import KeyValue
+from mosaik.errors import Compacted, LockUnavailable, Rejected, WrongEventLoop
+from mosaik.machines import EventHistory, EventPage, EventRequest, KeyValue
+from mosaik.machines.events import MAX_SCANNED
+from tests.client.member import member
 
 
 @pytest.mark.asyncio
@@ -44,3 +46,34 @@ async def test_handles_work_on_a_client() -> None:
                 assert await election.leader() == Holder(b"me", second.token)
             with pytest.raises(Compacted):
                 await anext(kv.watch(since=0))
+
+
+@pytest.mark.asyncio
+async def test_lease_used_on_another_loop_raises_and_stays_held() -> None:
+    async with member(KeyValue()) as node, Lock(node.group, "job", ttl=600) as lease:
+        for call in (lease.release, lease.lost):
+            with pytest.raises(WrongEventLoop):
+                await asyncio.to_thread(asyncio.run, call())
+        assert lease.is_held
+
+
+@pytest.mark.asyncio
+async def test_watchers_that_resume_at_once_are_served_over_several_turns(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    read, scanned = EventHistory.read, [0]
+
+    def count(self: EventHistory, request: EventRequest, since: int) -> EventPage:
+        scanned[-1] += self.revision - since
+        return read(self, request, since)
+
+    monkeypatch.setattr(EventHistory, "read", count)
+    async with member(KeyValue()) as node:
+        await KV(node.group).transaction(then=[Put(f"k{n}", b"") for n in range(100)])
+        polls = [node.group.read_events(EventRequest("k7", False, 0)) for _ in range(300)]
+        pages = asyncio.gather(*polls)
+        while not pages.done():
+            scanned.append(0)
+            await asyncio.sleep(0)
+        assert pages.result() == [EventPage((Event(8, "k7", b""),), 100)] * 300
+        assert max(scanned) <= 2 * MAX_SCANNED < sum(scanned)

@@ -12,16 +12,20 @@ wakes, so writes to other keys never leave it behind the history.
 Applied events are committed, so any member may return them at once. But the absence of events
 proves nothing on a member that is cut off. A request that ends without events first passes a read
 barrier (thesis §6.4), which fails without a quorum.
+
+A thousand requests may wake at once, or arrive at once after a failover, and each may scan thousands
+of events. `_ScanBudget` spreads that work over turns of the event loop, so heartbeats stay on time.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from mosaik.errors import Compacted, ConfigError, GroupTerminated
-from mosaik.machines.events import EventHistory, EventPage, EventRequest
+from mosaik.machines.events import MAX_SCANNED, EventHistory, EventPage, EventRequest
 from mosaik.machines.state_machine import StateMachine
 
 __all__ = ["Watchers"]
@@ -30,6 +34,36 @@ __all__ = ["Watchers"]
 _Waiter = asyncio.Future[int]
 #: Waiters by the length of their prefix (None for a whole key), and then by prefix or key.
 _Index = dict[int | None, dict[str, dict[_Waiter, EventRequest]]]
+
+
+class _ScanBudget:
+    """A limit of about `MAX_SCANNED` scanned events per turn of the event loop."""
+
+    def __init__(self) -> None:
+        self._spent = 0
+        self._queue: Final[deque[tuple[int, asyncio.Future[None]]]] = deque()
+
+    async def spend(self, events: int) -> None:
+        """Return when the caller may scan this many events. Callers proceed in order."""
+        if self._spent < MAX_SCANNED:
+            self._spent += events
+            return
+        loop = asyncio.get_running_loop()
+        if not self._queue:
+            loop.call_soon(self._refill)
+        turn: asyncio.Future[None] = loop.create_future()
+        self._queue.append((events, turn))
+        await turn
+
+    def _refill(self) -> None:
+        self._spent = 0
+        while self._queue and self._spent < MAX_SCANNED:
+            events, turn = self._queue.popleft()
+            if not turn.done():
+                self._spent += events
+                turn.set_result(None)
+        if self._queue:
+            asyncio.get_running_loop().call_soon(self._refill)
 
 
 class Watchers:
@@ -46,6 +80,7 @@ class Watchers:
         self._machine: Final = machine
         self._barrier: Final = barrier
         self._index: _Index = {}
+        self._budget: Final = _ScanBudget()
         #: The revision up to which the waiters have been compared with the events.
         self._seen = 0
         self._is_suspended = False
@@ -53,12 +88,12 @@ class Watchers:
 
     async def read(self, request: EventRequest) -> EventPage:
         """Serve a request; see `Group.read_events`."""
-        history = await self._history()
         since = request.since
-        if since is None or since > history.revision:
-            history = await self._history(confirm=True)
-            if since is None:
-                return EventPage((), history.revision)
+        if since is None:
+            return EventPage((), (await self._history(confirm=True)).revision)
+        history = await self._history_to_scan(since)
+        if since > history.revision:
+            history = await self._history_to_scan(since, confirm=True)
             if since > history.revision:
                 raise Compacted(
                     f"revision {since} is not in this group's history, which ends at revision "
@@ -69,10 +104,18 @@ class Watchers:
         if page.events or page.revision < history.revision:
             return page
         since = await self._wait(request, history.revision)
-        page = (await self._history()).read(request, since)
+        page = (await self._history_to_scan(since)).read(request, since)
         if page.events:
             return page
-        return (await self._history(confirm=True)).read(request, page.revision)
+        since = page.revision
+        return (await self._history_to_scan(since, confirm=True)).read(request, since)
+
+    async def _history_to_scan(self, since: int, *, confirm: bool = False) -> EventHistory:
+        """Like `_history`, but also wait until the events after ``since`` may be scanned."""
+        history = await self._history(confirm=confirm)
+        if history.revision > since:
+            await self._budget.spend(history.revision - since)
+        return await self._history()
 
     async def _history(self, *, confirm: bool = False) -> EventHistory:
         """Return the history when it may be read, after a read barrier if ``confirm`` is set."""
