@@ -46,7 +46,7 @@ __all__ = ["ResultCodec", "UnavailableResult"]
 
 #: A larger result is unavailable after a restore. It could exceed the size limit of a chunk.
 _MAX_RESULT: Final = 64 * 1024 * 1024
-_PLAIN: Final = (type(None), bool, float, str, bytes)
+_PLAIN: Final = frozenset((type(None), bool, float, str, bytes))
 _RECORD: Final = "record"
 _REJECTED: Final = "rejected"
 
@@ -115,12 +115,12 @@ class ResultCodec:
         if isinstance(result, UnavailableResult):
             return result.encoded
         try:
-            encoded = self._encode(result)
-            # A `__post_init__` may change the value.
+            records: set[type] = set()
+            encoded = self._encode(result, records)
+            # A constructor may change the value. Checking that triples the cost, so avoid it.
             is_exact = (
-                type(result) in _PLAIN
-                or isinstance(result, Rejected)
-                or self._encode(self._decode(encoded)) == encoded
+                all(map(_keeps_its_arguments, records))
+                or self._encode(self._decode(encoded), records) == encoded
             )
         except Exception:  # noqa: BLE001 - an unknown class, or application code that raises
             return b""
@@ -133,13 +133,14 @@ class ResultCodec:
         except Exception:  # noqa: BLE001 - as in `encode`
             return UnavailableResult(encoded)
 
-    def _encode(self, result: Any) -> bytes:
+    def _encode(self, result: Any, records: set[type]) -> bytes:
+        """Encode a result, and add the classes of its records to ``records``."""
         if isinstance(result, Rejected):
             self._declare_rejection(type(result))
             arguments = [self._encode_part(each) for each in result.args]
             attributes = {name: self._encode_part(each) for name, each in vars(result).items()}
             return msgspec.msgpack.encode([_REJECTED, lineage(type(result)), arguments, attributes])
-        return msgspec.msgpack.encode(self._flatten(result, 0))
+        return msgspec.msgpack.encode(self._flatten(result, 0, records))
 
     def _encode_part(self, value: Any) -> tuple[bytes, str]:
         """Encode a value of a rejection, with the text that stands in if it cannot be decoded."""
@@ -165,7 +166,7 @@ class ResultCodec:
     def _decode(self, encoded: bytes) -> Any:
         return self._build(msgspec.msgpack.decode(encoded))
 
-    def _flatten(self, value: Any, depth: int) -> Any:
+    def _flatten(self, value: Any, depth: int, records: set[type]) -> Any:
         cls: Any = value.__class__
         if cls in _PLAIN or (cls is int and -(2**63) <= value < 2**64):
             return value
@@ -175,7 +176,13 @@ class ResultCodec:
             raise ValueError("the result is cyclic or nested too deeply")
 
         def flatten_all(parts: Iterable[Any]) -> list[Any]:
-            return [self._flatten(part, depth + 1) for part in parts]
+            # The condition saves a call for most parts.
+            return [
+                part
+                if type(part) in _PLAIN or (type(part) is int and -(2**63) <= part < 2**64)
+                else self._flatten(part, depth + 1, records)
+                for part in parts
+            ]
 
         if cls in _SEQUENCES:
             items = flatten_all(value)
@@ -185,6 +192,7 @@ class ResultCodec:
         if cls in _MAPPINGS:
             return [cls.__name__, flatten_all(value), flatten_all(value.values())]
         names = self._fields[cls]
+        records.add(cls)
         read = (*names, "model_fields_set") if is_model(cls) else names
         parts = [value.value] if isinstance(value, Enum) else [getattr(value, n) for n in read]
         return [_RECORD, cls.__module__, cls.__qualname__, names, flatten_all(parts)]
@@ -236,6 +244,11 @@ def _field_names(cls: Any) -> tuple[str, ...] | None:
     if hasattr(cls, "__attrs_attrs__"):
         return tuple(field.name for field in cls.__attrs_attrs__)
     return getattr(cls, "__struct_fields__", getattr(cls, "_fields", None))
+
+
+def _keeps_its_arguments(cls: type) -> bool:
+    """Return True if constructing a record of this class runs no application code."""
+    return issubclass(cls, msgspec.Struct) and not hasattr(cls, "__post_init__")
 
 
 def _construct(cls: Any, names: list[str], values: list[Any]) -> Any:
