@@ -128,8 +128,10 @@ class RemoveRange(Write[int], frozen=True, tag=7):
         if self.high is not None:
             stop = queue.position(self.high, _AFTER if self.includes_high else _BEFORE)
         rows = queue.order[start:stop]
+        del queue.order[start:stop]  # Much faster than removing the rows one by one.
         for _, _, (_, key, _) in rows:
-            queue.remove(key)
+            queue.rows.pop(key, None)
+        queue.has_changed = bool(rows)
         return len(rows)
 
 
