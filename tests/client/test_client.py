@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from dataclasses import dataclass
+from datetime import timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import Any, assert_type
@@ -32,7 +33,9 @@ from mosaik.groups.clients.wire import Refusal, RefusalCause, answer_codec, hell
 from mosaik.machines import Counter, Map
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
+from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
 from mosaik.transport import Link
+from mosaik.transport.identity import write_key_file
 from tests.client.member import ALONE, KEY, member
 from tests.groups.bonds.test_admission import CLASS, DatedValidator
 from tests.waiting import until
@@ -199,6 +202,33 @@ async def test_client_from_a_members_file_connects_over_tls(tmp_path: Path) -> N
             async with Client.from_config(tmp_path / "node.toml") as client:
                 assert (await client.execute(ADD)).result == 1
     assert not (tmp_path / "data").exists()
+
+
+async def test_client_from_a_file_reads_its_ticket_for_each_connection(tmp_path: Path) -> None:
+    issuer, secret = Es256SigningKey.random(), SecretKey.generate()
+    tickets = JwtTicketBuilder(issuer).expires_in(timedelta(hours=1))
+    KEY.write_file(tmp_path / "group.key")
+    issuer.verifying_key().write_file(tmp_path / "issuer.pub")
+    write_key_file(tmp_path / "client.key", secret)
+    async with Network("app", config=Config()) as network:
+        network.discovery().replace_ticket(tickets.build(network.peer))
+        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
+        builder = builder.require_ticket(Jwt.key_set("issuer", issuer.verifying_key()))
+        async with builder.with_state_machine(Counter()).join():
+            (tmp_path / "client.toml").write_text(
+                f'[network]\nname = "app"\nbootstrap = ["{network.addresses[0]}"]\n'
+                '[group]\nkey_file = "group.key"\nissuer_keys = ["issuer.pub"]\n'
+                'ticket_file = "ticket"\n[clients]\nidentity_file = "client.key"\n'
+            )
+            client = Client.from_config(tmp_path / "client.toml", machine=Counter())
+            with pytest.raises(ConfigError, match="ticket"):
+                await client.connect()
+            (tmp_path / "ticket").write_bytes(tickets.build(network.peer).data)
+            with pytest.raises(InvalidTicket, match=str(secret.peer)):
+                await client.connect()
+            (tmp_path / "ticket").write_bytes(tickets.build(secret.peer).data + b"\n")
+            async with client:
+                assert (await client.execute(ADD)).result == 1
 
 
 @pytest.mark.parametrize(
