@@ -91,7 +91,7 @@ def test_release_during_an_outage_longer_than_the_ttl_frees_the_lock_when_it_end
         cluster.run_for(15)
         for other in others:
             other.start()
-        assert cluster.leader
+        cluster.run_until(lambda: any(each.is_leader for each in cluster.nodes))
         cluster.run_for(2.5)  # The new leader has restarted the TTL.
         assert cluster.run(node, lock.state()).holder is None
 
