@@ -18,15 +18,16 @@ from mosaik.client.connection import Credentials
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.router import Router
 from mosaik.config import Config
-from mosaik.errors import CodecError, ConfigError, GroupTerminated
+from mosaik.errors import CodecError, ConfigError, FrameTooLarge, GroupTerminated
 from mosaik.groups.clients.outcomes import OutcomeCodec
 from mosaik.groups.clients.wire import MAX_PAYLOAD, Kind, event_page_codec, event_request_codec
 from mosaik.groups.key import GroupKey
 from mosaik.groups.results import Consistency, Pending
 from mosaik.groups.runtime.command_codec import CommandCodec
 from mosaik.machine_factory import create_machine
-from mosaik.machines.calls import Returning
+from mosaik.machines.calls import Query, Returning, describe_misuse
 from mosaik.machines.events import EventPage, EventRequest
+from mosaik.machines.machine import Machine
 from mosaik.machines.map import MapItems, MapQuery
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
@@ -313,13 +314,16 @@ class Client(Generic[C, Q, R]):
             raise ConfigError(
                 f"unknown consistency {consistency!r}; use Consistency.STRONG or Consistency.WEAK"
             )
-        payload = self._queries.encode(query)
         try:
+            payload = self._queries.encode(query)
             self._queries.validate((query,), (payload,))
+        except FrameTooLarge:
+            raise
         except CodecError as error:
             name = type(self._machine).__name__
+            misuse = describe_misuse(query, Query) if isinstance(self._machine, Machine) else ""
             raise CodecError(
-                f"{query!r:.200} is not a query of {name}: {error.__cause__}"
+                f"{query!r:.200} is not a query of {name}: {misuse or error.__cause__}"
             ) from error
         version = self._machine.required_version(query)
         return self._submit(kind, query, payload, version, self._outcomes.decode_result, timeout)

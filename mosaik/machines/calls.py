@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Generic, Protocol, Self, TypeVar
 
-__all__ = ["Command", "Query", "Returning"]
+__all__ = ["Command", "Query", "Returning", "describe_misuse"]
 
 C_co = TypeVar("C_co", covariant=True)
 R_co = TypeVar("R_co", covariant=True)
@@ -44,3 +44,16 @@ class Query(Generic[R_co]):
     if TYPE_CHECKING:
 
         def __types__(self) -> tuple[Self, R_co]: ...
+
+
+def describe_misuse(request: object, expected: type) -> str:
+    """Return the remedy for a request that is not a `Command` or `Query` as expected, or ""."""
+    if isinstance(request, expected):
+        return ""
+    if isinstance(request, Command):
+        return "it is a command, so pass it to execute()"
+    if isinstance(request, Query):
+        return "it is a query, so pass it to query()"
+    if isinstance(request, type) and issubclass(request, Command | Query):
+        return f"call it with its arguments, as in {request.__name__}(...)"
+    return "to build one, call a decorated method on the class, not on an instance"

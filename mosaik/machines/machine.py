@@ -7,7 +7,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
 
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.calls import Command, Query
+from mosaik.machines.calls import Command, Query, describe_misuse
 from mosaik.machines.declarations.annotations import remember_scope
 from mosaik.machines.declarations.definition import MUTABLE, Definition, declare_methods
 from mosaik.machines.declarations.emitter import Emitter
@@ -258,7 +258,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     def query(self, query: Query[Any]) -> Any:
         handler = self.__definition.queries.get(type(query))
         if handler is None:
-            raise CodecError(f"{query!r} is not a query of {type(self).__name__}")
+            remedy = describe_misuse(query, Query) or "build it from that class"
+            raise CodecError(f"{query!r} is not a query of {type(self).__name__}: {remedy}")
         # The round trip checks the arguments, and converts them as it does for a remote client.
         codec = self.__definition.query_codec
         try:

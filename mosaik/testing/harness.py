@@ -87,7 +87,14 @@ class MachineHarness(Generic[C, Q, R]):
             self._twin = self._factory()
             self._twin.restore(iter(list(self.machine.snapshot())))
         before = _state_of(self.machine)
-        (result,) = self.machine.apply_batch([(self._decode(payload), context)])
+        try:
+            (result,) = self.machine.apply_batch([(self._decode(payload), context)])
+        except Exception as error:  # Application code may raise anything.
+            error.add_note(
+                f"In a group, {preview(command)} would stop every node. To refuse a command, "
+                "raise mosaik.Rejected."
+            )
+            raise
         if isinstance(result, Rejected):
             self._require_unchanged(before, f"{preview(command)} raised {result!r}, but")
         (other,) = self._twin.apply_batch([(self._decode(payload), context)])
@@ -153,11 +160,15 @@ class MachineHarness(Generic[C, Q, R]):
         if new.signature() != old.signature():
             raise ConfigError(f"{name} has another name or signature, so it is another machine")
         if new.version < self.version:
-            raise ConfigError(f"{name} is older than version {self.version}, which is in force")
+            raise ConfigError(
+                f"{name} is older than version {self.version}, which is in force. A rollback works "
+                "only before upgrade(). To start at an earlier version, pass version= to the harness"
+            )
         for version in range(1, min(old.version, new.version) + 1):
             if differing := _differing(dict(old.schema(version)), dict(new.schema(version))):
                 raise ConfigError(
-                    f"{name} changes {differing} in version {version}; add it in a new version"
+                    f"{name} changes {differing} in version {version}. Undo the change, or raise "
+                    "the machine's version and mark each addition with Since or since="
                 )
         chunks = list(old.snapshot())
         self._load(factory)

@@ -277,3 +277,27 @@ def test_machine_without_a_name_cannot_be_instantiated() -> None:
 
     with pytest.raises(ConfigError, match="Base has no name"):
         Base()
+
+
+@pytest.mark.parametrize(
+    ("method", "request_", "remedy"),
+    [
+        ("execute", Seats.booking("A1"), r"pass it to query\(\)"),
+        ("query", Seats.reserve("A1"), r"pass it to execute\(\)"),
+        ("execute", Seats.reserve, r"as in Seats\.reserve\(\.\.\.\)"),
+        ("query", Seats.booking, r"as in Seats\.booking\(\.\.\.\)"),
+        ("execute", Seats().reserve("A1"), "on the class, not on an instance"),
+        ("query", Seats().booking("A1"), "on the class, not on an instance"),
+    ],
+)
+def test_request_of_the_wrong_kind_is_refused_with_the_remedy(
+    method: str, request_: object, remedy: str
+) -> None:
+    with pytest.raises(CodecError, match=remedy):
+        getattr(MachineHarness(Seats), method)(request_)
+
+
+def test_harness_notes_that_an_exception_in_a_command_would_stop_the_group() -> None:
+    with pytest.raises(KeyError) as raised:
+        MachineHarness(Seats).execute(Seats.add("A1", extra="meal"))
+    assert "would stop every node" in raised.value.__notes__[0]

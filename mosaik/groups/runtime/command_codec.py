@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from mosaik.errors import CodecError, FrameTooLarge
+from mosaik.machines.calls import Command, describe_misuse
+from mosaik.machines.machine import Machine
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
@@ -36,6 +38,7 @@ class CommandCodec:
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
         self._machine = type(machine).__name__
+        self._has_methods = isinstance(machine, Machine)
         codec: Codec[Any] = Codec(machine.command_type, limit=_MAX_COMMAND, strict=True)
         self._codec = codec
         #: True if the command type itself bounds the nesting depth.
@@ -94,6 +97,8 @@ class CommandCodec:
             raise self._invalid_command(command, str(error.__cause__)) from error
 
     def _invalid_command(self, command: Any, reason: str) -> CodecError:
+        if self._has_methods:
+            reason = describe_misuse(command, Command) or reason
         return CodecError(f"{preview(command)} is not a command of {self._machine}: {reason}")
 
     def check(self, payload: bytes) -> None:

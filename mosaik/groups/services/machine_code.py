@@ -115,6 +115,6 @@ class MachineCode:
             return None
         return VersionNotInForce(
             f"not applied: {type(request).__name__} with these arguments needs version {required} of "
-            f"{self._name}, but version {in_force} is in force. Upgrade every member first; "
-            "group.upgrade() names those that lag"
+            f"{self._name}, but version {in_force} is in force. Restart every member with the "
+            "new code. Then group.upgrade() puts it in force, or names the members that block it"
         )

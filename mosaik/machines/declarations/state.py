@@ -224,7 +224,8 @@ class DeclaredState:
             raise CodecError(
                 f"the snapshot holds the attribute {name[:100]!r}, which {self._machine} does not "
                 "declare. Run the version that wrote the snapshot, or declare the attribute again "
-                "and empty it in migrate()"
+                "and empty it in migrate(). If this is a rollback, the newer code changed the "
+                "attribute before its version was in force"
             )
         return name, self.attributes[name], part
 
