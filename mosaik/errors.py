@@ -478,7 +478,7 @@ class MachineTooOld(GroupError):
 
 
 class SchemaMismatch(GroupError):
-    """This node's commands differ from those of the log or of a peer, in the same machine version."""
+    """This node's commands or state defaults differ from the log's or a peer's, in one machine version."""
 
     @classmethod
     def at(cls, version: int, difference: str) -> SchemaMismatch:

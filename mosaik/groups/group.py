@@ -346,7 +346,14 @@ class Group(Generic[C, Q, R]):
                 other errors are those of `execute`.
         """
         require_loop(self._loop, self)
-        return await self._shared_session.execute(command, timeout, self.session)
+        return await self._shared_session.execute(command, timeout, self._open_shared_session)
+
+    async def _open_shared_session(self) -> Session[C, Q, R]:
+        # No other process retries its commands, so their dicts can keep their order.
+        def encode(command: C) -> bytes:
+            return self._encode([command])[0]
+
+        return await open_session(_SessionProposer(encode, self._propose_payload, self.when))
 
     def _propose_payload(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
         """Replicate an encoded payload unchanged, with the outcomes of `execute`."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.calls import Command, Query, describe_misuse
 from mosaik.machines.declarations.annotations import remember_scope
-from mosaik.machines.declarations.definition import MUTABLE, Definition, declare_methods
+from mosaik.machines.declarations.definition import Definition, declare_methods, is_mutable
 from mosaik.machines.declarations.emitter import Emitter
 from mosaik.machines.declarations.shared_dict import SharedDict
 from mosaik.machines.declarations.state import StateHasher
@@ -150,7 +150,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         if cls.restore is not Machine.restore:
             is_lost = self.__context is not None and not hasattr(self, name)
         else:
-            is_lost = self.__context is not None or isinstance(value, MUTABLE)
+            is_lost = self.__context is not None or is_mutable(value)
         if is_lost and not isinstance(getattr(cls, name, None), property):
             raise ConfigError(
                 f"{cls.__name__}.{name} is not declared, so snapshots would omit it. Declare it in the "
@@ -236,6 +236,10 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     def schema(self, version: int) -> Mapping[str, str]:
         return self.__definition.schema(version)
+
+    def state_defaults(self) -> Mapping[str, str]:
+        attributes = self.__definition.state.attributes
+        return {name: each.default_fingerprint() for name, each in attributes.items()}
 
     def apply(self, command: Command[Any], context: ApplyContext) -> Any:
         handler = self.__definition.commands.get(type(command))

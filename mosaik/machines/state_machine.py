@@ -175,6 +175,14 @@ class StateMachine(ABC, Generic[C, Q, R]):
         """
         return describe_schema(self.command_type, version)
 
+    def state_defaults(self) -> Mapping[str, str]:
+        """Return a fingerprint of each part of the state after `reset`, by its name. Optional.
+
+        The log records them with each version. A node stops with `SchemaMismatch` if its code gives a
+        recorded name another fingerprint, because it would replay the log to another state.
+        """
+        return {}
+
     def migrate(self, version: int) -> None:
         """Convert the state from `version - 1` to `version`. Optional.
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -16,6 +16,7 @@ __all__ = [
     "MachineRecord",
     "MachineVersion",
     "Schema",
+    "describe_changed_default",
     "describe_difference",
     "machine_record_codec",
     "machine_record_of",
@@ -38,11 +39,13 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
         signature: The signature of the machine that wrote the record. After a rebind to another
             machine, the schema no longer applies.
         schema: The command schema of that version.
+        defaults: The items of `StateMachine.state_defaults`.
     """
 
     version: MachineVersion = 1
     signature: bytes = b""
     schema: Schema = ()
+    defaults: Schema = ()
 
 
 machine_record_codec: Final[Codec[MachineRecord]] = Codec(MachineRecord, limit=_MAX_RECORD_BYTES)
@@ -71,6 +74,19 @@ def describe_difference(
     if len(paths) > _MAX_LISTED:
         listed.append(f"{len(paths) - _MAX_LISTED} more paths differ")
     return "; ".join(listed)
+
+
+def describe_changed_default(
+    machine: str, defaults: Mapping[str, str], recorded: Iterable[tuple[str, str]]
+) -> str:
+    """Describe an attribute that has another default than it had, or return "" if there is none."""
+    for name, default in recorded:
+        if defaults.get(name, default) != default:
+            return (
+                f"the default of {machine}.{name} was changed, which would change the stored state. "
+                "Restore the default, and assign the new value in a command or in migrate()"
+            )
+    return ""
 
 
 def _shape(schema: dict[str, str], path: str) -> str:

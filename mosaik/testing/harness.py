@@ -10,6 +10,7 @@ from mosaik.groups.runtime.command_codec import CommandCodec, preview
 from mosaik.machines.calls import Returning
 from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.machine_record import describe_changed_default
 from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.digest import digest_of, parts_of
 from mosaik.testing.checks.snapshots import SnapshotDiffers
@@ -152,7 +153,7 @@ class MachineHarness(Generic[C, Q, R]):
 
         Raises:
             ConfigError: The code is another machine, is older than the version in force, or has
-                other commands in that version.
+                other commands in that version or other defaults.
         """
         factory = factory or self._factory
         old, new = self.machine, factory()
@@ -170,6 +171,9 @@ class MachineHarness(Generic[C, Q, R]):
                     f"{name} changes {differing} in version {version}. Undo the change, or raise "
                     "the machine's version and mark each addition with Since or since="
                 )
+        defaults = old.state_defaults().items()
+        if change := describe_changed_default(name, new.state_defaults(), defaults):
+            raise ConfigError(change)
         chunks = list(old.snapshot())
         self._load(factory)
         self.machine.restore(iter(chunks))

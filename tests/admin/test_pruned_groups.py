@@ -127,7 +127,9 @@ async def test_restored_replica_catches_up_with_its_group(tmp_path: Path) -> Non
 
 @pytest.mark.slow
 @shapes
-async def test_recovered_cluster_serves_snapshot(tmp_path: Path, keep: int, tail: int) -> None:
+async def test_recovered_cluster_keeps_settings_and_serves_snapshot(
+    tmp_path: Path, keep: int, tail: int
+) -> None:
     survivor = tmp_path / "survivor"
     async with Network("test", data_dir=tmp_path / "lost") as first, join(first) as leader:
         await leader.when().online()
@@ -136,9 +138,13 @@ async def test_recovered_cluster_serves_snapshot(tmp_path: Path, keep: int, tail
             join(second, keep) as group,
         ):
             await group.when().voter()
+            settings = await group.reconfigure(query_timeout=7)
             count = await fill(group, tail)
     url = f"sqlite://{survivor}/sqlite.db"
     assert apply_plan(make_plan([url]), url)
+    async with Network("test", data_dir=survivor) as network, join(network) as group:
+        await group.when().online()
+        assert group.settings == settings
     await require_serves(survivor, count)
 
 

@@ -7,6 +7,8 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from datetime import date
 from itertools import count
 from typing import Any
 
@@ -248,3 +250,34 @@ def test_harness_reports_nondeterminism_and_an_object_in_two_places() -> None:
     faulty.execute(Faulty.share())
     with pytest.raises(SnapshotDiffers, match="differ in other"):
         faulty.execute(Faulty.modify())
+
+
+@pytest.mark.parametrize("size", [1, 1000])
+@pytest.mark.parametrize("value", [(1, 2), {"a"}, date(2020, 1, 1)])
+def test_snapshot_refuses_an_untyped_value_that_a_restore_would_change(
+    value: object, size: int
+) -> None:
+    class Loose(Machine, name="loose"):
+        items: dict[int, Any] = {}
+
+    machine = Loose()
+    machine.items = {number: {"plain": [1, float("nan"), None]} for number in range(size)}
+    list(machine.snapshot())
+    machine.items[0] = value
+    with pytest.raises(CodecError, match=r"Loose\.items.*would arrive as a .*instead of Any"):
+        list(machine.snapshot())
+
+
+def test_undeclared_mutable_record_is_refused() -> None:
+    @dataclass
+    class Stats:
+        count: int = 0
+
+    class Assigned(Machine, name="assigned"):
+        def __init__(self) -> None:
+            self.stats = Stats()
+
+    with pytest.raises(ConfigError, match=r"Assigned\.stats is not declared"):
+        Assigned()
+    with pytest.raises(ConfigError, match=r"Shared\.stats has no annotation"):
+        type("Shared", (Machine,), {"stats": Stats()})

@@ -250,6 +250,7 @@ BAD_BODIES: Final = {
     "@command\nasync def f(self) -> None: ...": r"Bad\.f is async",
     "@query\ndef f(self) -> int: yield": r"Bad\.f is a generator",
     "@command(name='add')\ndef f(self) -> None: ...": r"Bad\.f and Bad\.add are both named",
+    "@command\ndef f(self) -> None: ...\n@query\ndef f(self) -> int: ...": r"Bad\.f is defined twice",
     "@command(since=3)\ndef f(self) -> None: ...": r"Bad\.f has since=3.*version is 2",
     "@command\ndef f(self, x: Annotated[int, Since(2)]) -> None: ...": r"Bad\.f.*no default",
     "@command(since=2)\ndef f(self, x: Annotated[int, Since(3)] = 0) -> None: ...": r"Bad\.f\.x.*above",

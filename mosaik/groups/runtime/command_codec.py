@@ -58,7 +58,7 @@ class CommandCodec:
 
     def encode_canonical(self, command: Any) -> bytes:
         """Return an encoding of the command that is equal in every process."""
-        return self._codec.encode_canonical(command)
+        return self._codec.encode_canonical(command, keep_unset=True)
 
     def _encode_one(self, command: Any) -> bytes:
         try:

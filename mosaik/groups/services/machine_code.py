@@ -17,6 +17,7 @@ from mosaik.primitives.machine_record import (
     MAX_MACHINE_VERSION,
     MachineRecord,
     Schema,
+    describe_changed_default,
     describe_difference,
     machine_record_codec,
 )
@@ -39,6 +40,7 @@ class MachineCode:
         self._machine = machine
         self._name = type(machine).__name__
         self._signature = bytes(machine.signature())
+        self._defaults = dict(machine.state_defaults())
         self.version: Final = machine.version
         if type(self.version) is not int or not 1 <= self.version <= MAX_MACHINE_VERSION:
             raise ConfigError(
@@ -59,7 +61,8 @@ class MachineCode:
                 ) from error
 
     def _record(self, version: int) -> MachineRecord:
-        return MachineRecord(version, self._signature, self.schemas[version - 1])
+        defaults = tuple(sorted(self._defaults.items()))
+        return MachineRecord(version, self._signature, self.schemas[version - 1], defaults)
 
     def payload(self, version: int) -> bytes:
         """Return the encoded record of a version. It is empty if there is nothing to record."""
@@ -85,13 +88,16 @@ class MachineCode:
 
         Raises:
             MachineTooOld: The record's version is newer than this code.
-            SchemaMismatch: This code has another schema for that version.
+            SchemaMismatch: This code has another schema for that version, or another initial state.
         """
         self.require_version(record.version, where)
         schema = self.schemas[record.version - 1]
         if schema and self.describes(record) and record.schema != schema:
             difference = describe_difference(schema, record.schema, where)
             raise SchemaMismatch.at(record.version, difference)
+        change = describe_changed_default(self._name, self._defaults, record.defaults)
+        if change and self.describes(record):
+            raise SchemaMismatch(change)
 
     def migrate(self, old: int, new: int, index: int) -> None:
         """Migrate the machine, one version at a time, for the entry at ``index``."""

@@ -5,7 +5,14 @@ from __future__ import annotations
 import inspect
 import re
 import sys
-from collections.abc import Callable, Collection, MutableMapping, MutableSequence, MutableSet
+from collections.abc import (
+    Callable,
+    Collection,
+    Hashable,
+    MutableMapping,
+    MutableSequence,
+    MutableSet,
+)
 from functools import reduce
 from typing import Any, ClassVar, Final, NamedTuple
 
@@ -25,12 +32,11 @@ from mosaik.machines.declarations.methods import NAME_FIELD, Method
 from mosaik.machines.declarations.sets import stable_set_type
 from mosaik.machines.declarations.state import Attribute, DeclaredState
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.records import is_record
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 
-__all__ = ["MUTABLE", "Definition", "Handler", "declare_methods"]
+__all__ = ["Definition", "Handler", "declare_methods", "is_mutable"]
 
-#: Containers that a command could modify without an assignment.
-MUTABLE: Final = (MutableMapping, MutableSequence, MutableSet)
 _CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
 
 
@@ -56,6 +62,12 @@ class Handler(NamedTuple):
     arguments_version: Callable[[Any], int] | None
 
 
+def is_mutable(value: object) -> bool:
+    """Return True for a container or a record that a command could modify in place."""
+    is_open_record = is_record(type(value)) and not isinstance(value, Hashable)
+    return is_open_record or isinstance(value, MutableMapping | MutableSequence | MutableSet)
+
+
 def declare_methods(cls: type, reserved: Collection[str]) -> None:
     """Check the body of a new class and declare its methods. `reserved` holds the names of `Machine`."""
     annotations = inspect.get_annotations(cls)
@@ -74,7 +86,7 @@ def declare_methods(cls: type, reserved: Collection[str]) -> None:
             raise ConfigError(f"{where} overrides a command or query; repeat its decorator")
         elif name in annotations and name in reserved:
             raise ConfigError(f"{where} would hide Machine.{name}; rename the attribute")
-        elif name not in annotations and isinstance(value, MUTABLE) and not name.startswith("__"):
+        elif name not in annotations and is_mutable(value) and not name.startswith("__"):
             raise ConfigError(
                 f"{where} has no annotation, so snapshots would omit it. Annotate it with its type "
                 "to make it state, or with ClassVar if it is a constant"

@@ -69,6 +69,7 @@ class Method:
                 f"@command and @query decorate a plain method, not {function!r}; pass a name as "
                 'name="...", and do not combine them with staticmethod, classmethod or property'
             )
+        _require_first_definition(function)
         self.function: Callable[..., Any] = function
         self.name: str = function.__name__ if name is None else name
         self.base = base
@@ -158,6 +159,17 @@ class Method:
             # `kw_only` applies to all the fields that one class adds.
             call = define((call[variables] if variables else call,), kw_only=True)
         return call
+
+
+def _require_first_definition(function: Callable[..., Any]) -> None:
+    """Refuse a method that replaces another in its class body. The finished class cannot show that."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_flags & inspect.CO_OPTIMIZED:  # a function
+        frame = frame.f_back
+    if frame is not None and isinstance(frame.f_locals.get(function.__name__), Method):
+        raise ConfigError(
+            f"{frame.f_code.co_name}.{function.__name__} is defined twice; remove or rename one"
+        )
 
 
 def _default(parameter: inspect.Parameter) -> Any:

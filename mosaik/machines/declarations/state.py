@@ -12,10 +12,12 @@ So `DeclaredState.snapshot` captures every attribute before it returns:
 Each chunk is an attribute's name followed by a *part*: up to `_PART_ITEMS` items of a dict, list or
 set, or the whole of any other value. An empty name ends the series. Every part is decoded once before
 it is written. The encoder does not check types, and the log must not be pruned on the strength of a
-snapshot that cannot be restored.
+snapshot that cannot be restored. Decoding proves nothing for `Any`, which would turn a tuple into a
+list, so such a part is also compared with its decoded copy.
 
 An attribute that has its default is left out. Code that predates the attribute can therefore restore
-the snapshot, which a rollback needs. An unknown attribute in a snapshot is an error.
+the snapshot, which a rollback needs. An unknown attribute in a snapshot is an error. So is a changed
+default, which the log's version records reveal; see `StateMachine.state_defaults`.
 """
 
 from __future__ import annotations
@@ -76,6 +78,7 @@ class Attribute:
         #: Copies a value of a dict. None for other attributes, and if the values are immutable.
         self.copy_value: Final = copier((*get_args(of), Any, Any)[1]) if bare(of) is dict else None
         self._may_hold_sets = any(isinstance(part, _UNORDERED) for part in walk_type(of))
+        self._has_any = any(_is_any(part) for part in walk_type(of))
         if self.container and type(default) is not self.container:
             raise ConfigError(
                 f"{where}: the default must be a plain {self.container.__name__}, as after a restore, "
@@ -93,6 +96,10 @@ class Attribute:
     def initial(self) -> Any:
         """Return a new copy of the default."""
         return self.stored(self._codec.decode(self._encoded_default))
+
+    def default_fingerprint(self) -> str:
+        """Return a short hash of the default, which is equal in every process."""
+        return hashlib.sha256(self._codec.encode_canonical(self._default)).hexdigest()[:16]
 
     def stored(self, value: Any) -> Any:
         """Return a value in the form in which the machine holds it."""
@@ -112,7 +119,7 @@ class Attribute:
     def capture(self, value: Any) -> Iterable[bytes]:
         """Return the encoded parts of a value. Later changes to the value do not affect them."""
         if self.container is None:
-            return [self._codec.encode(value)]
+            return [self._encode(value)]
         if not isinstance(value, self.container):
             raise CodecError(f"it is a {type(value).__name__}, not a {self.container.__name__}")
         if isinstance(value, SharedDict) and self.copy_value:
@@ -120,6 +127,15 @@ class Attribute:
         items = list(self.container.__iter__(value))
         parts = self._encode_parts(items, list(value.values()) if self.container is dict else [])
         return parts if self._has_immutable_items else list(parts)
+
+    def _encode(self, part: Any) -> bytes:
+        encoded = self._codec.encode(part)
+        if self._has_any:
+            try:
+                self._codec.validate([part], [encoded])
+            except CodecError as error:
+                raise CodecError(f"{self._where}: {error.__cause__}") from error
+        return encoded
 
     def _encode_image(self, image: Image) -> Iterator[bytes]:
         yield from self._encode_parts(list(image.items), list(image.items.values()))
@@ -133,7 +149,7 @@ class Attribute:
                 part = dict(zip(part, values[start : start + count], strict=True))
             elif self.container is set:
                 part = set(part)
-            encoded = self._codec.encode(part)
+            encoded = self._encode(part)
             yield encoded
             start += count
             count = max(1, min(4 * count, _PART_ITEMS, count * _PART_BYTES // len(encoded)))
@@ -228,6 +244,10 @@ class DeclaredState:
                 "attribute before its version was in force"
             )
         return name, self.attributes[name], part
+
+
+def _is_any(part: inspect.Type) -> bool:
+    return isinstance(part, inspect.AnyType) or getattr(part, "cls", None) is object
 
 
 def _free(container: Any) -> None:

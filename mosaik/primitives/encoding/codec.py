@@ -128,6 +128,7 @@ class Codec(Generic[T]):
         "_encode",
         "_encoder",
         "_info",
+        "_later",
         "_ordered",
         "_sorting",
         "_to_canonical",
@@ -170,6 +171,7 @@ class Codec(Generic[T]):
         self._decode: Callable[[bytes], T] = _chained(decode, from_wire(self._info))
         search = UnknownFields(self._info) if strict else None
         self._unknown = search if search and search.are_possible else None
+        self._later: dict[int, UnknownFields] = {}
         #: True if no value of the type holds a set or dict. Computed on first use.
         self._ordered: bool | None = None
 
@@ -190,14 +192,18 @@ class Codec(Generic[T]):
             )
         return encoded
 
-    def encode_canonical(self, value: T) -> bytes:
+    def encode_canonical(self, value: T, *, keep_unset: bool = False) -> bytes:
         """Encode a value so that equal values give equal bytes in every process.
 
         The order of a set depends on the hash seed, and that of a dict on insertion. Both are
         sorted by their encoded items.
+
+        Args:
+            value: The value.
+            keep_unset: Record which fields of a model are unset, although equality ignores that.
         """
-        if self._to_canonical is not None:
-            value = self._to_canonical(value)
+        if (convert := self._to_wire if keep_unset else self._to_canonical) is not None:
+            value = convert(value)
         if self._ordered is None:
             self._ordered = has_fixed_order(self.of)
         if self._ordered:
@@ -270,6 +276,20 @@ class Codec(Generic[T]):
         except Exception as error:  # a type's own `__post_init__` may raise anything
             raise CodecError(f"not a valid {self.of!r}: {error}") from error
         return value
+
+    def find_later_field(self, value: T, encoded: bytes, version: int) -> str:
+        """Describe a field that `encoded` spells out although `version` lacks it, or return "".
+
+        It complements `required_version_of`, which cannot see a field that was decoded to its default.
+        """
+        if version not in self._later:
+            self._later[version] = UnknownFields(self._info, version)
+        try:
+            if self._later[version].are_possible:
+                self._require_known_fields(value, encoded, self._later[version])
+        except ValueError as error:
+            return str(error)
+        return ""
 
     def _require_known_fields(self, value: T, encoded: bytes, unknown: UnknownFields) -> None:
         # A value that encodes to the same bytes has lost nothing. That is the usual case, and much

@@ -7,6 +7,7 @@ apply another command than the nodes that know the field.
 from __future__ import annotations
 
 import reprlib
+import sys
 from typing import Any, Final
 
 import msgspec
@@ -15,6 +16,7 @@ from msgspec import Raw, inspect
 from mosaik.primitives.encoding.canonical import container_header
 from mosaik.primitives.encoding.type_info import (
     Record,
+    added_fields,
     children_of,
     is_positional,
     members_of,
@@ -39,14 +41,30 @@ def _drops_fields(part: inspect.Type) -> bool:
 class UnknownFields:
     """The search for unknown fields in the values of one type.
 
+    Args:
+        root: The type.
+        version: Fields that are marked with a later `Since` count as unknown.
+
     Attributes:
         are_possible: False if the decoder itself refuses every unknown field.
     """
 
-    def __init__(self, root: inspect.Type) -> None:
+    def __init__(self, root: inspect.Type, version: int = sys.maxsize) -> None:
         self._root = root
-        self._relevant = parts_leading_to(root, _drops_fields)
+        self._version = version
+        self._fields: dict[int, list[inspect.Field]] = {}
+        self._relevant = parts_leading_to(root, self._may_have_unknown)
         self.are_possible = bool(self._relevant)
+
+    def _may_have_unknown(self, part: inspect.Type) -> bool:
+        has_later = isinstance(part, Record) and len(self._known(part)) < len(part.fields)
+        return has_later or _drops_fields(part)
+
+    def _known(self, part: Record) -> list[inspect.Field]:
+        if id(part) not in self._fields:
+            later = {name for name, it in added_fields(part).items() if it[0] > self._version}
+            self._fields[id(part)] = [field for field in part.fields if field.name not in later]
+        return self._fields[id(part)]
 
     def check(self, encoded: bytes) -> None:
         """Raise `ValueError` if a value that msgspec has decoded without error has an unknown field."""
@@ -77,7 +95,7 @@ class UnknownFields:
             tag = values.pop(part.tag_field, None)  # optional, unless the struct is in a union
             if tag is not None and _decode_any(tag) != part.tag:
                 return
-        for field in part.fields:
+        for field in self._known(part):
             if (value := values.pop(field.encode_name, None)) is not None:
                 self._check(field.type, value, f"{path}.{field.encode_name}")
         for name in values:
@@ -88,11 +106,10 @@ class UnknownFields:
             if _decode_any(items[0]) != part.tag:
                 return
             items = items[1:]
-        if len(items) > len(part.fields):
-            raise ValueError(
-                f"{_name(part)} has no field at position {len(part.fields)} - at `{path}`"
-            )
-        for field, item in zip(part.fields, items, strict=False):
+        fields = self._known(part)
+        if len(items) > len(fields):
+            raise ValueError(f"{_name(part)} has no field at position {len(fields)} - at `{path}`")
+        for field, item in zip(fields, items, strict=False):
             self._check(field.type, item, f"{path}.{field.name}")
 
 

@@ -17,6 +17,7 @@ from mosaik.storage.snapshots import FileSnapshotStore
 from tests.groups.fakes import KEY, FakeNode, World, fast
 
 AnyGroup = Group[Any, Any, Any]
+AnyMachine = StateMachine[Any, Any, Any]
 
 
 class Add(msgspec.Struct, tag="add"):
@@ -117,8 +118,8 @@ class Node:
         self.peer = host.peer
         directory.mkdir()
 
-    def start(self, machine: V1, **settings: Any) -> AnyGroup:
-        self.machine = machine
+    def start(self, machine: AnyMachine, **settings: Any) -> AnyGroup:
+        self.machine: Any = machine
         policy = SnapshotPolicy(keep=1, store=FileSnapshotStore(self.directory / "snapshots"))
         self.group: AnyGroup = (
             self.host.groups.with_key(KEY)
@@ -132,7 +133,7 @@ class Node:
         )
         return self.group
 
-    async def restart(self, machine: V1, **settings: Any) -> AnyGroup:
+    async def restart(self, machine: AnyMachine, **settings: Any) -> AnyGroup:
         await self.group.close()
         await self.start(machine, **settings).when().online()
         return self.group
@@ -142,7 +143,7 @@ class Node:
         total: int = await (await self.restart(machine)).query(Total())
         return total
 
-    async def failure(self, machine: V1, **settings: Any) -> BaseException | None:
+    async def failure(self, machine: AnyMachine, **settings: Any) -> BaseException | None:
         """Start the node, and return the error that ends its group before it is online."""
         with pytest.raises(GroupTerminated) as raised:
             await self.start(machine, **settings).when().online()
@@ -164,7 +165,7 @@ class Nodes(list[Node]):
         self.append(Node(await self._world.node(), directory, self._settings))
         return self[-1]
 
-    async def form(self, *machines: V1, **settings: Any) -> list[Node]:
+    async def form(self, *machines: AnyMachine, **settings: Any) -> list[Node]:
         """Bootstrap the group, and return its nodes in the order of their machines."""
         # Some tests rely on who leads, so a pause of the process must not cause an election.
         timeout = 1.0 if len(machines) > 1 else 0.15

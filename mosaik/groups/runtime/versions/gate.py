@@ -45,7 +45,7 @@ class VersionGate:
         self, machine: StateMachine[Any, Any, Any], applier: Applier, wake: Callable[[], None]
     ) -> None:
         self._machine = machine
-        self._decode = Codec[Any](machine.command_type).decode
+        self._codec = Codec[Any](machine.command_type)
         self._applier = applier
         self._code = applier.code
         self._wake = wake
@@ -67,11 +67,17 @@ class VersionGate:
                 header, encoded = unwrap(payload)
                 if header is not None and header.op is not SessionOp.COMMAND:
                     continue
-                command = self._decode(encoded)
+                command = self._codec.decode(encoded)
             except CodecError:
                 continue  # Validation reports it.
             if (refusal := self._code.refusal(command, in_force)) is not None:
                 return refusal
+            # Such as a list for a default of `()`. Older code would stop at the field.
+            if field := self._codec.find_later_field(command, encoded, in_force):
+                return VersionNotInForce(
+                    f"not applied: in version {in_force}, which is in force, {field}. Leave it out, "
+                    "or pass a value of its declared type"
+                )
         return None
 
     def submit(self, request: CommandRequest, pipeline: ProposalPipeline, reads: ReadQueue) -> None:

@@ -1,0 +1,103 @@
+"""A `Machine` in a running group, across versions, sessions and snapshots."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Annotated, Any
+
+import pydantic
+import pytest
+
+from mosaik import Machine, Since, command
+from mosaik.errors import ConfigError, SchemaMismatch, VersionNotInForce
+from mosaik.testing import MachineHarness
+from tests.groups.upgrades.support import Nodes
+
+
+class Size(StrEnum):
+    SMALL = "small"
+    LARGE = "large"
+
+
+class Patch(pydantic.BaseModel):
+    name: str | None = None
+    price: int | None = None
+
+
+class Shop(Machine, name="shop"):
+    price: int = 10
+
+    @command
+    def order(self, count: int) -> int:
+        return count * self.price
+
+    @command
+    def patch(self, patch: Patch) -> list[str]:
+        return list(patch.model_dump(exclude_unset=True))
+
+    @command
+    def first(self, counts: dict[str, int]) -> str:
+        return next(iter(counts))
+
+
+class ShopV2(Shop, version=2):
+    discount: int = 0
+
+    @command
+    def order(
+        self,
+        count: int,
+        size: Annotated[Size, Since(2)] = Size.SMALL,
+        extras: Annotated[tuple[str, ...], Since(2)] = (),
+    ) -> int:
+        return count * self.price
+
+
+class Repriced(ShopV2):
+    price: int = 20
+
+
+async def test_model_keeps_its_unset_fields_in_a_session(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Shop())
+    patch = Shop.patch(Patch(price=3))
+    assert (await node.group.execute(patch)).result == ["price"]
+    assert (await node.group.execute_once(patch)).result == ["price"]
+    async with await node.group.session() as session:
+        assert (await session.execute(patch)).result == ["price"]
+
+
+async def test_execute_once_keeps_the_order_of_a_dict(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Shop())
+    assert (await node.group.execute_once(Shop.first({"b": 1, "a": 2}))).result == "b"
+
+
+async def test_new_argument_that_only_decodes_to_its_default_is_refused(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Shop(), auto_upgrade=False)
+    group = await node.restart(ShopV2())
+    order: Any = ShopV2.order
+    for call in (order(1, size="small"), order(1, extras=[])):
+        for execute in (group.execute, group.execute_once):
+            with pytest.raises(VersionNotInForce, match=r"size|extras"):
+                await execute(call)
+    await group.execute(order(1, size=Size.SMALL))
+    assert (await (await node.restart(Shop())).execute(Shop.order(2))).result == 20
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_changed_default_of_an_attribute_stops_the_node(
+    nodes: Nodes, has_snapshot: bool
+) -> None:
+    (node,) = await nodes.form(Shop())
+    await node.group.execute(Shop.order(1))
+    if has_snapshot:
+        await node.group.snapshot()
+    await node.group.close()
+    error = await node.failure(Repriced())
+    assert isinstance(error, SchemaMismatch)
+    assert "default of Repriced.price" in str(error)
+    assert (await (await node.restart(ShopV2())).execute(ShopV2.order(1))).result == 10
+
+
+def test_harness_refuses_a_changed_default() -> None:
+    with pytest.raises(ConfigError, match=r"default of Repriced\.price"):
+        MachineHarness(Shop).restart(Repriced)
