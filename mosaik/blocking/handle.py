@@ -103,7 +103,10 @@ def unwrap(handle: Handle[A]) -> A:
         WrongProcess: The handle belongs to the parent of this process.
     """
     if not isinstance(handle, Handle):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
-        raise ConfigError(f"expected a handle from mosaik.blocking, not {handle!r}")
+        raise ConfigError(
+            f"expected a handle from mosaik.blocking, not {handle!r}; "
+            "import Client and Network from mosaik.blocking, not from mosaik"
+        )
     return handle._unwrap()  # pyright: ignore[reportPrivateUsage]
 
 

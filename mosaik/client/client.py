@@ -105,8 +105,8 @@ class Client(Generic[C, Q, R]):
     ) -> None:
         if not name:
             raise ConfigError("the network has no name; pass the members' network name")
-        _require_instance("key", key, GroupKey)
-        _require_instance("machine", machine, StateMachine)
+        _require_instance("key", key, GroupKey, "GroupKey.from_file(path)")
+        _require_instance("machine", machine, StateMachine, "KeyValue()")
         self._name = str(name)
         self._bootstrap = _check_addresses(bootstrap, is_tcp=transport is None)
         self._timeout = seconds("timeout", timeout, least=0.001)
@@ -417,9 +417,12 @@ class Client(Generic[C, Q, R]):
         return f"<Client {self._name!r} {'closed' if self._is_closed else state}>"
 
 
-def _require_instance(name: str, value: object, cls: type[object]) -> None:
+def _require_instance(name: str, value: object, cls: type[object], example: str) -> None:
     if not isinstance(value, cls):
-        raise ConfigError(f"{name} must be a {cls.__name__} instance, not {type(value).__name__}")
+        given = f"the class {value.__name__}" if isinstance(value, type) else type(value).__name__
+        raise ConfigError(
+            f"{name} must be a {cls.__name__} instance, such as {example}, not {given}"
+        )
 
 
 def _check_addresses(bootstrap: Iterable[str], *, is_tcp: bool) -> tuple[str, ...]:

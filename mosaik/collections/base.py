@@ -124,7 +124,7 @@ class Collection(Generic[S]):
         create: Callable[[], S],
         *parameters: bytes | str,
     ) -> None:
-        _require_valid(name, options)
+        _require_valid(network, name, options)
         self.name: Final = name
         self._timeout = seconds("timeout", options.get("timeout", _DEFAULT_TIMEOUT), least=0.001)
         signature = _SIGNATURE.derive(self._kind)
@@ -192,7 +192,13 @@ class Collection(Generic[S]):
         return f"<{type(self).__name__} {self.name!r} len={len(self)} version={self.version}>"
 
 
-def _require_valid(name: object, options: OpenOptions) -> None:
+def _require_valid(network: object, name: object, options: OpenOptions) -> None:
+    if not isinstance(network, Network):
+        kind = type(network)
+        raise ConfigError(
+            "a collection keeps a replica in this process, so it needs a Network of the same API "
+            f"(asynchronous or blocking), not {kind.__module__}.{kind.__name__}; with a Client, use KV"
+        )
     if not isinstance(name, str) or not name:
         raise ConfigError(f"the name of a collection must be a non-empty string, not {name!r}")
     known = OpenOptions.__annotations__

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Iterable
 from typing import Final
 
 from mosaik.coordination.lease import Lease
-from mosaik.coordination.target import Target, execute, query
+from mosaik.coordination.target import Target, check_target, execute, query
 from mosaik.coordination.watching import DEFAULT_TIMEOUT, Watch
 from mosaik.errors import LeaseLost
 from mosaik.machines.key_value import (
@@ -44,7 +44,7 @@ class KV:
     """
 
     def __init__(self, target: Target) -> None:
-        self._target: Final = target
+        self._target: Final = check_target(target)
 
     async def get(self, key: str) -> Item | None:
         """Return a key's value and revision, or None if the key does not exist."""

@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Final
 
 from mosaik.coordination.lease import Lease, clean_up
-from mosaik.coordination.target import RETRY_DELAY, Target, execute, query
+from mosaik.coordination.target import RETRY_DELAY, Target, check_target, execute, query
 from mosaik.errors import Compacted, ConfigError, LockUnavailable, QueryOffline
 from mosaik.machines.events import MAX_WAIT, EventRequest
 from mosaik.machines.key_value import Acquire, Claim, GetClaim, GetLock, LockState, Revoke
@@ -63,7 +63,7 @@ class Lock:
         if timeout is not None and not timeout >= 0:
             raise ConfigError(f"timeout must be None or 0 or more seconds, not {timeout}")
         self.name: Final = name
-        self._target: Final = target
+        self._target: Final = check_target(target)
         self._timeout: Final = timeout
         self._request: Final = Acquire(name, ttl, value, wait=timeout != 0)
         #: The leases of the open ``async with`` blocks. All but the last are lost.

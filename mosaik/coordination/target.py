@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Any, Final, Protocol, TypeGuard, TypeVar, cast
 
-from mosaik.errors import QueryOffline
+from mosaik.errors import CodecError, ConfigError, QueryOffline
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.events import EventPage, EventRequest
 from mosaik.primitives.position import Applied
 
-__all__ = ["RETRY_DELAY", "Target", "execute", "query"]
+__all__ = ["RETRY_DELAY", "Target", "check_target", "execute", "query"]
 
 R = TypeVar("R")
 
@@ -19,6 +19,7 @@ R = TypeVar("R")
 RETRY_DELAY: Final = 0.05
 #: Seconds for which a request through a `Group` is retried. A client has its own timeout.
 _MEMBER_TIMEOUT: Final = 30.0
+_NEEDS_KEY_VALUE: Final = "KV, Lock and Election need a group whose machine is KeyValue."
 
 
 class Target(Protocol):
@@ -43,15 +44,33 @@ class _Member(Target, Protocol):
     def execute_once(self, command: Any, /, *, timeout: float) -> Awaitable[Applied[Any]]: ...
 
 
+def check_target(target: Target) -> Target:
+    """Return the target, or raise `ConfigError` unless it is an asynchronous client or group."""
+    kind = type(target)
+    # A blocking target would stop the event loop and apply a write before the first ``await`` fails.
+    if kind.__module__.startswith("mosaik.blocking."):
+        raise ConfigError(
+            f"this handle is asynchronous, but the {kind.__name__} is blocking; "
+            "import both from mosaik.blocking, or neither"
+        )
+    if not hasattr(target, "read_events"):
+        raise ConfigError(f"the first argument must be a Client or a Group, not {kind.__name__}")
+    return target
+
+
 def _is_member(target: object) -> TypeGuard[_Member]:
     return hasattr(target, "execute_once")
 
 
 async def execute(target: Target, command: Command[R]) -> R:
     """Replicate a command exactly once and return its result."""
-    if _is_member(target):
-        return cast("R", (await target.execute_once(command, timeout=_MEMBER_TIMEOUT)).result)
-    return cast("R", (await target.execute(command)).result)
+    try:
+        if _is_member(target):
+            return cast("R", (await target.execute_once(command, timeout=_MEMBER_TIMEOUT)).result)
+        return cast("R", (await target.execute(command)).result)
+    except CodecError as error:
+        error.add_note(_NEEDS_KEY_VALUE)
+        raise
 
 
 async def query(target: Target, request: Query[R]) -> R:
@@ -61,6 +80,9 @@ async def query(target: Target, request: Query[R]) -> R:
     while True:
         try:
             return cast("R", await target.query(request))
+        except CodecError as error:
+            error.add_note(_NEEDS_KEY_VALUE)
+            raise
         except QueryOffline:
             if loop.time() >= deadline or not _is_member(target):
                 raise

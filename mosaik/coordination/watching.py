@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from msgspec.structs import replace
 
-from mosaik.coordination.target import RETRY_DELAY, Target
+from mosaik.coordination.target import RETRY_DELAY, Target, check_target
 from mosaik.errors import ConfigError, QueryOffline
 from mosaik.machines.events import MAX_WAIT, Event, EventPage, EventRequest, StoredEvent
 from mosaik.primitives.encoding.codec import Codec
@@ -50,7 +50,7 @@ class Watch(Generic[V]):
     ) -> None:
         if not timeout > 0:
             raise ConfigError(f"timeout must be a positive number of seconds, not {timeout}")
-        self._target: Final = target
+        self._target: Final = check_target(target)
         self._timeout: Final = timeout
         self._decode: Final = decode
         self._request = EventRequest(key, not exact, since, wait=min(timeout / 3, MAX_WAIT))

@@ -31,6 +31,7 @@ from mosaik.blocking.loop import current
 from mosaik.collections import OpenOptions, QueueEntry
 from mosaik.coordination import Holder, Item
 from mosaik.errors import (
+    CodecError,
     ConfigError,
     DialError,
     GroupTerminated,
@@ -113,6 +114,31 @@ def test_handle_refuses_a_target_that_is_not_blocking() -> None:
     target: Any = object()
     with pytest.raises(ConfigError, match=r"mosaik\.blocking"):
         KV(target)
+
+
+def test_asynchronous_handles_refuse_a_blocking_client(client: AnyClient) -> None:
+    target: Any = client
+    for create in (coordination.KV, coordination.Lock, coordination.Election, coordination.watch):
+        untyped: Any = create
+        with pytest.raises(ConfigError, match="the Client is blocking"):
+            untyped(*((target,) if create is coordination.KV else (target, "name")))
+
+
+def test_handles_name_the_kind_of_target_that_they_need(client: AnyClient) -> None:
+    kv: Any = KV(client)
+    with pytest.raises(ConfigError, match="a Client or a Group, not KV"):
+        Lock(kv, "name")
+    target: Any = client
+    with pytest.raises(ConfigError, match="needs a Network"):
+        Map.writer(target, "name", str, str, key=KEY)
+
+
+def test_kv_on_another_machine_says_that_it_needs_key_value(network: Network) -> None:
+    with join(network, GroupKey.generate(), Tally()) as group:
+        for use in (lambda: KV(group).get("k"), lambda: KV(group).put("k", b"")):
+            with pytest.raises(CodecError) as caught:
+                use()
+            assert "whose machine is KeyValue" in caught.value.__notes__[0]
 
 
 def test_threads_that_share_a_lock_exclude_each_other(client: AnyClient) -> None:

@@ -238,7 +238,7 @@ async def test_client_from_a_file_reads_its_ticket_for_each_connection(tmp_path:
         ({"bootstrap": "host:1"}, "takes a list"),
         ({"bootstrap": ["host"]}, "host"),
         ({"key": "secret"}, "key must be a GroupKey"),
-        ({"machine": Counter}, "machine must be a StateMachine instance"),
+        ({"machine": Counter}, "machine must be a StateMachine instance.* not the class Counter"),
         ({"timeout": -1}, "timeout"),
     ],
 )

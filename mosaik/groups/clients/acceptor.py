@@ -97,7 +97,10 @@ class ClientAcceptor:
             reason = "several groups have this key and this machine; give each group its own key"
         else:
             names = ", ".join(sorted({type(running.machine).__name__ for running in groups}))
-            reason = f"the group runs {names} with another signature; use the members' machine"
+            reason = (
+                f"the group runs {names}, and the client's machine has another signature; "
+                "give the client the members' machine, created with the same arguments"
+            )
         refuse(link, Refusal(proof, RefusalCause.MACHINE, reason))
 
     def _limit_reached(self) -> str:

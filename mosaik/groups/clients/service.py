@@ -205,7 +205,7 @@ class ClientService:
         elif view is not None and (view.lost or view.quarantined):
             problem = "it accepts no commands, because acknowledged entries were lost"
         elif state.leader.value is None:
-            problem = "it knows no leader"
+            problem = "it knows no leader; check that a majority of the voters is running"
         elif not state.online.value:
             problem = "it is catching up with the leader"
         return Status(state.leader.value, members, problem, state.draining.value)
