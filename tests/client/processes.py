@@ -12,7 +12,7 @@ from mosaik.machines import Counter, StateMachine
 from mosaik.primitives.peer import SecretKey
 from mosaik.testing.simulation.world.loop import VirtualLoop
 from mosaik.testing.simulation.world.network import SimTransport, address_of
-from mosaik.testing.simulation.world.node import _GROUP_KEY, _NETWORK_ID, SimNode
+from mosaik.testing.simulation.world.node import GROUP_KEY, NETWORK_ID, SimNode
 from mosaik.testing.simulation.world.patches import EPOCH_MS
 from tests.coordination.cluster import Cluster, simulated
 
@@ -36,9 +36,9 @@ class ClientProcess:
             return SimTransport(world.network, self.loop, secret.peer)
 
         self.client: AnyClient = Client(
-            _NETWORK_ID,
+            NETWORK_ID,
             bootstrap=[address_of(node.peer_id) for node in via],
-            key=_GROUP_KEY,
+            key=GROUP_KEY,
             machine=machine(),
             transport=transport,
             **options,
