@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 import pytest
 from hypothesis import given, settings
@@ -178,6 +178,7 @@ def test_page_ends_at_the_limit_the_size_or_the_prefix() -> None:
     [
         (lambda: Put("é" * 2049, b""), FrameTooLarge, "4,098 bytes; the limit is 4,096"),
         (lambda: Put("a", bytes(2**20 + 1)), FrameTooLarge, "the limit is 1,048,576"),
+        (lambda: Transaction(cast("Any", (Delete("a"),)), ()), ConfigError, "pass Put and Delete"),
         (lambda: Transaction((), (Delete("a"),) * 129), FrameTooLarge, "the limit is 128"),
         (lambda: Transaction((), (Put("a", bytes(2**20)),) * 4), FrameTooLarge, "4,194,304"),
         (lambda: Put("", b""), ConfigError, "empty"),

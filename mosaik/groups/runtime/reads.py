@@ -135,7 +135,10 @@ class ReadQueue:
     def catch_up(self, pending: Pending[int]) -> None:
         """Queue a barrier: resolve ``pending`` with the applied index once it covers all earlier commits."""
         self._waiting += 1
-        self._queued.append(_Query(None, pending, lambda _: self._applied_index))
+        self._queued.append(_Query(None, pending, self._barrier_result))
+
+    def _barrier_result(self, _: object) -> int:
+        return self._applied_index
 
     def start_round(self, token: int, now: float, leadership: object) -> None:
         """Assign the queued and held queries to the read index request ``token``."""

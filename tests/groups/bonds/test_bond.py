@@ -77,7 +77,7 @@ def start(node: FakeNode, link: Link, key: GroupKey = KEY, **changes: Any) -> by
         network=node.network_id,
         group=GROUP.group_id,
     )
-    fields = {
+    fields: dict[str, Any] = {
         "network": node.network_id,
         "group": GROUP.group_id,
         "proof": proof,
