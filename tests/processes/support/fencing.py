@@ -39,7 +39,6 @@ class _Contest:
         self.holders: Final = {node: self._make_holder(node) for node in cluster}
         self.counts: Final[Counter[str]] = Counter()
         self._rng: Final = random.Random(seed)
-        self._jumps: Final = cycle(CLOCK_JUMPS)
 
     def _make_holder(self, beside: ClusterNode) -> Process:
         cluster, source = self.cluster, beside.settings["network"]["source"]
@@ -74,9 +73,13 @@ class _Contest:
         node, token = await self._holder_after(self._rng.uniform(0, TTL / 4))
         process = self.holders[node]
         if fault == "clock jump":
-            (await self.cluster.leader()).process.send_signal(next(self._jumps))
-            process.send_signal(self._rng.choice(list(CLOCK_JUMPS)))
-            await self._holder_after(TTL)
+            # The second jump undoes the first. Members whose clocks stay further apart than
+            # discovery's `max_time_drift` may be unable to reconnect after a later fault.
+            leader = await self.cluster.leader()
+            for jump in self._rng.sample(list(CLOCK_JUMPS), 2):
+                leader.process.send_signal(jump)
+                process.send_signal(self._rng.choice(list(CLOCK_JUMPS)))
+                await self._holder_after(TTL)
         elif fault == "pause holder":
             process.send_signal(signal.SIGSTOP)
             await self._held(lambda event: event["token"] > token)
