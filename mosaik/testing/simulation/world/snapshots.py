@@ -83,4 +83,10 @@ class SimSnapshotStore:
         """Do nothing."""
 
     async def _access_disk(self) -> None:
-        await asyncio.sleep(self._context.rng.uniform(*self._disk.commit_seconds))  # virtual time
+        """Wait in virtual time. A hung access returns within a second after the disk has recovered."""
+        speed = self._disk.commit_seconds
+        remaining = self._context.rng.uniform(*speed)
+        while remaining > 1 and self._disk.commit_seconds == speed:
+            await asyncio.sleep(1)
+            remaining -= 1
+        await asyncio.sleep(remaining if remaining <= 1 else 0)
