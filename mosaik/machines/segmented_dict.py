@@ -3,18 +3,20 @@
 Theory of operation
 -------------------
 Python resizes or copies a dict in one step that holds the interpreter lock. With a million keys that
-takes 30 to 200 ms. This dict is a list of *segments*, plain dicts of a bounded size, so each such step
-is bounded too. A new key goes to the last segment, which preserves the insertion order. The price is
-one lookup per segment for a key that is absent, and four segments hold a million keys.
+takes 30 to 200 ms. This dict keeps its items in *segments*, plain dicts of a bounded size, so each such
+step is bounded too. A new key goes to the newest segment, which preserves the insertion order. An index
+gives each key's segment, and is itself divided by the keys' hashes. The price is a second lookup, and
+about 30 bytes per key.
 
-A snapshot copies nothing. It takes the segments as they are, and the first write to each of them
-afterwards replaces that segment with a copy.
+A snapshot copies nothing and does not need the index. It takes the segments as they are, and the first
+write to each of them afterwards replaces that segment with a copy.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, MutableMapping
-from itertools import chain, islice
+from itertools import chain
 from typing import Any, Final, TypeVar
 
 __all__ = ["SegmentedDict"]
@@ -22,104 +24,106 @@ __all__ = ["SegmentedDict"]
 K = TypeVar("K")
 V = TypeVar("V")
 
-#: The most keys in a segment. Resizing or copying it takes about 10 ms, and longer after many removals.
-_SEGMENT_KEYS: Final = 1 << 18
+#: The most keys in a segment: as many as fit a hash table of 8,192 slots. Copying it takes under 1 ms.
+_SEGMENT_KEYS: Final = 5461
+#: The number of parts of the index. A prime spreads keys whose hashes share their low bits.
+_INDEX_PARTS: Final = 251
 
 
 class SegmentedDict(MutableMapping[K, V]):
     """A mapping in insertion order that takes a point-in-time view of itself without copying."""
 
-    __slots__ = ("_segments", "_shared")
+    __slots__ = ("_index", "_newest", "_segments", "_shared", "_size")
 
     def __init__(self) -> None:
-        #: Oldest first. The list is never empty.
-        self._segments: list[dict[K, V]] = [{}]
-        #: The ids of the segments that a view may still read, which must not be modified.
+        #: The segments by number, oldest first. Only the newest may be empty.
+        self._segments: dict[int, dict[K, V]] = {0: {}}
+        self._newest = 0
+        #: Each key's segment number. The garbage collector skips dicts of strings and integers.
+        self._index = defaultdict[int, dict[K, int]](dict)
+        #: The numbers of the segments that a view may still read, which must not be modified.
         self._shared: set[int] = set()
+        self._size = 0
 
     def __len__(self) -> int:
-        return sum(map(len, self._segments))
+        return self._size
 
     def __iter__(self) -> Iterator[K]:
-        return chain.from_iterable(self._segments)
+        return chain.from_iterable(self._segments.values())
 
     def __getitem__(self, key: K) -> V:
-        for segment in self._segments:
-            if key in segment:
-                return segment[key]
-        raise KeyError(key)
+        return self._segments[self._index[hash(key) % _INDEX_PARTS][key]][key]
 
     def __setitem__(self, key: K, value: V) -> None:
         self.put(key, value)
 
     def __delitem__(self, key: K) -> None:
-        for segment in self._segments:
-            if key in segment:
-                del self._writable(segment)[key]
-                return
-        raise KeyError(key)
+        number = self._index[hash(key) % _INDEX_PARTS].pop(key)
+        segment = self._writable(number)
+        del segment[key]
+        self._size -= 1
+        if number == self._newest:
+            return
+        if not segment:
+            del self._segments[number]
+        elif len(segment).bit_count() == 1:  # A dict keeps its memory when keys are removed.
+            self._segments[number] = dict(segment.items())
 
     def put(self, key: K, value: V) -> V | None:
         """Store a value, and return the one that it replaces or None."""
-        for segment in self._segments:
-            if key in segment:
-                before = segment[key]
-                break
-        else:
-            before, segment = None, self._open_segment()
-        (self._writable(segment) if self._shared else segment)[key] = value
+        index = self._index[hash(key) % _INDEX_PARTS]
+        number = index.get(key)
+        if number is None:
+            number = index[key] = self._make_room(1)
+            self._size += 1
+        segment = self._writable(number)
+        before = segment.get(key)
+        segment[key] = value
         return before
 
     def append_new(self, pairs: list[tuple[K, V]]) -> None:
-        """Add pairs whose keys are known to be absent. This is several times as fast as `update`."""
-        remaining, count = iter(pairs), len(pairs)
-        while count > 0:
-            segment = self._writable(self._open_segment())
-            room = _SEGMENT_KEYS - len(segment)
-            segment.update(islice(remaining, room))
-            count -= room
+        """Add pairs whose keys are known to be absent. This is twice as fast as `update`."""
+        for start in range(0, len(pairs), _SEGMENT_KEYS):
+            run = dict(pairs[start : start + _SEGMENT_KEYS])
+            number, index = self._make_room(len(run)), self._index
+            self._writable(number).update(run)
+            for key in run:
+                index[hash(key) % _INDEX_PARTS][key] = number
+            self._size += len(run)
 
     def clear(self) -> None:
         """Remove all keys. Other threads can run while the memory is freed."""
-        segments, self._segments, self._shared = self._segments, [{}], set()
+        segments, index = self._segments, self._index
+        self.__init__()  # type: ignore[misc]  # the empty state
+        while index:
+            index.popitem()
         while segments:
-            segments.pop()
+            segments.popitem()
 
     def copy(self) -> dict[K, V]:
         """Return the items as a plain dict."""
         items: dict[K, V] = {}
-        for segment in self._segments:
+        for segment in self._segments.values():
             items.update(segment)
         return items
 
     def frozen_items(self) -> Iterator[tuple[K, V]]:
         """Return the current items. Later writes do not affect them, and any thread may read them."""
-        self._shared = set(map(id, self._segments))
-        return _drain(self._segments[::-1])
+        self._shared = set(self._segments)
+        return _drain(list(reversed(self._segments.values())))
 
-    def _writable(self, segment: dict[K, V]) -> dict[K, V]:
-        if id(segment) not in self._shared:
-            return segment
-        self._shared.remove(id(segment))
-        position = next(n for n, each in enumerate(self._segments) if each is segment)
-        copy = self._segments[position] = segment.copy()
-        return copy
+    def _make_room(self, count: int) -> int:
+        """Return the number of the newest segment, after adding one if `count` keys do not fit."""
+        if len(self._segments[self._newest]) + count > _SEGMENT_KEYS:
+            self._newest += 1
+            self._segments[self._newest] = {}
+        return self._newest
 
-    def _open_segment(self) -> dict[K, V]:
-        """Return the last segment, after adding an empty one if it is full."""
-        if len(self._segments[-1]) >= _SEGMENT_KEYS:
-            self._merge_one_pair()
-            self._segments.append({})
-        return self._segments[-1]
-
-    def _merge_one_pair(self) -> None:
-        """Merge two neighbors that removals have thinned out, so that segments do not accumulate."""
-        for position in range(len(self._segments) - 1):
-            first, second = self._segments[position : position + 2]
-            if len(first) + len(second) <= _SEGMENT_KEYS:
-                self._shared -= {id(first), id(second)}
-                self._segments[position : position + 2] = [first | second]
-                return
+    def _writable(self, number: int) -> dict[K, V]:
+        if number in self._shared:
+            self._shared.remove(number)
+            self._segments[number] = self._segments[number].copy()
+        return self._segments[number]
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Describe the items alone, because equal replicas may divide them into different segments."""

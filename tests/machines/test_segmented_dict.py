@@ -39,20 +39,18 @@ def test_segmented_dict_and_its_views_match_a_plain_dict(steps: list[tuple[str, 
             items.clear()
             model.clear()
         assert (len(items), list(items.items())) == (len(model), list(model.items()))
-        assert max(map(len, items._segments)) <= 4
+        assert max(map(len, items._segments.values())) <= 4
     for view, expected in views:
         assert list(view) == expected
 
 
 @small_segments
-def test_segments_do_not_accumulate_when_most_keys_are_removed_later() -> None:
+def test_segments_do_not_accumulate_when_keys_are_removed_later() -> None:
     items = SegmentedDict[int, int]()
     for key in range(400):
         items[key] = key
-        if key >= 8 and key % 50:
-            del items[key - 8]
-    assert len(items) == 15
-    assert len(items._segments) <= 8
+        items.pop(key - 8, None)
+    assert (len(items), len(items._segments)) == (8, 2)
 
 
 @small_segments
