@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from hypothesis import given, settings
@@ -49,7 +49,7 @@ class DirectGroup:
     @asynccontextmanager
     async def start(self) -> AsyncGenerator[Any]:
         with patch.object(base, "_join", self.join):
-            handle = self.case.open(None, "model", *self.case.types, key=KEY)
+            handle = self.case.open(Mock(spec=Network), "model", *self.case.types, key=KEY)
         if self.saved:
             self.machine.restore(self.saved[1])
             await asyncio.sleep(0)

@@ -42,6 +42,16 @@ ELSEWHERE = {
     Property.SESSION_RESULT_KEPT,
     Property.CONFIRMED_CHANGE,
     Property.DURABLE_SNAPSHOT,
+    Property.ALL_MEMBERS_UPGRADED,
+    Property.VERSION_IN_FORCE,
+    Property.COUNTER,
+    Property.MONOTONIC_READS,
+    Property.TOKENS_RISE,
+    Property.ONE_HOLDER,
+    Property.HOLDER_STOPS_FIRST,
+    Property.LEASE_LASTS,
+    Property.TTL_RESTARTS,
+    Property.WATCH,
 }
 
 

@@ -36,7 +36,8 @@ def test_plugin_imports_nothing_when_fixture_is_unused(tmp_path: Path) -> None:
         "    assert request.config.pluginmanager.hasplugin('mosaik')\n"
         "    heavy = ('mosaik', 'cryptography', 'msgspec')\n"
         "    loaded = [name for name in sys.modules if name.startswith(heavy)]\n"
-        "    assert sorted(loaded) == ['mosaik', 'mosaik._version', 'mosaik.pytest_plugin'], loaded\n",
+        "    light = ['mosaik', 'mosaik._util', 'mosaik._util.lazy', 'mosaik._version']\n"
+        "    assert sorted(loaded) == [*light, 'mosaik.pytest_plugin'], loaded\n",
     )
     assert result.returncode == 0, result.stdout
 
