@@ -218,11 +218,11 @@ class ClientConnection:
             self._reply(request.id, Outcome.NOT_SERVED, b"the member is shutting down")
             return
         pending: Pending[Any] = Pending(loop=self._loop)
+        proposal = CommandRequest([None], [request.payload], pending, many=False, feed=False)
         try:
-            self._driver.codec.check(request.payload)
-            self._driver.propose(
-                CommandRequest([None], [request.payload], pending, many=False, feed=False)
-            )
+            if (command := self._driver.codec.check(request.payload)) is not None:
+                proposal.can_defer = partial(self._driver.applier.can_defer, command)
+            self._driver.propose(proposal)
         except (CodecError, Offline) as error:
             self._fail(request.id, error)
             return

@@ -234,6 +234,16 @@ class Applier:
                 index=0,
             ) from error
 
+    def can_defer(self, command: Any) -> bool:
+        """Return `StateMachine.can_defer`. Raise `ApplyError` if that raises."""
+        try:
+            return not self.is_suspended and self._machine.can_defer(command)
+        except Exception as error:  # Application code may raise anything.
+            raise ApplyError(
+                f"{type(self._machine).__name__} raised {type(error).__name__} in can_defer(): {error}",
+                index=self.applied,
+            ) from error
+
     def stop(self) -> None:
         """Stop applying permanently."""
         self._stopped = True

@@ -101,14 +101,19 @@ class CommandCodec:
             reason = describe_misuse(command, Command) or reason
         return CodecError(f"{preview(command)} is not a command of {self._machine}: {reason}")
 
-    def check(self, payload: bytes) -> None:
-        """Raise `CodecError` unless a forwarded payload is a valid command or session entry."""
+    def check(self, payload: bytes) -> Any:
+        """Return the command in a forwarded payload, or None if it opens or closes a session.
+
+        Raises:
+            CodecError: The payload is neither a valid command nor a valid session entry.
+        """
         header, command = unwrap(payload)
         if header is not None and header.op is not SessionOp.COMMAND:
-            return
+            return None
         try:
-            self._codec.decode(command)
+            decoded = self._codec.decode(command)
         except CodecError as error:
             raise CodecError(f"not a command of {self._machine}: {error}") from error
         if self._is_too_deep(command):
             raise CodecError(f"not a command of {self._machine}: {_TOO_DEEP}")
+        return decoded

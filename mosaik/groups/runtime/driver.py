@@ -524,14 +524,16 @@ class Driver:
         return inbox
 
     def _collect_inputs(self, leadership: LeaderTerm | None, now: float) -> None:
-        """Turn forwarded commands, local commands and strong queries into inputs."""
+        """Turn local commands, forwarded commands and strong queries into inputs."""
         write_error = self._log.write_error if self._log is not None else ""
+        accepts = self.view is not None and self.view.is_leader and not write_error
+        # A forwarded command must not overtake those that were deferred before it arrived.
+        may_defer = accepts and not self._forwarded.has_queued
+        if self.pipeline.advance(leadership, now, write_error, may_defer=may_defer):
+            self.wake()
         if self._can_admit_forwarded():
-            accepts = self.view is not None and self.view.is_leader and not write_error
             for bond, forward in self._forwarded.admit(leadership if accepts else None):
                 self._submit_forwarded(bond, forward)
-        if self.pipeline.advance(leadership, now, write_error):
-            self.wake()
         if self.reads.due(leadership) <= now:
             if self._core is None:
                 self.reads.reject_queued("the store is being opened")

@@ -37,7 +37,7 @@ class ForwardQueue:
             were committed.
     """
 
-    def __init__(self, *checks: Callable[[bytes], None]) -> None:
+    def __init__(self, *checks: Callable[[bytes], object]) -> None:
         self._checks = checks
         self._queue: deque[_Arrival] = deque()
         self._commands = 0

@@ -32,6 +32,10 @@ accepts a later batch instead, the order cannot be kept and both fail. To make t
 batch at a time is sent until one is accepted. Commands that have been held for ``timeout`` seconds
 fail with `Offline`.
 
+**Commands are deferred** at the leader while the state machine says that none in the queue is urgent.
+They leave with the next command, in its batch and ahead of it. If none comes, they leave
+`MAX_DEFERRAL` after the batches in flight have been applied.
+
 **Silence leaves the outcome unknown.** Batches in flight fail with `OutcomeUnknown` when their
 leader has not replied, or has not been the leader, for ``timeout`` seconds. They also fail when
 nothing is applied for several timeouts, for example because most disks are full. That limit is
@@ -56,7 +60,7 @@ from mosaik.groups.runtime.hold import Backoff, Hold
 from mosaik.groups.runtime.request import CommandRequest
 from mosaik.primitives.entry import Entry
 
-__all__ = ["MAX_BATCH_COMMANDS", "Dispatcher", "LeaderTerm", "ProposalPipeline"]
+__all__ = ["MAX_BATCH_COMMANDS", "MAX_DEFERRAL", "Dispatcher", "LeaderTerm", "ProposalPipeline"]
 
 #: The most commands in a batch. A leader can append this many in one turn without stalling its loop.
 MAX_BATCH_COMMANDS: Final = 512
@@ -70,6 +74,11 @@ MAX_QUEUED_COMMANDS: Final = 256 * 1024
 MAX_QUEUED_BYTES: Final = 256 * 1024 * 1024
 #: No batch is sent while this many bytes await the leader's reply.
 _MAX_BYTES_UNANSWERED: Final = MAX_BATCH_BYTES
+
+#: Seconds for which commands that are not urgent wait for another one; see `StateMachine.can_defer`.
+MAX_DEFERRAL: Final = 0.01
+#: More of them are worth a batch of their own.
+_MAX_DEFERRED_REQUESTS: Final = 32
 
 #: Accepted batches fail after this many timeouts in which nothing is applied.
 _STALL_TIMEOUTS: Final = 5
@@ -138,8 +147,10 @@ class ProposalPipeline:
         self._returned: list[_Batch] = []
         self._hold = Hold(timeout)
         self._backoff = Backoff(timeout)
-        #: When held commands are next retried, or fail.
+        #: When held or deferred commands are next considered.
         self._retry_at = float("inf")
+        #: When the deferral of the queued commands ends; None if it has not begun.
+        self._deferred_until: float | None = None
         #: The token of the batch whose reply timeout is running. Setting it to 0 restarts the timeout.
         self._awaited_token = 0
         #: The leader and term of the batches in flight, and since when it has not been the current one.
@@ -219,7 +230,14 @@ class ProposalPipeline:
         if request in self._queue:
             self._reject_queued(reason)
 
-    def advance(self, leadership: LeaderTerm | None, now: float, write_error: str = "") -> bool:
+    def advance(
+        self,
+        leadership: LeaderTerm | None,
+        now: float,
+        write_error: str = "",
+        *,
+        may_defer: bool = False,
+    ) -> bool:
         """Check the timeouts and send at most one batch. Return True if another turn could send more.
 
         Args:
@@ -227,6 +245,7 @@ class ProposalPipeline:
             now: The event loop's time.
             write_error: Why this node's store accepts no writes, if so. Queued commands then fail
                 at once.
+            may_defer: Commands that are not urgent may wait for another one.
         """
         self._retry_at = float("inf")
         reason = write_error or "no leader is known"
@@ -248,7 +267,7 @@ class ProposalPipeline:
             self._hold.reason = reason
         if (self._hold.reason and self._must_wait(leadership, now)) or leadership is None:
             return False
-        if self._queue[0].is_paused:
+        if self._queue[0].is_paused or (may_defer and self._defer(now)):
             return False
         if self._sent and self._sent[-1].must_fail:
             return False  # The queued commands will fail with that batch.
@@ -261,6 +280,20 @@ class ProposalPipeline:
         if self._validate_first():
             self._send(leadership, now)
         return self.has_queued
+
+    def _defer(self, now: float) -> bool:
+        """Return True if the queued commands should wait for another one to share their batch."""
+        if len(self._queue) > _MAX_DEFERRED_REQUESTS:
+            return False
+        if not all(each.can_defer and each.can_defer() for each in self._queue):
+            return False
+        if self._sent or self._accepted:
+            return True  # The callers of those commands are the likeliest to send the next one.
+        self._deferred_until = self._deferred_until or now + MAX_DEFERRAL
+        if now >= self._deferred_until:
+            return False
+        self._retry_at = self._deferred_until
+        return True
 
     def _must_wait(self, leadership: LeaderTerm | None, now: float) -> bool:
         """Return True if the held commands cannot be sent now. Reject them if the hold has timed out."""
@@ -315,6 +348,7 @@ class ProposalPipeline:
             self.mark_all_unknown(reason)
 
     def _send(self, leadership: LeaderTerm, now: float) -> None:
+        self._deferred_until = None
         owners, payloads, size = self._take_batch()
         batch = _Batch(self._next_token, owners, size, now)
         self._next_token += 1

@@ -46,6 +46,7 @@ class CommandRequest:
     __slots__ = (
         "_validate",
         "appended",
+        "can_defer",
         "commands",
         "feed",
         "first",
@@ -79,6 +80,8 @@ class CommandRequest:
         self.rejected = 0
         #: True while the request, and so all behind it, waits to learn the machine version in force.
         self.is_paused = False
+        #: Returns True while the request may wait for another one to share its batch.
+        self.can_defer: Callable[[], bool] | None = None
         self.pending = pending
         self.many = many
         self.feed = feed

@@ -111,6 +111,9 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
             store.end_lease(command.lease)
         return ends
 
+    def can_defer(self, command: KeyValueCommand) -> bool:
+        return isinstance(command, Acquire) and self._store.leases.would_wait(command)
+
     def _holds(self, condition: Condition) -> bool:
         if isinstance(condition, LeaseIsAlive):
             return self._store.leases.is_alive(condition.lease)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from mosaik.groups.results import Pending
@@ -50,8 +50,14 @@ class PipelineHarness:
         self.pipeline.submit(call)
         return pending
 
-    def send(self, leadership: LeaderTerm | None = A1, now: float = 0.0) -> int:
-        self.pipeline.advance(leadership, now)
+    def submit_deferrable(self, name: str, can_defer: Callable[[], bool] = lambda: True) -> None:
+        self.submit(name)
+        self.pipeline.requests()[-1].can_defer = can_defer
+
+    def send(
+        self, leadership: LeaderTerm | None = A1, now: float = 0.0, *, may_defer: bool = True
+    ) -> int:
+        self.pipeline.advance(leadership, now, may_defer=may_defer)
         return self.leader.token if self.leader.batches else 0
 
     def _recipient(self, token: int) -> bytes:

@@ -14,6 +14,7 @@ from mosaik.groups.results import AppliedRange, Pending
 from mosaik.groups.runtime.proposals import (
     MAX_BATCH_BYTES,
     MAX_BATCH_COMMANDS,
+    MAX_DEFERRAL,
     LeaderTerm,
     ProposalPipeline,
 )
@@ -429,3 +430,35 @@ async def test_pending_can_be_awaited_as_a_task_and_as_a_future() -> None:
     waiting.cancel()
     with pytest.raises(asyncio.CancelledError):
         await waiting
+
+
+async def test_deferred_command_leaves_ahead_of_the_next_one_in_its_batch() -> None:
+    harness = PipelineHarness()
+    harness.submit_deferrable("one")
+    assert not harness.send()
+    harness.submit("two")
+    token = harness.send()
+    assert harness.leader.batches == [(A1, token, [b"one", b"two"])]
+
+
+async def test_deferral_ends_a_fixed_time_after_the_earlier_commands_are_applied() -> None:
+    harness = PipelineHarness()
+    harness.submit("one")
+    first = harness.send()
+    harness.accepted(first, first=5, term=1, applied=4)
+    harness.submit_deferrable("two")
+    assert harness.send(now=0.0) == harness.send(now=1.0) == first
+    harness.apply(5, 1)
+    assert harness.send(now=1.0) == first
+    harness.submit_deferrable("three")
+    assert harness.send(now=1.0 + MAX_DEFERRAL / 2) == first
+    assert harness.pipeline.deadline == 1.0 + MAX_DEFERRAL
+    harness.send(now=harness.pipeline.deadline)
+    assert harness.leader.batches[-1][2] == [b"two", b"three"]
+
+
+async def test_deferred_command_is_sent_once_it_has_become_urgent() -> None:
+    harness, answers = PipelineHarness(), [True, False]
+    harness.submit_deferrable("one", lambda: answers.pop(0))
+    assert not harness.send()
+    assert harness.send()
