@@ -77,11 +77,16 @@ class Received(msgspec.Struct, frozen=True, gc=False):
 
 
 class Submit(msgspec.Struct, frozen=True, gc=False):
-    """Commands, or a machine version, to append in order. The result is `Accepted` or `Refused`."""
+    """Commands, or a machine version, to append in order. The result is `Accepted` or `Refused`.
+
+    Attributes:
+        is_forwarded: The caller is on another member, and waits until that learns of the commit.
+    """
 
     token: int
     payloads: Sequence[bytes]
     kind: EntryKind = EntryKind.COMMAND
+    is_forwarded: bool = False
 
 
 class Persisted(msgspec.Struct, frozen=True, gc=False):

@@ -35,6 +35,8 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
         volatile: This replica's store is lost when its process ends.
         reset_on_state_loss: If a majority of volatile voters loses the log, start over instead of
             refusing writes. Used only while the log has no settings.
+        commit_delay: How long a busy leader may wait for more entries, before it announces a commit
+            in a message of its own.
         window: The maximum number of unacknowledged AppendEntries messages per follower.
         message_bytes: The maximum bytes of entries in one AppendEntries, unless a single entry is
             larger.
@@ -57,6 +59,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     observer: bool = False
     volatile: bool = False
     reset_on_state_loss: bool = False
+    commit_delay: float = 0.0
     window: int = 64
     message_bytes: int = 256 * 1024
     write_bytes: int = 256 * 1024

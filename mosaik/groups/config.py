@@ -360,6 +360,7 @@ class ConsensusConfig:
             reset_on_state_loss=self.on_state_loss == "reset",
             # A follower verifies a message in one step. This size takes one or two milliseconds.
             message_bytes=32 * 1024,
+            commit_delay=0.005,
         )
 
 

@@ -7,6 +7,10 @@ unacknowledged messages, and the commit index if that has advanced. Each message
 entry by term, index and checksum. Entries that are no longer in memory are fetched from the store, and the
 member waits until they arrive.
 
+A message that only announces a commit costs each member a step. While the leader's own commands follow each
+other closely, it leaves the announcement to the next entries, for at most ``commit_delay``. It never does so
+for an isolated command or a configuration, or while members forward commands, whose callers wait for it.
+
 A member that needs pruned entries is probed at the last pruned one. If it rejects that too, it is offered the
 snapshot with every heartbeat. It keeps rejecting the heartbeats while it downloads, which shows that it is
 alive, and its match index stays where it was.
@@ -21,6 +25,7 @@ proves that no other leader existed when the round began. Linearizable reads rel
 
 from __future__ import annotations
 
+from math import inf
 from typing import Any
 
 from mosaik.consensus.effects import EventKind
@@ -49,6 +54,7 @@ __all__ = [
     "on_bonded",
     "on_fetched",
     "on_in_transit",
+    "on_proposal",
     "on_timeouts_changed",
     "retain_index",
     "start_round",
@@ -115,18 +121,34 @@ def start_round(core: Core) -> int:
     return state.round
 
 
+def on_proposal(core: Core, *, is_forwarded: bool) -> None:
+    """Judge from commands that were just appended whether more will soon follow their commit."""
+    state, own = core.leader, core.parameters
+    if is_forwarded:
+        state.forwarded_at = core.now
+    is_only_writer = core.now >= state.forwarded_at + own.heartbeat_interval
+    state.is_busy = is_only_writer and core.now < state.committed_at + own.commit_delay
+
+
 def broadcast(core: Core) -> None:
     """Send every member the entries that it lacks, and the commit index if that has advanced."""
-    if not core.leader.needs_broadcast:
+    state = core.leader
+    if not state.needs_broadcast and core.now < state.announce_deadline:
         return
-    core.leader.needs_broadcast = False
-    for replica, progress in core.leader.progress.items():
+    deadline = min(state.announce_deadline, state.committed_at + core.parameters.commit_delay)
+    may_wait = state.is_busy and core.now < deadline
+    state.needs_broadcast, state.announce_deadline = False, inf
+    for replica, progress in state.progress.items():
         if not core.is_bonded(replica):
             continue
         while _send_next(core, replica, progress, send_if_empty=False):
             pass
         commit_index = min(core.commit_index, progress.next_index - 1)
-        if progress.replicating and progress.sent_commit < commit_index:
+        if not progress.replicating or progress.sent_commit >= commit_index:
+            continue
+        if may_wait and progress.sent_commit >= core.config_index:
+            state.announce_deadline = deadline
+        else:
             _send_next(core, replica, progress, send_if_empty=True)
 
 
@@ -377,6 +399,7 @@ def advance_commit(core: Core) -> bool:
     if index <= core.commit_index or not _is_of_current_term(core, index):
         return False
     core.commit_to(index)
+    core.leader.committed_at = core.now
     core.leader.needs_broadcast = True
     return True
 

@@ -28,6 +28,7 @@ def on_submit(core: Core, submit: Submit) -> None:
         except CodecError as error:
             core.respond(Refused(submit.token, core.leader_id, str(error)))
             return
+        leader.on_proposal(core, is_forwarded=submit.is_forwarded)
         core.respond(Accepted(submit.token, first, core.term, len(submit.payloads)))
 
 

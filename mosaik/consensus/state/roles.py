@@ -95,6 +95,10 @@ class LeaderState:
         progress: The replication progress of every other member. Empty unless this replica is the leader.
         heartbeat_deadline: When the next heartbeat is due.
         needs_broadcast: Followers may lack entries or the commit index.
+        committed_at: When the commit index last advanced.
+        forwarded_at: When commands from another member were last appended.
+        is_busy: The last commands followed a commit closely, and no member has forwarded any lately.
+        announce_deadline: When the members that lack only the commit index must be sent it.
         round: The number of the current heartbeat round. It keeps increasing across terms.
         round_started_at: The start times of the last confirmed round and all later ones.
         confirmed_round: The newest round that a quorum has acknowledged.
@@ -107,6 +111,10 @@ class LeaderState:
     progress: dict[Replica, Progress] = field(default_factory=dict[Replica, Progress])
     heartbeat_deadline: float = inf
     needs_broadcast: bool = False
+    committed_at: float = -inf
+    forwarded_at: float = -inf
+    is_busy: bool = False
+    announce_deadline: float = inf
     round: int = 0
     round_started_at: dict[int, float] = field(default_factory=dict[int, float])
     confirmed_round: int = 0
@@ -120,8 +128,8 @@ class LeaderState:
     def on_step_down(self) -> None:
         """Stop replicating."""
         self.progress = {}
-        self.heartbeat_deadline = inf
-        self.needs_broadcast = False
+        self.heartbeat_deadline = self.announce_deadline = inf
+        self.needs_broadcast = self.is_busy = False
 
     def on_reset(self) -> None:
         """Forget the terms of the previous cluster."""

@@ -556,7 +556,7 @@ class Driver:
             if isinstance(result, Accepted | Refused):
                 self._forwarded.reply(bond, forward.token, result)
 
-        self._inbox.append(Submit(self._register(on_reply), forward.payloads))
+        self._inbox.append(Submit(self._register(on_reply), forward.payloads, is_forwarded=True))
 
     def dispatch(self, leadership: LeaderTerm, token: int, payloads: Sequence[bytes]) -> bool:
         """Send a batch to the leader, which may be this node. Return False if it is unreachable."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from mosaik.consensus import InTransit, step
 from mosaik.consensus.messages import AppendEntries
 from mosaik.consensus.raft import follower, leader
@@ -196,3 +198,45 @@ def leader_requests_lost_status_again() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "submit 1 a", "run 1", "unbond 1 2", "run 0.1", "bond 1 2", "drop all")
     assert "n3 reports: left" in do(transcript, "leave 3", "run 3")
+
+
+# -- announcing a commit -----------------------------------------------------------------------------
+
+
+def lag_after(*commands: str, first_is_forwarded: bool = False) -> int:
+    """Commit a command, run ``commands``, and return how many commits n2 has not been told of."""
+    transcript = group(1, 2, 3)
+    first = core_of(transcript, 1)
+    first.parameters = replace(first.parameters, commit_delay=0.005)
+    submit = transcript.workload.submit(transcript._one("1"), 1)
+    feed(transcript, 1, replace(submit, is_forwarded=first_is_forwarded))
+    do(transcript, "deliver", *commands)
+    assert first.commit_index == first.log.last_index
+    return first.commit_index - core_of(transcript, 2).commit_index
+
+
+@rule(
+    "only a busy leader delays the announcement of a commit, briefly, and only for its own commands",
+    bug("it never delays", skips(leader.on_proposal)),
+    bug(
+        "it sets no timer",
+        edits(leader.broadcast, "state.announce_deadline = deadline", "pass"),
+    ),
+    bug("it delays an isolated command", edits(leader.broadcast, "state.is_busy and ", "")),
+    bug(
+        "it delays while members forward commands",
+        edits(leader.on_proposal, "state.forwarded_at = core.now", "pass"),
+    ),
+    bug(
+        "it delays a configuration",
+        edits(leader.broadcast, " and progress.sent_commit >= core.config_index", ""),
+    ),
+)
+def busy_leader_announces_commit_with_next_entries() -> None:
+    second = ("submit 1 b", "deliver")
+    assert lag_after() == 0
+    assert lag_after(*second) == 1
+    assert lag_after(*second, "submit 1 c", "deliver") == 1
+    assert lag_after(*second, "tick 0.006", "deliver") == 0
+    assert lag_after(*second, first_is_forwarded=True) == 0
+    assert lag_after(*second, "remove 1 3", "deliver") == 0
