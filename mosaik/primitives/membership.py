@@ -8,6 +8,7 @@ Votes belong to replicas, so a peer that restarts with an empty disk is a new me
 from __future__ import annotations
 
 from enum import IntEnum
+from functools import cached_property
 from typing import Annotated, NamedTuple
 
 import msgspec
@@ -124,7 +125,7 @@ class GroupSettings(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     timeouts: Timeouts | None = None
 
 
-class Configuration(msgspec.Struct, frozen=True, array_like=True):
+class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):
     """The members of a cluster, as recorded by one `CONFIG` entry.
 
     Attributes:
@@ -164,7 +165,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
                 return member
         return None
 
-    @property
+    @cached_property  # Every step of the core reads it several times.
     def voters(self) -> tuple[Replica, ...]:
         """The replicas that form quorums."""
         return tuple(m.replica for m in self.members if m.role is Role.VOTER)

@@ -141,8 +141,9 @@ def broadcast(core: Core) -> None:
     for replica, progress in state.progress.items():
         if not core.is_bonded(replica):
             continue
-        while _send_next(core, replica, progress, send_if_empty=False):
-            pass
+        while not progress.replicating or progress.next_index <= core.log.last.index:
+            if not _send_next(core, replica, progress, send_if_empty=False):
+                break
         commit_index = min(core.commit_index, progress.next_index - 1)
         if not progress.replicating or progress.sent_commit >= commit_index:
             continue
@@ -335,7 +336,8 @@ def on_append_entries_reply(core: Core, sender: Replica, reply: AppendEntriesRep
             core.leader.needs_broadcast = True
     elif not progress.replicating or reply.hint.index != progress.next_index - 1:
         _on_rejection(core, progress, reply.hint)
-    _update_confirmed_round(core)
+    if core.leader.confirmed_round < core.leader.round:
+        _update_confirmed_round(core)
 
 
 def _on_rejection(core: Core, progress: Progress, hint: Cursor) -> None:
@@ -395,6 +397,8 @@ def match_indices(core: Core) -> dict[Replica, int]:
 
 def advance_commit(core: Core) -> bool:
     """Apply the commit rule (thesis §3.6.2). Return True if the commit index advanced."""
+    if core.commit_index == core.log.last.index:
+        return False
     index = _quorum_index(core)
     if index <= core.commit_index or not _is_of_current_term(core, index):
         return False
