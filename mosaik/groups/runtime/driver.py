@@ -579,7 +579,8 @@ class Driver:
 
     def _on_accepted(self, leader: PeerId, token: int, first: int, term: int) -> None:
         self.pipeline.on_accepted(leader, token, first, term, self.applier.applied)
-        self.wake()  # The next batch may now fit the in-flight limits.
+        if self.pipeline.has_queued:
+            self.wake()  # The next batch may now fit the in-flight limits.
 
     def _on_read_reply(self, result: _Reply) -> None:
         if isinstance(result, ReadReady):

@@ -30,6 +30,9 @@ from collections.abc import Iterable
 from copy import deepcopy
 from typing import Any, Final, NamedTuple
 
+from msgspec import Struct
+from msgspec.structs import astuple
+
 from mosaik.machines.result_codec import UnavailableResult
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.session_header import SessionHeader
@@ -119,8 +122,14 @@ UNKNOWN_SESSION: Final = UnknownSession()
 _IMMUTABLE: Final = frozenset((type(None), bool, int, float, str, bytes))
 
 
+def _is_immutable(result: Any) -> bool:
+    if isinstance(result, Struct) and result.__struct_config__.frozen:
+        return _IMMUTABLE.issuperset(map(type, astuple(result)))
+    return type(result) in _IMMUTABLE
+
+
 def _copy(cached: CachedResult) -> CachedResult:
-    if type(cached.result) in _IMMUTABLE:
+    if _is_immutable(cached.result):
         return cached
     try:
         return cached._replace(result=deepcopy(cached.result))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from mosaik.groups.runtime.session_table import (
@@ -103,6 +104,17 @@ def test_cached_result_is_isolated_from_mutation(table: SessionTable) -> None:
         assert found == CachedResult(5, ["tea"])
         assert isinstance(found, CachedResult)
         found.result.append("sugar")
+
+
+class Order(msgspec.Struct, frozen=True):
+    items: list[str]
+
+
+def test_mutable_part_of_a_frozen_result_is_isolated_too(table: SessionTable) -> None:
+    order = Order(["tea"])
+    table.store(header(1, 1), CachedResult(5, order))
+    order.items.append("milk")
+    assert table.find(header(1, 1), 1000) == CachedResult(5, Order(["tea"]))
 
 
 def test_command_of_closed_or_unknown_session_is_not_applied(table: SessionTable) -> None:
