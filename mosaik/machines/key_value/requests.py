@@ -133,7 +133,8 @@ class Transaction(_Request, Command[int | None], frozen=True):
     then: tuple[Put | Delete, ...]
 
     def __post_init__(self) -> None:
-        if any(type(part) in (Put, Delete) for part in self.when):
+        conditions: tuple[object, ...] = self.when  # An untyped caller may pass anything.
+        if any(isinstance(part, Put | Delete) for part in conditions):
             raise ConfigError("`when` takes conditions; pass Put and Delete as `then`")
         parts, remedy = (*self.when, *self.then), "Split it"
         check_size("the transaction", len(parts), MAX_OPERATIONS, "conditions and changes", remedy)
