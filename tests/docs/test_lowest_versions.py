@@ -56,6 +56,6 @@ def test_readme_program_runs_on_the_lowest_declared_versions(tmp_path: Path) -> 
         directory = tmp_path / backend
         directory.mkdir()
         (directory / "tally.py").write_text(blocks[0].replace('"sqlite"', f'"{backend}"'))
-        assert "found 0" in run(python, "tally.py", cwd=directory)
-        assert "found 1" in run(python, "tally.py", cwd=directory)
+        assert "counted to 1" in run(python, "tally.py", cwd=directory)
+        assert "counted to 2" in run(python, "tally.py", cwd=directory)
     assert "postgresql" in run(python, "-m", "mosaik", "storage", "list", cwd=tmp_path)
