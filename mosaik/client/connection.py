@@ -7,6 +7,7 @@ import hmac
 import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from weakref import WeakValueDictionary
 
 from mosaik.errors import (
     CodecError,
@@ -51,6 +52,10 @@ __all__ = ["Connection", "Credentials", "MemberUnavailable", "connect"]
 
 #: Seconds for dialling a member, and again for its answer to the handshake.
 _CONNECT_TIMEOUT: Final = 3.0
+#: The most handshakes that the clients of one event loop have in progress with one address. Hundreds
+#: at once would delay each other beyond their timeout, and none would complete.
+_MAX_HANDSHAKES: Final = 8
+_handshakes: Final = WeakValueDictionary[tuple[object, str], asyncio.Semaphore]()
 #: A member is given up after this many checks without a sign of life. They take an election timeout.
 _SILENT_CHECKS: Final = 4
 #: The shortest and the longest time between two checks, in seconds.
@@ -169,6 +174,12 @@ async def connect(transport: Transport, address: str, credentials: Credentials) 
         DialError: No member answered, or it cannot serve the client now.
         WrongKey, MachineMismatch, SchemaMismatch, InvalidTicket: One side refused the other.
     """
+    queue = (asyncio.get_running_loop(), address)
+    async with _handshakes.setdefault(queue, asyncio.Semaphore(_MAX_HANDSHAKES)):
+        return await _shake_hands(transport, address, credentials)
+
+
+async def _shake_hands(transport: Transport, address: str, credentials: Credentials) -> Connection:
     network, secret, key, machine, _, validators = credentials
     entry = _own_entry(credentials)
     link = await transport.dial(address, PROTOCOL, timeout=_CONNECT_TIMEOUT)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from mosaik import Client, Network
+from mosaik.client import connection as client_connection
 from mosaik.client.connection import connect
 from mosaik.config import ClientsSection, Config
 from mosaik.coordination import KV
@@ -136,6 +137,28 @@ async def test_client_that_reads_nothing_gets_no_more_results_and_is_dropped(
         monkeypatch.setattr(connection, "IDLE_TIMEOUT", 0.2)
         await until(lambda: accepted.closed)
         assert 1_000_000 < accepted.backlog < 2_000_000
+
+
+async def test_clients_of_one_loop_take_turns_to_shake_hands(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    shake_hands, active, most = client_connection._shake_hands, 0, 0
+
+    async def counted(*arguments: Any) -> Any:
+        nonlocal active, most
+        active += 1
+        most = max(most, active)
+        try:
+            return await shake_hands(*arguments)
+        finally:
+            active -= 1
+
+    monkeypatch.setattr(client_connection, "_shake_hands", counted)
+    async with member(Counter()) as node:
+        clients = [node.client(Counter()) for _ in range(20)]
+        await asyncio.gather(*(client.connect() for client in clients))
+        await asyncio.gather(*(client.close() for client in clients))
+    assert most == 8
 
 
 async def serve_all(clients: Sequence[Client[Any, Any, Any]]) -> None:
