@@ -1,0 +1,347 @@
+"""Runs: consecutive log entries that are sealed, verified, stored and sent as one unit.
+
+Theory of operation
+-------------------
+A leader appends the commands of a batch with one kind, term and time. A *run* holds these values
+once, and the payloads and checksums in two lists. Most code handles whole runs, so it does no work
+per entry. An `Entry` is built only on request.
+
+Every entry keeps its index and its chained checksum, exactly as `mosaik.primitives.entry` defines
+them. A log is therefore the same log however it is divided into runs. A run can be split anywhere,
+and converted to single sealed entries for an older store or peer.
+
+```text
+offset  size  field
+0       1     format version (2)
+1       1     kind (EntryKind)
+2       2     number of entries, at least 2
+4       4     length of the body
+8       8     index of the first entry
+16      8     term
+24      8     log time in milliseconds
+32      4     previous: the checksum of the entry before the first
+36      4     CRC-32 of bytes 0..36 and the body
+40            body: the checksum of each entry (4 bytes), then the payloads as a MessagePack array
+```
+
+All integers are big-endian. A run of one entry is encoded as that sealed entry, whose header has the
+same layout. The two kinds of *record* can be concatenated in any order.
+
+The run's own CRC covers every byte, so one call verifies all its entries. Only if that fails are the
+entries' checksums computed again, to name the first corrupt entry.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import accumulate
+from operator import attrgetter
+from typing import Any, Final, TypeVar, overload
+from zlib import crc32
+
+import msgspec
+
+from mosaik.errors import CodecError
+from mosaik.primitives.entry import (
+    HEADER_SIZE,
+    MAX_ENTRY_SIZE,
+    SEAL_VERSION,
+    Corruption,
+    Entry,
+    EntryKind,
+    unseal,
+)
+
+__all__ = [
+    "RUN_BYTES",
+    "RUN_VERSION",
+    "Entries",
+    "Run",
+    "decode_run",
+    "decode_runs",
+    "join_runs",
+    "runs_of",
+    "seal_runs",
+]
+
+C = TypeVar("C")
+
+RUN_VERSION: Final = 2
+#: The most bytes in a run of several entries, counted as `Run.size` counts them.
+RUN_BYTES: Final = 32 * 1024
+
+_HEAD: Final = struct.Struct(">BBHIQQQI")
+_HEADER: Final = struct.Struct(">BBHIQQQII")
+_KINDS: Final = {int(kind): kind for kind in EntryKind}
+_first: Final = attrgetter("first")
+_encode_payloads: Final = msgspec.msgpack.Encoder().encode
+_decode_payloads: Final = msgspec.msgpack.Decoder(list[bytes]).decode
+
+
+class Run(msgspec.Struct, gc=False):
+    """One or more consecutive entries with the same kind, term and time. It must not be modified.
+
+    Attributes:
+        first: The index of the first entry.
+        last: The index of the last entry.
+        term: The term of the leader that appended the entries.
+        kind: The type of the entries.
+        time_ms: The log time at which they were sealed, in Unix milliseconds.
+        previous: The checksum of the entry before the first.
+        payloads: The payload of each entry.
+        checksums: The chained checksum of each entry.
+        encoded: The record, as it is stored and sent.
+    """
+
+    first: int
+    last: int
+    term: int
+    kind: EntryKind
+    time_ms: int
+    previous: int
+    payloads: list[bytes]
+    checksums: Sequence[int]
+    encoded: bytes
+
+    @property
+    def size(self) -> int:
+        """The size of the entries as single sealed entries, in bytes. Splitting preserves the sum."""
+        return HEADER_SIZE * len(self.payloads) + sum(map(len, self.payloads))
+
+    def entry(self, index: int, decode: Callable[[bytes], Any] | None = None) -> Entry[Any]:
+        """Build the entry at ``index``, which must be in the run. `Entry.command` uses ``decode``."""
+        at = index - self.first
+        payload, checksum = self.payloads[at], self.checksums[at]
+        previous = self.checksums[at - 1] if at else self.previous
+        kind, term, time_ms = self.kind, self.term, self.time_ms
+        header = _HEADER.pack(
+            SEAL_VERSION, kind, 0, len(payload), index, term, time_ms, previous, checksum
+        )
+        return Entry(index, term, kind, time_ms, previous, checksum, header + payload, decode)
+
+    def part(self, first: int, last: int) -> Run:
+        """Return the entries of this run from ``first`` to ``last``. There must be at least one."""
+        if first <= self.first and last >= self.last:
+            return self
+        start, stop = max(first - self.first, 0), last - self.first + 1
+        previous = self.checksums[start - 1] if start else self.previous
+        head = (self.kind, self.first + start, self.term, self.time_ms, previous)
+        return _encode(*head, self.payloads[start:stop], self.checksums[start:stop])
+
+    def __repr__(self) -> str:
+        return f"Run({self.kind.name} i:{self.first}-{self.last} t:{self.term})"
+
+
+class Entries(Sequence[Entry[C]]):
+    """Consecutive entries, held as runs. Each access builds the `Entry` that it returns.
+
+    Args:
+        runs: The runs, in order and without gaps.
+        decode: The function that `Entry.command` uses.
+    """
+
+    __slots__ = ("_decode", "runs")
+
+    def __init__(self, runs: Sequence[Run], decode: Callable[[bytes], C] | None = None) -> None:
+        self.runs = runs
+        self._decode = decode
+
+    def __len__(self) -> int:
+        return self.runs[-1].last - self.runs[0].first + 1 if self.runs else 0
+
+    def __iter__(self) -> Iterator[Entry[C]]:
+        for run in self.runs:
+            for index in range(run.first, run.last + 1):
+                yield run.entry(index, self._decode)
+
+    @overload
+    def __getitem__(self, at: int) -> Entry[C]: ...
+    @overload
+    def __getitem__(self, at: slice) -> Sequence[Entry[C]]: ...
+    def __getitem__(self, at: int | slice) -> Entry[C] | Sequence[Entry[C]]:
+        runs = self.runs
+        chosen = (range(runs[0].first, runs[-1].last + 1) if runs else range(0))[at]
+        if isinstance(chosen, int):
+            return runs[bisect_right(runs, chosen, key=_first) - 1].entry(chosen, self._decode)
+        if chosen.step != 1 or not chosen:
+            return list(self)[at] if chosen else []
+        first, last = chosen[0], chosen[-1]
+        parts = [run.part(first, last) for run in runs if run.last >= first and run.first <= last]
+        return Entries(parts, self._decode)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Entries | list | tuple) and list(self) == list(other)
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def __repr__(self) -> str:
+        return f"Entries({list(self.runs)})"
+
+
+def _encode(
+    kind: EntryKind,
+    first: int,
+    term: int,
+    time_ms: int,
+    previous: int,
+    payloads: list[bytes],
+    checksums: Sequence[int],
+) -> Run:
+    count = len(payloads)
+    if count == 1:
+        body, checksum = payloads[0], checksums[0]
+        head = _HEAD.pack(SEAL_VERSION, kind, 0, len(body), first, term, time_ms, previous)
+    else:
+        body = struct.pack(f">{count}I", *checksums) + _encode_payloads(payloads)
+        head = _HEAD.pack(RUN_VERSION, kind, count, len(body), first, term, time_ms, previous)
+        checksum = crc32(body, crc32(head))
+    encoded = b"".join((head, checksum.to_bytes(4), body))
+    last = first + count - 1
+    return Run(first, last, term, kind, time_ms, previous, payloads, checksums, encoded)
+
+
+def _chain(
+    kind: int, first: int, term: int, time_ms: int, previous: int, payloads: Sequence[bytes]
+) -> list[int]:
+    """Compute the chained checksum of each entry."""
+    pack, version, number = _HEAD.pack, SEAL_VERSION, int(kind)
+    return [
+        previous := crc32(
+            payload, crc32(pack(version, number, 0, len(payload), index, term, time_ms, previous))
+        )
+        for index, payload in enumerate(payloads, first)
+    ]
+
+
+def seal_runs(
+    kind: EntryKind, first: int, term: int, time_ms: int, payloads: Sequence[bytes], previous: int
+) -> list[Run]:
+    """Seal new entries that follow the entry whose checksum is ``previous``.
+
+    Returns:
+        The entries from index ``first`` on, in runs of at most `RUN_BYTES` or of one entry.
+
+    Raises:
+        CodecError: An entry would exceed `MAX_ENTRY_SIZE`.
+    """
+    if (largest := max(map(len, payloads), default=0)) > MAX_ENTRY_SIZE - HEADER_SIZE:
+        raise CodecError(
+            f"a command of {largest} bytes does not fit an entry; the limit is "
+            f"{MAX_ENTRY_SIZE - HEADER_SIZE}. Store large values elsewhere and replicate a reference."
+        )
+    checksums = _chain(kind, first, term, time_ms, previous, payloads)
+    return _divide(kind, first, term, time_ms, previous, list(payloads), checksums)
+
+
+def _divide(
+    kind: EntryKind,
+    first: int,
+    term: int,
+    time_ms: int,
+    previous: int,
+    payloads: list[bytes],
+    checksums: list[int],
+) -> list[Run]:
+    """Encode entries as runs of at most `RUN_BYTES`, or of one entry."""
+    if 0 < HEADER_SIZE * len(payloads) + sum(map(len, payloads)) <= RUN_BYTES:
+        return [_encode(kind, first, term, time_ms, previous, payloads, checksums)]
+    ends = [0, *accumulate(HEADER_SIZE + len(payload) for payload in payloads)]
+    runs: list[Run] = []
+    start = 0
+    while start < len(payloads):
+        stop = max(start + 1, bisect_right(ends, ends[start] + RUN_BYTES) - 1)
+        head = (kind, first + start, term, time_ms, previous)
+        runs.append(_encode(*head, payloads[start:stop], checksums[start:stop]))
+        start, previous = stop, checksums[stop - 1]
+    return runs
+
+
+def runs_of(entries: Iterable[Entry[Any]]) -> Sequence[Run]:
+    """Group entries into runs, at no cost for `Entries`. A break in the chain starts a new run."""
+    if isinstance(entries, Entries):
+        return entries.runs
+    groups: list[list[Entry[Any]]] = []
+    follows = None
+    for entry in entries:
+        if (entry.kind, entry.index, entry.term, entry.time_ms, entry.previous) != follows:
+            groups.append([])
+        groups[-1].append(entry)
+        follows = (entry.kind, entry.index + 1, entry.term, entry.time_ms, entry.checksum)
+    runs: list[Run] = []
+    for group in groups:
+        start = group[0]
+        head = (start.kind, start.index, start.term, start.time_ms, start.previous)
+        runs += _divide(*head, [each.payload for each in group], [each.checksum for each in group])
+    return runs
+
+
+def decode_run(blob: bytes, offset: int = 0, *, expected: int = 0) -> Run:
+    """Decode and verify the record that starts at ``offset``.
+
+    Args:
+        blob: One or more records.
+        offset: The position of the record in ``blob``, in bytes.
+        expected: The index that the record's first entry must have, or 0 for any index.
+
+    Raises:
+        Corruption: The record is truncated, or has a wrong checksum, a wrong index, or an unknown
+            version or kind.
+    """
+    if len(blob) - offset < HEADER_SIZE or blob[offset] != RUN_VERSION:
+        entry = unseal(blob, offset, expected=expected)
+        head = (entry.index, entry.index, entry.term, entry.kind, entry.time_ms, entry.previous)
+        return Run(*head, [entry.payload], (entry.checksum,), entry.sealed)
+    _, number, count, length, first, term, time_ms, previous, checksum = _HEADER.unpack_from(
+        blob, offset
+    )
+    encoded = blob[offset : offset + HEADER_SIZE + length]
+    view = memoryview(encoded)
+    if crc32(view[HEADER_SIZE:], crc32(view[:36])) != checksum or len(view) < HEADER_SIZE + length:
+        raise Corruption(expected or first, "its checksum does not match its content")
+    if expected and first != expected:
+        raise Corruption(expected, f"entry {first} is stored at its position")
+    try:
+        checksums = struct.unpack_from(f">{count}I", encoded, HEADER_SIZE)
+        payloads = _decode_payloads(view[HEADER_SIZE + 4 * count :])
+    except (struct.error, msgspec.DecodeError) as error:
+        raise Corruption(first, f"its run is malformed: {error}") from error
+    kind = _KINDS.get(number)
+    if kind is None or count < 2 or len(payloads) != count:
+        raise Corruption(first, f"sealed in an unknown format (kind {number}, {count} entries)")
+    last = first + count - 1
+    return Run(first, last, term, kind, time_ms, previous, payloads, checksums, encoded)
+
+
+def decode_runs(blob: bytes, *, first: int = 0) -> list[Run]:
+    """Decode and verify concatenated records.
+
+    Each record must continue the chain, indices must be consecutive, and terms and times must not
+    decrease.
+
+    Args:
+        blob: The records.
+        first: The index that the first entry must have, or 0 for any index.
+
+    Raises:
+        Corruption: For the first record that fails a check.
+    """
+    runs: list[Run] = []
+    offset = 0
+    while offset < len(blob):
+        run = decode_run(blob, offset, expected=runs[-1].last + 1 if runs else first)
+        if runs:
+            before = runs[-1]
+            if run.previous != before.checksums[-1]:
+                raise Corruption(run.first, "it does not continue the entry before it")
+            if run.term < before.term or run.time_ms < before.time_ms:
+                raise Corruption(run.first, "its term or time is lower than the preceding entry's")
+        runs.append(run)
+        offset += len(run.encoded)
+    return runs
+
+
+def join_runs(runs: Iterable[Run]) -> bytes:
+    """Concatenate the records of runs for storage or transmission."""
+    return b"".join([run.encoded for run in runs])
