@@ -47,13 +47,13 @@ class ResultLoss:
         self.lost = 0
         on_applied = CommandRequest.on_applied
 
-        def applied(call: CommandRequest, index: int, result: Any) -> None:
-            if self.left and isinstance(result, CachedResult):
+        def applied(call: CommandRequest, index: int, results: list[Any]) -> None:
+            if self.left and isinstance(results[0], CachedResult):
                 self.left -= 1
                 self.lost += 1
                 call.mark_unknown("the result was lost")
             else:
-                on_applied(call, index, result)
+                on_applied(call, index, results)
 
         patch.setattr(CommandRequest, "on_applied", applied)
 

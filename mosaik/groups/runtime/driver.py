@@ -92,7 +92,7 @@ from mosaik.groups.runtime.log.io import AsyncLog, LogIO
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
 from mosaik.groups.runtime.reads import ReadQueue
-from mosaik.groups.runtime.request import CommandRequest
+from mosaik.groups.runtime.request import CommandRequest, Outcomes, Request
 from mosaik.groups.runtime.snapshots.digests import StateDigests
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
@@ -294,9 +294,23 @@ class Driver:
         self._inbox.append(item)
         self.wake()
 
-    def propose(self, request: CommandRequest) -> None:
+    def propose(self, request: Request) -> None:
         """Queue this node's commands. Raise `Offline` if the queue is full."""
         self.versions.gate.submit(request, self.pipeline, self.reads)
+        self.wake()
+
+    def propose_each(
+        self,
+        payloads: Sequence[bytes],
+        report: Callable[[Outcomes], None],
+        can_defer: Callable[[], bool] | None = None,
+    ) -> None:
+        """Queue valid commands that each have their own outcome, without a future per command.
+
+        ``report`` receives every outcome once, in spans, possibly before this method returns. It is
+        called within a turn, so it must not raise or propose. See also `Request.can_defer`.
+        """
+        self.versions.gate.submit_each(payloads, report, can_defer, self.pipeline, self.reads)
         self.wake()
 
     def append_version(self, record: bytes, on_refused: Callable[[], None]) -> None:

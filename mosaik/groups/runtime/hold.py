@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from mosaik.groups.runtime.request import CommandRequest
+from mosaik.groups.runtime.request import Request
 
 __all__ = ["MAX_HELD", "MAX_HELD_BYTES", "Backoff", "Hold"]
 
@@ -75,7 +75,7 @@ class Hold:
         self.deadline = float("inf")
         self._commands = self._bytes = 0
 
-    def admit(self, request: CommandRequest) -> bool:
+    def admit(self, request: Request) -> bool:
         """Count a new request against the limits. Return False if they were already reached.
 
         The request's own size is not considered. Otherwise a small request could overtake a large
@@ -86,5 +86,5 @@ class Hold:
         if self._commands >= MAX_HELD or self._bytes >= MAX_HELD_BYTES:
             return False
         self._commands += len(request.payloads)
-        self._bytes += sum(map(len, request.payloads))
+        self._bytes += request.size
         return True

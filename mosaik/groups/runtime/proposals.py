@@ -57,15 +57,16 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from mosaik.errors import MosaikError, Offline
 from mosaik.groups.runtime.hold import Backoff, Hold
-from mosaik.groups.runtime.request import CommandRequest
+from mosaik.groups.runtime.request import (
+    MAX_BATCH_BYTES,
+    MAX_BATCH_COMMANDS,
+    Request,
+    count_fitting,
+)
 from mosaik.primitives.entry import Entry
 
-__all__ = ["MAX_BATCH_COMMANDS", "MAX_DEFERRAL", "Dispatcher", "LeaderTerm", "ProposalPipeline"]
+__all__ = ["MAX_DEFERRAL", "Dispatcher", "LeaderTerm", "ProposalPipeline"]
 
-#: The most commands in a batch. A leader can append this many in one turn without stalling its loop.
-MAX_BATCH_COMMANDS: Final = 512
-#: The most bytes in a batch, unless a single command is larger.
-MAX_BATCH_BYTES: Final = 512 * 1024
 #: Limits on one node's commands in flight. The excess waits in this node's memory, not the leader's.
 MAX_INFLIGHT_COMMANDS: Final = 16 * 1024
 MAX_INFLIGHT_BYTES: Final = 16 * 1024 * 1024
@@ -109,14 +110,33 @@ class Dispatcher(Protocol):
         ...
 
 
+class _Span(NamedTuple):
+    """Consecutive commands of one request."""
+
+    request: Request
+    commands: int
+
+
 class _Batch:
-    """Commands that were sent to a leader in one message. ``owners`` has each command's request."""
+    """Commands that were sent to a leader in one message."""
 
-    __slots__ = ("applied_count", "awaited_since", "first", "must_fail", "owners", "size", "token")
+    __slots__ = (
+        "applied_count",
+        "awaited_since",
+        "count",
+        "first",
+        "must_fail",
+        "size",
+        "spans",
+        "token",
+    )
 
-    def __init__(self, token: int, owners: list[CommandRequest], size: int, sent: float) -> None:
+    def __init__(self, token: int, spans: deque[_Span], count: int, size: int, sent: float) -> None:
         self.token = token
-        self.owners = owners
+        #: The commands that have not been applied, by request.
+        self.spans = spans
+        #: The number of commands that were sent, and their bytes.
+        self.count = count
         self.size = size
         #: When the reply timeout started: at sending, at the previous reply, or at the last extension.
         self.awaited_since = sent
@@ -138,7 +158,7 @@ class ProposalPipeline:
     def __init__(self, dispatcher: Dispatcher, timeout: float) -> None:
         self._dispatcher = dispatcher
         self.timeout = timeout
-        self._queue: deque[CommandRequest] = deque()
+        self._queue: deque[Request] = deque()
         self._queued = self._queued_bytes = 0
         #: The batches that await a reply, and the accepted ones. Both are in the order of sending.
         self._sent: deque[_Batch] = deque()
@@ -174,11 +194,11 @@ class ProposalPipeline:
         """True if some commands wait to be sent."""
         return bool(self._queued)
 
-    def requests(self) -> list[CommandRequest]:
+    def requests(self) -> list[Request]:
         """Return the requests that have commands without an outcome."""
         batches = (*self._accepted, *self._sent, *self._returned)
         return [
-            *dict.fromkeys(request for batch in batches for request in batch.owners),
+            *dict.fromkeys(request for batch in batches for request, _ in batch.spans),
             *self._queue,
         ]
 
@@ -197,7 +217,7 @@ class ProposalPipeline:
 
     # -- sending ------------------------------------------------------------------------------------
 
-    def submit(self, request: CommandRequest) -> None:
+    def submit(self, request: Request) -> None:
         """Queue the commands of a request, or reject them if too many are held.
 
         Raises:
@@ -213,19 +233,19 @@ class ProposalPipeline:
             request.reject(f"too many commands are waiting for a leader ({self._hold.reason})")
             return
         self._queue.append(request)
-        self._queued += len(request.commands)
-        self._queued_bytes += sum(map(len, request.payloads))
+        self._queued += len(request.payloads)
+        self._queued_bytes += request.size
 
-    def withdraw(self, request: CommandRequest) -> None:
+    def withdraw(self, request: Request) -> None:
         """Remove a paused request, if it is still queued. The commands behind it proceed."""
         if request in self._queue:
             self._queue.remove(request)
-            self._queued -= len(request.commands)
-            self._queued_bytes -= sum(map(len, request.payloads))
+            self._queued -= len(request.payloads)
+            self._queued_bytes -= request.size
             if not self._queued:
                 self._hold.end()
 
-    def reject_waiting(self, request: CommandRequest, reason: str) -> None:
+    def reject_waiting(self, request: Request, reason: str) -> None:
         """Reject all queued commands, if this paused request is still among them."""
         if request in self._queue:
             self._reject_queued(reason)
@@ -349,10 +369,11 @@ class ProposalPipeline:
 
     def _send(self, leadership: LeaderTerm, now: float) -> None:
         self._deferred_until = None
-        owners, payloads, size = self._take_batch()
-        batch = _Batch(self._next_token, owners, size, now)
+        spans, payloads, size = self._take_batch()
+        batch = _Batch(self._next_token, spans, len(payloads), size, now)
         self._next_token += 1
-        self._inflight_commands += len(owners)
+        self._queued -= batch.count
+        self._inflight_commands += batch.count
         self._queued_bytes -= size
         self._inflight_bytes += size
         self._bytes_unanswered += size
@@ -366,27 +387,35 @@ class ProposalPipeline:
             self._awaited_token = batch.token
         self._sent.append(batch)
 
-    def _take_batch(self) -> tuple[list[CommandRequest], list[bytes], int]:
-        """Dequeue one batch. Return each command's request, the payloads, and their total size."""
+    def _take_batch(self) -> tuple[deque[_Span], list[bytes], int]:
+        """Dequeue one batch. Return its spans, the payloads, and their total size.
+
+        A request that fits into one batch is never split across two.
+        """
         queue = self._queue
-        owners: list[CommandRequest] = []
+        spans: deque[_Span] = deque()
         payloads: list[bytes] = []
         size = 0
         while queue and queue[0].is_validated and not queue[0].is_paused:
             request = queue[0]
-            if owners and not request.sent and not _can_join_batch(request, len(owners), size):
+            part, part_size = request.payloads, request.size
+            if request.sent or len(part) > MAX_BATCH_COMMANDS or part_size > MAX_BATCH_BYTES:
+                count = count_fitting(part, request.sent, len(payloads), size)
+                part = part[request.sent : request.sent + count]
+                part_size = sum(map(len, part))
+            elif (
+                len(payloads) + len(part) > MAX_BATCH_COMMANDS or size + part_size > MAX_BATCH_BYTES
+            ):
                 break
-            for payload in request.payloads[request.sent : request.sent + MAX_BATCH_COMMANDS + 1]:
-                size += len(payload)
-                if owners and (size > MAX_BATCH_BYTES or len(owners) == MAX_BATCH_COMMANDS):
-                    self._queued -= len(owners)
-                    return owners, payloads, size - len(payload)
-                owners.append(request)
-                payloads.append(payload)
-                request.sent += 1
+            if part:
+                spans.append(_Span(request, len(part)))
+                payloads += part
+                size += part_size
+                request.sent += len(part)
+            if request.sent < len(request.payloads):
+                break
             queue.popleft()
-        self._queued -= len(owners)
-        return owners, payloads, size
+        return spans, payloads, size
 
     # -- replies from the leader --------------------------------------------------------------------
 
@@ -418,8 +447,9 @@ class ProposalPipeline:
             self._bytes_unanswered -= batch.size
             self._progressed = self._progressed or not self._accepted
             self._accepted.append(batch)
-            for index, request in enumerate(batch.owners, first):
-                request.on_accepted(index)
+            for request, count in batch.spans:
+                request.on_accepted(first, count)
+                first += count
 
     def _is_stream_leader(self, peer: bytes) -> bool:
         return self._stream is not None and self._stream.peer == peer
@@ -468,10 +498,10 @@ class ProposalPipeline:
 
     def _take_back(self, batch: _Batch, reason: str) -> None:
         """Take back a batch that is in no log, and hold its commands."""
-        for request in batch.owners:
-            request.sent -= 1
+        for request, count in batch.spans:
+            request.sent -= count
         self._release(batch)
-        self._queued += len(batch.owners)
+        self._queued += batch.count
         self._queued_bytes += batch.size
         self._returned.append(batch)
         self._hold.reason = reason
@@ -484,7 +514,7 @@ class ProposalPipeline:
         if not self._returned:
             return
         for batch in sorted(self._returned, key=_token, reverse=True):
-            for request in reversed(batch.owners):
+            for request, _ in reversed(batch.spans):
                 if not self._queue or self._queue[0] is not request:
                     self._queue.appendleft(request)
         self._returned = []
@@ -528,12 +558,18 @@ class ProposalPipeline:
             if at < low:
                 self._fail_superseded(0)
                 return
-            count = min(high - at, len(batch.owners) - batch.applied_count)
-            for offset in range(count):
-                owner = batch.owners[batch.applied_count + offset]
-                owner.on_applied(base + at + offset, results[at + offset])
-            batch.applied_count += count
-            if batch.applied_count == len(batch.owners):
+            spans = batch.spans
+            while spans and at < high:
+                request, commands = spans[0]
+                count = min(commands, high - at)
+                request.on_applied(base + at, results[at : at + count])
+                at += count
+                batch.applied_count += count
+                if count < commands:
+                    spans[0] = _Span(request, commands - count)
+                else:
+                    spans.popleft()
+            if not spans:
                 self._accepted.popleft()
                 self._release(batch)
 
@@ -567,7 +603,7 @@ class ProposalPipeline:
             while batches:
                 batch = batches.popleft()
                 self._release(batch)
-                for request in batch.owners:
+                for request, _ in batch.spans:
                     request.fail(error)
         for request in self._empty_queue():
             request.fail(error)
@@ -585,7 +621,7 @@ class ProposalPipeline:
         for request in self._empty_queue():
             request.reject(reason)
 
-    def _empty_queue(self) -> deque[CommandRequest]:
+    def _empty_queue(self) -> deque[Request]:
         """Remove and return the requests that wait to be sent, including the held ones."""
         self._requeue()
         requests, self._queue = self._queue, deque()
@@ -600,42 +636,27 @@ class ProposalPipeline:
         A request may span several batches. All its commands are counted as rejected first, so that
         it can tell whether it was rejected as a whole.
         """
-        remaining = [
-            request for batch in batches for request in batch.owners[batch.applied_count :]
-        ]
-        for request in remaining:
-            request.rejected += 1
-        for request in remaining:
+        remaining = [span for batch in batches for span in batch.spans]
+        for request, count in remaining:
+            request.rejected += count
+        for request, _ in remaining:
             request.reject(reason)
         for batch in batches:
             self._release(batch)
 
     def _mark_unknown(self, batch: _Batch, reason: str) -> None:
         self._release(batch)
-        for request in batch.owners[batch.applied_count :]:
+        for request, _ in batch.spans:
             request.mark_unknown(reason)
 
     def _release(self, batch: _Batch) -> None:
-        self._inflight_commands -= len(batch.owners)
+        self._inflight_commands -= batch.count
         self._inflight_bytes -= batch.size
         if not batch.first:
             self._bytes_unanswered -= batch.size
         if not (self._sent or self._accepted):
             self._stale_since = self._stalled_since = float("inf")
             self._extensions_left = _MAX_EXTENSIONS
-
-
-def _can_join_batch(request: CommandRequest, count: int, size: int) -> bool:
-    """Return True if a request may start in a batch that holds ``count`` commands and ``size`` bytes.
-
-    A request that fits into one batch is never split across two.
-    """
-    commands = len(request.payloads)
-    if commands == 1 or commands > MAX_BATCH_COMMANDS:
-        return True
-    bytes_ = sum(map(len, request.payloads))
-    fits = count + commands <= MAX_BATCH_COMMANDS and size + bytes_ <= MAX_BATCH_BYTES
-    return fits or bytes_ > MAX_BATCH_BYTES
 
 
 def _drain(batches: deque[_Batch]) -> list[_Batch]:

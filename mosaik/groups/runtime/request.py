@@ -1,9 +1,16 @@
-"""A command request: the commands of one API call, and the future for their outcome."""
+"""Requests: commands that are submitted together, and the reporting of their outcomes.
+
+The pipeline keeps its books per request, not per command. A `CommandRequest` has one outcome for all
+its commands. `IndependentCommands` share the bookkeeping, but each command has its own outcome.
+"""
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from itertools import accumulate
+from typing import Any, Final, NamedTuple
 
 from mosaik.errors import (
     BatchRejected,
@@ -17,13 +24,102 @@ from mosaik.errors import (
 from mosaik.groups.results import AppliedRange, Pending
 from mosaik.primitives.position import Applied, Index, IndexRange
 
-__all__ = ["VALIDATED_PER_TURN", "CommandRequest"]
+__all__ = [
+    "MAX_BATCH_BYTES",
+    "MAX_BATCH_COMMANDS",
+    "VALIDATED_PER_TURN",
+    "CommandRequest",
+    "IndependentCommands",
+    "Outcomes",
+    "Request",
+    "count_fitting",
+]
 
+#: The most commands in a batch. A leader can append this many in one turn without stalling its loop.
+MAX_BATCH_COMMANDS: Final = 512
+#: The most bytes in a batch, unless a single command is larger.
+MAX_BATCH_BYTES: Final = 512 * 1024
 #: Commands to validate in one turn of the event loop. This takes less than half a millisecond.
 VALIDATED_PER_TURN: Final = 1024
 
 
-class CommandRequest:
+def count_fitting(payloads: Sequence[bytes], start: int, commands: int, size: int) -> int:
+    """Return how many payloads from ``start`` on fit a batch of ``commands`` and ``size`` bytes."""
+    ends = list(accumulate(map(len, payloads[start : start + MAX_BATCH_COMMANDS - commands])))
+    return max(bisect_right(ends, MAX_BATCH_BYTES - size), 0 if commands else 1)
+
+
+class Request(ABC):
+    """Commands as the pipeline sees them. It reports their outcomes in order, a span at a time.
+
+    Args:
+        commands: The commands as the caller passed them. Errors carry them back.
+        payloads: The encoded commands.
+        pending: A future that is done when the request is.
+    """
+
+    __slots__ = (
+        "can_defer",
+        "commands",
+        "is_paused",
+        "is_validated",
+        "payloads",
+        "pending",
+        "rejected",
+        "sent",
+        "size",
+    )
+
+    def __init__(
+        self, commands: Sequence[Any], payloads: Sequence[bytes], pending: Pending[Any]
+    ) -> None:
+        self.commands = commands
+        self.payloads = payloads
+        self.pending = pending
+        #: The total size of the payloads, in bytes.
+        self.size = sum(map(len, payloads))
+        #: The number of commands sent to a leader, and how many of those will never be applied.
+        self.sent = 0
+        self.rejected = 0
+        #: True once all commands are validated and may be sent.
+        self.is_validated = True
+        #: True while the request, and so all behind it, waits to learn the machine version in force.
+        self.is_paused = False
+        #: Returns True while the request may wait for another one to share its batch.
+        self.can_defer: Callable[[], bool] | None = None
+
+    def validate_more(self) -> bool:
+        """Continue the validation. If a command is invalid, fail the request and return False."""
+        return True
+
+    def on_accepted(self, first: int, count: int) -> None:
+        """Record that the leader appended the next ``count`` commands from index ``first`` on."""
+
+    @abstractmethod
+    def on_applied(self, first: int, results: Sequence[Any]) -> None:
+        """Record that this node's state machine applied the next commands from index ``first`` on."""
+
+    @abstractmethod
+    def _fail(self, error: Callable[[Sequence[Any]], MosaikError]) -> None:
+        """Fail the commands that have no outcome yet with ``error(commands)``."""
+
+    def reject(self, reason: str) -> None:
+        """Fail the request because its remaining commands will never be applied."""
+        self._fail(lambda commands: Offline(f"not applied: {reason}. Retrying is safe", commands))
+
+    def mark_unknown(self, reason: str) -> None:
+        """Fail the request with `OutcomeUnknown`."""
+        message = (
+            f"outcome unknown: {reason}. The command may have been applied; check before retrying"
+        )
+        self._fail(lambda commands: OutcomeUnknown(message, commands))
+
+    def fail(self, error: Callable[[], MosaikError]) -> None:
+        """Fail the request with ``error()``, because the group or its cluster has ended."""
+        self._fail(lambda _: error())
+
+
+class CommandRequest(Request):
     """One call of ``execute``, ``execute_many``, ``feed`` or ``feed_many``.
 
     Its commands get their outcomes one by one, in order. The request completes with the last
@@ -43,22 +139,7 @@ class CommandRequest:
         validate: Validates the remaining commands. None if all are validated.
     """
 
-    __slots__ = (
-        "_validate",
-        "appended",
-        "can_defer",
-        "commands",
-        "feed",
-        "first",
-        "is_paused",
-        "many",
-        "payloads",
-        "pending",
-        "rejected",
-        "results",
-        "sent",
-        "validated",
-    )
+    __slots__ = ("_validate", "_validated", "appended", "feed", "first", "many", "results")
 
     def __init__(
         self,
@@ -70,19 +151,11 @@ class CommandRequest:
         feed: bool,
         validate: Callable[[Sequence[Any], Sequence[bytes]], None] | None = None,
     ) -> None:
-        self.commands = commands
-        self.payloads = payloads
+        super().__init__(commands, payloads, pending)
         self._validate = validate
-        #: The number of validated commands.
-        self.validated = len(commands) if validate is None else VALIDATED_PER_TURN
-        #: The number of commands sent to a leader, and how many of those will never be applied.
-        self.sent = 0
-        self.rejected = 0
-        #: True while the request, and so all behind it, waits to learn the machine version in force.
-        self.is_paused = False
-        #: Returns True while the request may wait for another one to share its batch.
-        self.can_defer: Callable[[], bool] | None = None
-        self.pending = pending
+        self.is_validated = validate is None
+        #: The number of validated commands, until all are.
+        self._validated = VALIDATED_PER_TURN
         self.many = many
         self.feed = feed
         self.first = 0
@@ -90,47 +163,40 @@ class CommandRequest:
         self.appended = 0
         self.results: list[Any] = []
 
-    @property
-    def is_validated(self) -> bool:
-        """True once all commands are validated and may be sent."""
-        return self.validated >= len(self.commands)
-
     def validate_more(self) -> bool:
-        """Validate the next slice. If a command is invalid, fail the request and return False."""
         assert self._validate is not None
-        begin, end = self.validated, self.validated + VALIDATED_PER_TURN
+        begin, end = self._validated, self._validated + VALIDATED_PER_TURN
         try:
             self._validate(self.commands[begin:end], self.payloads[begin:end])
         except CodecError as error:
             if not self.pending.done():
                 self.pending.set_exception(error)
             return False
-        self.validated = end
+        self._validated, self.is_validated = end, end >= len(self.commands)
         return True
 
-    def on_accepted(self, index: int) -> None:
-        """Record that the leader appended the next command at ``index``."""
-        self.appended += 1
+    def on_accepted(self, first: int, count: int) -> None:
         if not self.feed or self.pending.done():
             return
-        self.first = self.first or index
+        self.appended += count
+        self.first = self.first or first
         if self.appended == len(self.commands):
-            self.pending.set_result(IndexRange(self.first, index) if self.many else Index(index))
+            last = first + count - 1
+            self.pending.set_result(IndexRange(self.first, last) if self.many else Index(last))
 
-    def on_applied(self, index: int, result: Any) -> None:
-        """Record that this node's state machine applied the next command."""
+    def on_applied(self, first: int, results: Sequence[Any]) -> None:
         if self.feed or self.pending.done():
             return
         if not self.many:
-            if isinstance(result, Rejected | VersionNotInForce):
-                self.pending.set_exception(result)
+            if isinstance(results[0], Rejected | VersionNotInForce):
+                self.pending.set_exception(results[0])
             else:
-                self.pending.set_result(Applied(index, result))
+                self.pending.set_result(Applied(first, results[0]))
             return
-        self.first = self.first or index
-        self.results.append(result)
+        self.first = self.first or first
+        self.results += results
         if len(self.results) == len(self.commands):
-            self._finish_batch(index)
+            self._finish_batch(first + len(results) - 1)
 
     def _finish_batch(self, last: int) -> None:
         rejections = [each for each in self.results if isinstance(each, Rejected)]
@@ -146,24 +212,72 @@ class CommandRequest:
         self.pending.set_exception(error)
 
     def reject(self, reason: str) -> None:
-        """Fail the request because its remaining commands will never be applied."""
-        if self.pending.done():
-            return
-        if self.sent != self.rejected:
+        if self.sent == self.rejected:
+            super().reject(reason)
+        else:
             # Some commands may be in the log, so `Offline` would be false for the request as a whole.
             self.mark_unknown(f"only a part of the batch was rejected ({reason})")
-            return
-        self.pending.set_exception(
-            Offline(f"not applied: {reason}. Retrying is safe", self.commands)
-        )
 
-    def mark_unknown(self, reason: str) -> None:
-        """Fail the request with `OutcomeUnknown`."""
+    def _fail(self, error: Callable[[Sequence[Any]], MosaikError]) -> None:
         if not self.pending.done():
-            message = f"outcome unknown: {reason}. The command may have been applied; check before retrying"
-            self.pending.set_exception(OutcomeUnknown(message, self.commands))
+            self.pending.set_exception(error(self.commands))
 
-    def fail(self, error: Callable[[], MosaikError]) -> None:
-        """Fail the request with ``error()``, because the group or its cluster has ended."""
-        if not self.pending.done():
-            self.pending.set_exception(error())
+
+class Outcomes(NamedTuple):
+    """The outcomes of consecutive commands of one call of `Driver.propose_each`.
+
+    Attributes:
+        start: The position of the first of them among the submitted payloads.
+        stop: The position after the last.
+        first: The log index at which the first was applied. The others follow it. 0 with an error.
+        results: The result of each, as the applier returned it. It may be a `Rejected`, a
+            `VersionNotInForce` or an outcome of the session table. Empty with an error.
+        error: None if they were applied. Otherwise the outcome of each of them: `Offline`,
+            `VersionNotInForce`, `OutcomeUnknown`, `ClusterLost` or `GroupTerminated`.
+    """
+
+    start: int
+    stop: int
+    first: int
+    results: Sequence[Any]
+    error: MosaikError | None = None
+
+
+class IndependentCommands(Request):
+    """Valid commands that fit one batch, each with its own outcome.
+
+    The pipeline never splits them. So a prefix is applied, and all the others fail for one reason.
+
+    Args:
+        payloads: The encoded commands.
+        pending: Resolved when all have an outcome.
+        report: Receives the outcomes.
+        start: The position of the first payload, from which `Outcomes` count.
+    """
+
+    __slots__ = ("_next", "_report", "_stop")
+
+    def __init__(
+        self,
+        payloads: Sequence[bytes],
+        pending: Pending[None],
+        report: Callable[[Outcomes], None],
+        start: int = 0,
+    ) -> None:
+        super().__init__((), payloads, pending)
+        self._report = report
+        #: The positions of the commands without an outcome.
+        self._next, self._stop = start, start + len(payloads)
+
+    def on_applied(self, first: int, results: Sequence[Any]) -> None:
+        self._settle(Outcomes(self._next, self._next + len(results), first, results))
+
+    def _fail(self, error: Callable[[Sequence[Any]], MosaikError]) -> None:
+        if self._next < self._stop:
+            self._settle(Outcomes(self._next, self._stop, 0, (), error(())))
+
+    def _settle(self, outcomes: Outcomes) -> None:
+        self._next = outcomes.stop
+        self._report(outcomes)
+        if self._next == self._stop:
+            self.pending.set_result(None)

@@ -12,13 +12,16 @@ import pytest
 from mosaik.errors import CodecError, GroupTerminated, Offline, OutcomeUnknown
 from mosaik.groups.results import AppliedRange, Pending
 from mosaik.groups.runtime.proposals import (
-    MAX_BATCH_BYTES,
-    MAX_BATCH_COMMANDS,
     MAX_DEFERRAL,
     LeaderTerm,
     ProposalPipeline,
 )
-from mosaik.groups.runtime.request import VALIDATED_PER_TURN, CommandRequest
+from mosaik.groups.runtime.request import (
+    MAX_BATCH_BYTES,
+    MAX_BATCH_COMMANDS,
+    VALIDATED_PER_TURN,
+    CommandRequest,
+)
 from mosaik.primitives.entry import Entry, seal
 from mosaik.primitives.position import Applied, Index, IndexRange
 from tests.groups.runtime.pipeline_harness import A1, B2, PipelineHarness, outcome

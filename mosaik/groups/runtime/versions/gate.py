@@ -19,12 +19,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from mosaik.errors import CodecError, VersionNotInForce
+from mosaik.errors import CodecError, Offline, VersionNotInForce
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.apply import Applier
 from mosaik.groups.runtime.proposals import ProposalPipeline
 from mosaik.groups.runtime.reads import ReadQueue
-from mosaik.groups.runtime.request import CommandRequest
+from mosaik.groups.runtime.request import IndependentCommands, Outcomes, Request, count_fitting
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.session_header import SessionOp, unwrap
@@ -80,7 +80,7 @@ class VersionGate:
                 )
         return None
 
-    def submit(self, request: CommandRequest, pipeline: ProposalPipeline, reads: ReadQueue) -> None:
+    def submit(self, request: Request, pipeline: ProposalPipeline, reads: ReadQueue) -> None:
         """Queue a request. If it seems too new, pause it until this node has caught up."""
         request.is_paused = self.refusal(request.payloads) is not None
         pipeline.submit(request)
@@ -89,8 +89,31 @@ class VersionGate:
             barrier.add_done_callback(partial(self._judge, request, pipeline))
             reads.catch_up(barrier)
 
+    def submit_each(
+        self,
+        payloads: Sequence[bytes],
+        report: Callable[[Outcomes], None],
+        can_defer: Callable[[], bool] | None,
+        pipeline: ProposalPipeline,
+        reads: ReadQueue,
+    ) -> None:
+        """Queue independent commands in as few requests as possible; see `Driver.propose_each`."""
+        # A request is refused as a whole, so commands that may be too new get one each.
+        is_suspect = self.refusal(payloads) is not None
+        start = 0
+        while start < len(payloads):
+            stop = start + (1 if is_suspect else count_fitting(payloads, start, 0, 0))
+            request = IndependentCommands(payloads[start:stop], Pending(), report, start)
+            request.can_defer = can_defer
+            try:
+                self.submit(request, pipeline, reads)
+            except Offline as error:
+                report(Outcomes(start, len(payloads), 0, (), error))
+                return
+            start = stop
+
     def _judge(
-        self, request: CommandRequest, pipeline: ProposalPipeline, barrier: asyncio.Future[int]
+        self, request: Request, pipeline: ProposalPipeline, barrier: asyncio.Future[int]
     ) -> None:
         failure, refusal = barrier.exception(), self.refusal(request.payloads)
         if refusal is None:

@@ -22,7 +22,7 @@ from mosaik.groups.runtime.log.io import LogIO, WriteOutcome
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.proposals import ProposalPipeline
 from mosaik.groups.runtime.reads import ReadQueue, run_query
-from mosaik.groups.runtime.request import CommandRequest
+from mosaik.groups.runtime.request import CommandRequest, Request
 from mosaik.groups.runtime.session_table import (
     CachedResult,
     ResultDiscarded,
@@ -74,10 +74,10 @@ def proposal_is_matched_by_index_only(patch: pytest.MonkeyPatch) -> None:
 def unknown_outcome_is_reported_as_rejected(patch: pytest.MonkeyPatch) -> None:
     """The caller is told that a command was not applied, although it may be."""
 
-    def mark_unknown(request: CommandRequest, reason: str) -> None:
+    def mark_unknown(request: Request, reason: str) -> None:
         request.fail(lambda: Offline(f"rejected: {reason}", request.commands))
 
-    patch.setattr(CommandRequest, "mark_unknown", mark_unknown)
+    patch.setattr(Request, "mark_unknown", mark_unknown)
 
 
 @bug(Property.LIVENESS, seeds=3)
@@ -101,10 +101,10 @@ def every_second_command_is_rejected(patch: pytest.MonkeyPatch) -> None:
 def unknown_outcome_is_never_reported(patch: pytest.MonkeyPatch) -> None:
     """The affected caller waits forever, while all others are served."""
 
-    def mark_unknown(request: CommandRequest, reason: str) -> None:
+    def mark_unknown(request: Request, reason: str) -> None:
         """Leave the request pending."""
 
-    patch.setattr(CommandRequest, "mark_unknown", mark_unknown)
+    patch.setattr(Request, "mark_unknown", mark_unknown)
 
 
 @bug(Property.LINEARIZABLE, seeds=10, ignored={Property.READ_LINEARIZABLE})
@@ -327,11 +327,11 @@ def session_releases_result_after_timeout(patch: pytest.MonkeyPatch) -> None:
 def batch_completes_with_its_first_command(patch: pytest.MonkeyPatch) -> None:
     """`execute_many` returns before the remaining commands are committed."""
 
-    def applied(request: CommandRequest, index: int, result: Any) -> None:
+    def applied(request: CommandRequest, index: int, results: Sequence[Any]) -> None:
         if request.many and not request.pending.done():
             count = len(request.commands)
-            request.pending.set_result(AppliedRange(index, index + count - 1, [result] * count))
-        original(request, index, result)
+            request.pending.set_result(AppliedRange(index, index + count - 1, [results[0]] * count))
+        original(request, index, results)
 
     original = CommandRequest.on_applied
     patch.setattr(CommandRequest, "on_applied", applied)
