@@ -2,63 +2,47 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
-from collections import OrderedDict
-from collections.abc import Callable
 from typing import Any
+
+import msgspec
 
 from mosaik.groups.clients.wire import Kind
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.session_table import MAX_RESULTS
-from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
+from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap, wrap_command
 
 __all__ = ["Call", "ClientSession"]
 
 
-class Call:
+class Call(msgspec.Struct, eq=False):
     """One call of a client, from its start until the caller has its outcome.
 
-    Args:
+    Attributes:
+        id: The call's position in the order of calls. It is also its request id.
         kind: The kind of request.
         value: The command, query or event request as the caller passed it.
         payload: Its encoding.
         version: The oldest machine version that understands it.
-        decode: Decodes the result.
+        pending: The future that the caller awaits.
+        started: The event loop's time at the start of the call.
+        timeout: Seconds after which the call fails.
+        is_in_doubt: True if an earlier attempt of this command may have been applied.
+        session: The session in which the command has a sequence number, if any.
+        sequence: That number.
     """
 
-    __slots__ = (
-        "decode",
-        "id",
-        "is_in_doubt",
-        "kind",
-        "payload",
-        "pending",
-        "sequence",
-        "session",
-        "started",
-        "timer",
-        "value",
-        "version",
-    )
-
-    def __init__(
-        self, kind: Kind, value: Any, payload: bytes, version: int, decode: Callable[[bytes], Any]
-    ) -> None:
-        self.kind = kind
-        self.value = value
-        self.payload = payload
-        self.version = version
-        self.decode = decode
-        self.pending: Pending[Any] = Pending()
-        #: The call's position in the order of calls. It is also its request id.
-        self.id = 0
-        self.started = 0.0
-        self.timer: asyncio.TimerHandle | None = None
-        #: True if an earlier attempt of this command may have been applied.
-        self.is_in_doubt = False
-        self.session: ClientSession | None = None
-        self.sequence = 0
+    id: int
+    kind: Kind
+    value: Any
+    payload: bytes
+    version: int
+    pending: Pending[Any]
+    started: float
+    timeout: float
+    is_in_doubt: bool = False
+    session: ClientSession | None = None
+    sequence: int = 0
 
 
 class ClientSession:
@@ -67,33 +51,37 @@ class ClientSession:
     def __init__(self) -> None:
         self._id = int.from_bytes(os.urandom(8)) >> 1
         self._next_sequence = 1
-        self._unanswered: OrderedDict[int, None] = OrderedDict()
-
-    @property
-    def is_full(self) -> bool:
-        """True if another command could push a result that is still needed out of the replicas' cache."""
-        return self._next_sequence - self._first_unanswered >= MAX_RESULTS
-
-    @property
-    def _first_unanswered(self) -> int:
-        return next(iter(self._unanswered), self._next_sequence)
+        self._unanswered: set[int] = set()
+        self._first_unanswered = 1
 
     def entry(self, op: SessionOp) -> bytes:
         """Return the payload of the entry that opens or closes the session."""
         return wrap(SessionHeader(op, self._id))
 
-    def add(self, call: Call) -> None:
-        """Give a command the next sequence number."""
-        call.session, call.sequence = self, self._next_sequence
-        self._unanswered[call.sequence] = None
-        self._next_sequence += 1
+    def add(self, call: Call) -> bool:
+        """Give a command the next sequence number.
+
+        Returns:
+            False, without a change, if the command could push a result that is still needed out of
+            the replicas' cache.
+        """
+        sequence = self._next_sequence
+        if sequence - self._first_unanswered >= MAX_RESULTS:
+            return False
+        call.session, call.sequence = self, sequence
+        self._unanswered.add(sequence)
+        self._next_sequence = sequence + 1
+        return True
 
     def remove(self, call: Call) -> None:
         """Record that a command will not be sent in this session again."""
-        del self._unanswered[call.sequence]
+        self._unanswered.remove(call.sequence)
         call.session = None
+        first = self._first_unanswered
+        while first not in self._unanswered and first < self._next_sequence:
+            first += 1
+        self._first_unanswered = first
 
     def wrap(self, call: Call) -> bytes:
         """Return a command's payload with its session header."""
-        header = SessionHeader(SessionOp.COMMAND, self._id, call.sequence, self._first_unanswered)
-        return wrap(header, call.payload)
+        return wrap_command(self._id, call.sequence, self._first_unanswered, call.payload)

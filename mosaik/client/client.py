@@ -13,14 +13,13 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, overload
 from mosaik._util.loops import require_loop
 from mosaik._util.secret_file import KeyFile
 from mosaik._util.validation import Seconds, seconds
-from mosaik.client.calls import Call
 from mosaik.client.connection import Credentials
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.router import Router
 from mosaik.config import Config
 from mosaik.errors import CodecError, ConfigError, FrameTooLarge, GroupTerminated
 from mosaik.groups.clients.outcomes import OutcomeCodec
-from mosaik.groups.clients.wire import MAX_PAYLOAD, Kind, event_page_codec, event_request_codec
+from mosaik.groups.clients.wire import MAX_PAYLOAD, Kind, event_request_codec
 from mosaik.groups.key import GroupKey
 from mosaik.groups.results import Consistency, Pending
 from mosaik.groups.runtime.command_codec import CommandCodec
@@ -55,6 +54,7 @@ T = TypeVar("T")
 K = TypeVar("K")
 V = TypeVar("V")
 
+_COMMAND: Final = Kind.COMMAND
 _QUERY_KINDS: Final = {Consistency.STRONG: Kind.STRONG_QUERY, Consistency.WEAK: Kind.WEAK_QUERY}
 
 
@@ -126,6 +126,7 @@ class Client(Generic[C, Q, R]):
         )
         self._make_transport = transport or TlsTransport
         self._machine = machine
+        self._has_versions = machine.version > 1
         self._commands = CommandCodec(machine)
         self._queries: Codec[Any] = Codec(machine.query_type, limit=MAX_PAYLOAD)
         self._outcomes = OutcomeCodec(machine)
@@ -255,11 +256,10 @@ class Client(Generic[C, Q, R]):
             GroupError, InvalidTicket: A refusal; see `connect`. The command was not applied.
             GroupTerminated: The client is closed.
         """
-        payloads = self._commands.encode((command,))
-        self._commands.validate((command,), payloads)
-        version = self._machine.required_version(command)
-        decode = self._outcomes.decode_result
-        return self._submit(Kind.COMMAND, command, payloads[0], version, decode, timeout)
+        payload = self._commands.encode_checked(command)
+        version = self._machine.required_version(command) if self._has_versions else 1
+        limit = self._timeout if timeout is None else seconds("timeout", timeout)
+        return self._dispatcher().submit(_COMMAND, command, payload, version, limit)
 
     @overload
     def query(
@@ -315,8 +315,7 @@ class Client(Generic[C, Q, R]):
                 f"unknown consistency {consistency!r}; use Consistency.STRONG or Consistency.WEAK"
             )
         try:
-            payload = self._queries.encode(query)
-            self._queries.validate((query,), (payload,))
+            payload = self._queries.encode_checked(query)
         except FrameTooLarge:
             raise
         except CodecError as error:
@@ -325,8 +324,9 @@ class Client(Generic[C, Q, R]):
             raise CodecError(
                 f"{query!r:.200} is not a query of {name}: {misuse or error.__cause__}"
             ) from error
-        version = self._machine.required_version(query)
-        return self._submit(kind, query, payload, version, self._outcomes.decode_result, timeout)
+        version = self._machine.required_version(query) if self._has_versions else 1
+        limit = self._timeout if timeout is None else seconds("timeout", timeout)
+        return self._dispatcher().submit(kind, query, payload, version, limit)
 
     async def read_events(self, request: EventRequest) -> EventPage:
         """Return the next events of the state machine, waiting for one; see `Group.read_events`.
@@ -339,26 +339,10 @@ class Client(Generic[C, Q, R]):
             ConfigError: The machine has no events, or the client has too many watches.
             GroupTerminated: The client is closed.
         """
-        payload, timeout = event_request_codec.encode(request), request.wait + self._timeout
-        page: EventPage = await self._submit(
-            Kind.EVENTS, request, payload, 1, event_page_codec.decode, timeout
-        )
+        payload = event_request_codec.encode(request)
+        limit = seconds("timeout", request.wait + self._timeout)
+        page: EventPage = await self._dispatcher().submit(Kind.EVENTS, request, payload, 1, limit)
         return page
-
-    def _submit(
-        self,
-        kind: Kind,
-        value: object,
-        payload: bytes,
-        version: int,
-        decode: Callable[[bytes], Any],
-        timeout: Seconds | None,
-    ) -> Pending[Any]:
-        limit = self._timeout if timeout is None else seconds("timeout", timeout)
-        dispatcher = self._dispatcher()
-        call = Call(kind, value, payload, version, decode)
-        dispatcher.submit(call, limit)
-        return call.pending
 
     def _dispatcher(self) -> Dispatcher:
         """Return the dispatcher, and start connecting if this is the first use."""

@@ -7,6 +7,8 @@ the order in which they were made, in one frame per turn of the event loop, with
 limits. Commands and reads have separate queues, because commands also wait for a leader and for the
 session. When a member fails or does not serve a call, the call returns to its place in the queue.
 
+A call has no timer or task of its own, and whatever can be done once per frame is done so.
+
 **Exactly once.** A command keeps its session and sequence number in all attempts, so replicas apply
 it at most once. It is *in doubt* once an attempt has ended without a definite answer. At its timeout,
 a command that is sent or in doubt fails with `OutcomeUnknown`, and any other with `Offline`. If the
@@ -24,18 +26,20 @@ index catches up before it runs a query.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from bisect import insort
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from heapq import heapify, heappop, heappush
-from itertools import count
-from typing import Final
+from itertools import chain, count, islice
+from typing import Any, Final
 
 import msgspec
 
 from mosaik.client.calls import Call, ClientSession
 from mosaik.client.connection import Connection
+from mosaik.client.deadlines import Deadlines
 from mosaik.errors import (
     CodecError,
     ConfigError,
@@ -58,9 +62,11 @@ from mosaik.groups.clients.wire import (
     Reply,
     Request,
     Requests,
+    event_page_codec,
     event_request_codec,
     requests_codec,
 )
+from mosaik.groups.results import Pending
 from mosaik.primitives.position import Applied
 from mosaik.primitives.session_header import SessionOp
 
@@ -74,6 +80,10 @@ _RETRY_DELAY: Final = 0.02
 #: Seconds that closing waits for unfinished commands, and then for the session to close.
 _CLOSE_TIMEOUT: Final = 2.0
 _CLOSE_SESSION_TIMEOUT: Final = 0.5
+# Python 3.11 is slow to look up the member of an enum.
+_COMMAND: Final = Kind.COMMAND
+_EVENTS: Final = Kind.EVENTS
+_RESULT: Final = Outcome.RESULT
 
 
 class Dispatcher:
@@ -97,11 +107,14 @@ class Dispatcher:
         self._ids = count(1)
         self._calls: dict[int, Call] = {}
         self._call_bytes = 0
-        #: Heaps of the ids of queued calls. They may also hold ids of calls that have finished.
-        self._commands: list[int] = []
-        self._reads: list[int] = []
-        #: The kind and size of each request that the member has not answered, and the total size.
-        self._sent: dict[int, tuple[Kind, int]] = {}
+        self._deadlines = Deadlines(self._calls, self._expire)
+        #: The ids of queued calls in ascending order. Some of these calls may have finished.
+        self._commands: deque[int] = deque()
+        self._reads: deque[int] = deque()
+        #: The queues take turns to be the first in a frame, so that neither starves the other.
+        self._sources = [self._take_commands, self._take_reads]
+        #: The requests that the member has not answered, and the total size of their payloads.
+        self._sent: dict[int, Request] = {}
         self._sent_bytes = 0
         #: The ids of the sent requests for events, and the cancellations that are yet to be sent.
         self._polls: set[int] = set()
@@ -121,41 +134,48 @@ class Dispatcher:
 
     # -- calls --------------------------------------------------------------------------------------
 
-    def submit(self, call: Call, timeout: float) -> None:
-        """Queue a call, which fails after ``timeout`` seconds.
+    def submit(
+        self, kind: Kind, value: object, payload: bytes, version: int, timeout: float
+    ) -> Pending[Any]:
+        """Queue a call, and return the future for its outcome. See `Call` for the arguments.
 
         Raises:
             Offline, QueryOffline: Too many calls are unfinished.
         """
+        id_, now = next(self._ids), self._loop.time()
+        pending: Pending[Any] = Pending(loop=self._loop)
+        call = Call(id_, kind, value, payload, version, pending, now, timeout)
         if len(self._calls) >= MAX_CALLS or self._call_bytes >= MAX_CALL_BYTES:
             raise self._failure(
                 call,
                 f"{len(self._calls)} calls of {self._call_bytes} bytes are already waiting in this "
                 "client. Await earlier calls before making more",
             )
-        call.id, call.started = next(self._ids), self._loop.time()
-        call.timer = self._loop.call_at(call.started + timeout, self._expire, call, timeout)
-        self._calls[call.id] = call
-        self._call_bytes += len(call.payload)
-        if call.kind is Kind.EVENTS:
-            call.pending.add_done_callback(lambda _: self._cancel_poll(call))
-        self._enqueue(call)
-        self._notify()
+        self._calls[id_] = call
+        self._call_bytes += len(payload)
+        (self._commands if kind is _COMMAND else self._reads).append(id_)
+        if kind is _EVENTS:
+            pending.add_done_callback(partial(self._cancel_poll, call))
+        if now + timeout < self._deadlines.due:
+            self._deadlines.wake_at(now + timeout)
+        if self._flusher is None:
+            self._flush_soon()
+        if self._waiters:
+            self._notify()
+        return pending
 
     def is_waiting(self) -> bool:
         """Return True if the application is waiting for a member."""
         return bool(self._calls or self._connecting)
 
     def _enqueue(self, call: Call) -> None:
-        heappush(self._commands if call.kind is Kind.COMMAND else self._reads, call.id)
+        insort(self._commands if call.kind is Kind.COMMAND else self._reads, call.id)
         self._flush_soon()
 
     def _finish(self, call: Call, outcome: object) -> None:
         if self._calls.pop(call.id, None) is None:
             return
         self._call_bytes -= len(call.payload)
-        if call.timer is not None:
-            call.timer.cancel()
         if call.session is not None:
             call.session.remove(call)
         if call.pending.done():
@@ -165,20 +185,21 @@ class Dispatcher:
         else:
             call.pending.set_result(outcome)
 
-    def _cancel_poll(self, call: Call) -> None:
+    def _cancel_poll(self, call: Call, _: object) -> None:
         self._finish(call, None)
         if call.id in self._sent:
             self._cancels.append(Request(call.id, Kind.CANCEL))
             self._flush_soon()
 
-    def _expire(self, call: Call, timeout: float) -> None:
-        error = self._failure(call, f"timed out after {timeout:g} s ({self._describe_delay()})")
-        error.__cause__ = self.dial_error
-        self._finish(call, error)
-        for queue in (self._commands, self._reads):
-            if len(queue) > 2 * len(self._calls) + MAX_BATCH:
-                queue[:] = [id_ for id_ in queue if id_ in self._calls]
-                heapify(queue)
+    def _expire(self, calls: list[Call]) -> None:
+        delay = self._describe_delay()
+        for call in calls:
+            error = self._failure(call, f"timed out after {call.timeout:g} s ({delay})")
+            error.__cause__ = self.dial_error
+            self._finish(call, error)
+        if len(self._commands) + len(self._reads) > 2 * len(self._calls) + MAX_BATCH:
+            self._commands = deque(id_ for id_ in self._commands if id_ in self._calls)
+            self._reads = deque(id_ for id_ in self._reads if id_ in self._calls)
         self._flush_soon()
         self._notify()
 
@@ -213,122 +234,131 @@ class Dispatcher:
         if connection is None or connection.link.closed:
             return
         items, self._cancels = self._cancels[:MAX_BATCH], self._cancels[MAX_BATCH:]
-        limits = connection.welcome
-        max_bytes = min(limits.max_bytes, self._sent_bytes + BATCH_BYTES)
-        # Take from both queues in turn, so that neither starves the other.
-        sources: list[Callable[[], Request | None]] = [
-            partial(self._next_read, limits.max_requests // 2)
-        ]
-        if not connection.status.problem:
-            sources.append(self._next_command)
-        while (
-            sources
-            and not self._is_draining
-            and len(items) < MAX_BATCH
-            and len(self._sent) < limits.max_requests
-            and self._sent_bytes < max_bytes
-        ):
-            source = sources.pop()
-            if (request := source()) is not None:
-                sources.insert(0, source)
+        limits, sent = connection.welcome, self._sent
+        room = min(MAX_BATCH - len(items), limits.max_requests - len(sent))
+        size, max_size = self._sent_bytes, min(limits.max_bytes, self._sent_bytes + BATCH_BYTES)
+        if room > 0 and size < max_size and not self._is_draining:
+            first, second = self._sources
+            for request in islice(chain(first(connection), second(connection)), room):
                 items.append(request)
-                self._sent[request.id] = (request.kind, len(request.payload))
-                self._sent_bytes += len(request.payload)
+                sent[request.id] = request
+                size += len(request.payload)
+                if size >= max_size:
+                    break
+            self._sent_bytes = size
         if items:
+            self._sources.reverse()
             connection.link.send(requests_codec.encode(Requests(self._cluster, self._seen, items)))
-            if sources or self._cancels:
+            if self._commands or self._reads or self._cancels:
                 self._flush_soon()
 
-    def _next_read(self, max_polls: int) -> Request | None:
-        while self._reads:
-            call = self._calls.get(heappop(self._reads))
+    def _take_reads(self, connection: Connection) -> Iterator[Request]:
+        """Remove queued reads one by one, and yield their requests."""
+        queue, calls = self._reads, self._calls
+        max_polls = connection.welcome.max_requests // 2
+        while queue:
+            call = calls.get(queue.popleft())
             if call is None:
                 continue
-            if call.kind is not Kind.EVENTS:
-                return Request(call.id, call.kind, call.payload, call.version)
-            if len(self._polls) < max_polls:  # Long polls must leave room for other calls.
+            if call.kind is not _EVENTS:
+                yield Request(call.id, call.kind, call.payload, call.version)
+            elif len(self._polls) < max_polls:  # Long polls must leave room for other calls.
                 self._polls.add(call.id)
                 wait = max(0.0, call.value.wait - (self._loop.time() - call.started))
                 request = msgspec.structs.replace(call.value, wait=wait)
-                return Request(call.id, call.kind, event_request_codec.encode(request))
-            error = ConfigError(
-                f"a client may have {max_polls} watches at once; watch a prefix instead, or "
-                "raise [clients] max_requests on the members"
-            )
-            self._finish(call, error)
-        return None
+                yield Request(call.id, call.kind, event_request_codec.encode(request))
+            else:
+                error = ConfigError(
+                    f"a client may have {max_polls} watches at once; watch a prefix instead, or "
+                    "raise [clients] max_requests on the members"
+                )
+                self._finish(call, error)
 
-    def _next_command(self) -> Request | None:
-        queue = self._commands
-        while queue and queue[0] not in self._calls:
-            heappop(queue)
-        if not queue:
-            return None
-        call = self._calls[queue[0]]
-        if self._exactly_once and call.session is None and call.value is not _CLOSE_SESSION:
-            if self._session is None:
-                return self._open_session()
-            if self._session.is_full:
-                return None
-            self._session.add(call)
-        heappop(queue)
-        payload = call.payload if call.session is None else call.session.wrap(call)
-        return Request(call.id, Kind.COMMAND, payload, call.version)
-
-    def _open_session(self) -> Request | None:
-        if self._opening is not None:
-            return None
-        id_, session = self._opening = next(self._ids), ClientSession()
-        return Request(id_, Kind.COMMAND, session.entry(SessionOp.OPEN))
+    def _take_commands(self, connection: Connection) -> Iterator[Request]:
+        """Remove the queued commands that can be sent now one by one, and yield their requests."""
+        queue, calls, session = self._commands, self._calls, self._session
+        if connection.status.problem:
+            return
+        while queue:
+            call = calls.get(queue[0])
+            if call is None:
+                queue.popleft()
+                continue
+            if self._exactly_once and call.session is None and call.value is not _CLOSE_SESSION:
+                if session is None and self._opening is None:
+                    id_, opened = self._opening = next(self._ids), ClientSession()
+                    yield Request(id_, _COMMAND, opened.entry(SessionOp.OPEN))
+                if session is None or not session.add(call):
+                    return
+            payload = call.payload if call.session is None else call.session.wrap(call)
+            yield Request(queue.popleft(), _COMMAND, payload, call.version)
 
     # -- receiving ----------------------------------------------------------------------------------
 
     def on_replies(self, replies: Replies) -> None:
         """Handle a frame from the member. An error closes the link."""
-        for reply in replies.items:
-            if reply.id not in self._sent:
-                raise ProtocolViolation(f"a reply to the unknown request {reply.id}")
-            if reply.index and replies.cluster:
+        sent, calls, seen = self._sent, self._calls, 0
+        try:
+            for reply in replies.items:
+                request = sent.pop(reply.id, None)
+                if request is None:
+                    raise ProtocolViolation(f"a reply to the unknown request {reply.id}")
+                self._sent_bytes -= len(request.payload)
+                if reply.index > seen:  # This is faster than `max`.
+                    seen = reply.index
+                call = calls.get(reply.id)
+                if call is not None and reply.outcome is _RESULT:
+                    self._on_result(call, reply)
+                else:
+                    self._on_other_reply(call, reply)
+        finally:
+            if seen and replies.cluster:
                 if replies.cluster != self._cluster:
                     self._cluster, self._seen = replies.cluster, 0
-                self._seen = max(self._seen, reply.index)
-            self._sent_bytes -= self._sent.pop(reply.id)[1]
-            self._polls.discard(reply.id)
-            self._on_reply(reply)
+                self._seen = max(self._seen, seen)
+        if self._polls:
+            self._polls.difference_update(reply.id for reply in replies.items)
         if self._commands or self._reads:
             self._flush_soon()
         self._notify()
 
-    def _on_reply(self, reply: Reply) -> None:
+    def _on_result(self, call: Call, reply: Reply) -> None:
+        self._reason, kind = "", call.kind
+        try:
+            if kind is _EVENTS:
+                result = event_page_codec.decode(reply.data)
+            else:
+                result = self._outcomes.decode_result(reply.data)
+        except CodecError as error:
+            self._on_error(call, reply, error)
+            return
+        if kind is _COMMAND and not isinstance(result, Rejected):
+            result = Applied(reply.index, result)
+        self._finish(call, result)
+
+    def _on_other_reply(self, call: Call | None, reply: Reply) -> None:
         outcome = reply.outcome
         if reply.data and (outcome is Outcome.NOT_SERVED or outcome is Outcome.UNKNOWN):
             self._reason = reply.data.decode(errors="replace")
             self._pause()
-        call = self._calls.get(reply.id)
         if call is None:
             if self._opening is not None and self._opening[0] == reply.id:
                 self._session = self._opening[1] if outcome is Outcome.RESULT else None
                 self._opening = None
-        elif outcome is Outcome.RESULT or outcome is Outcome.ERROR:
+        elif outcome is Outcome.ERROR:
             self._reason = ""
-            self._complete(call, reply)
+            try:
+                error = self._outcomes.decode_error(reply.data)
+            except CodecError as invalid:
+                error = invalid
+            self._on_error(call, reply, error)
         elif outcome is Outcome.NO_SESSION:
             self._replace_session(call)
         else:
             self._retry(call, is_unknown=outcome is Outcome.UNKNOWN)
 
-    def _complete(self, call: Call, reply: Reply) -> None:
-        is_command = call.kind is Kind.COMMAND
-        try:
-            if reply.outcome is Outcome.RESULT:
-                result = call.decode(reply.data)
-                is_applied = is_command and not isinstance(result, Rejected)
-                self._finish(call, Applied(reply.index, result) if is_applied else result)
-                return
-            error = self._outcomes.decode_error(reply.data)
-        except CodecError as invalid:
-            error = invalid
-        if is_command and reply.index and isinstance(error, CodecError):
+    def _on_error(self, call: Call, reply: Reply, error: MosaikError) -> None:
+        if call.kind is Kind.COMMAND and reply.index and isinstance(error, CodecError):
             error = ResultUnavailable(
                 f"the command was applied at index {reply.index}; do not repeat it. But {error}",
                 index=reply.index,
@@ -385,7 +415,8 @@ class Dispatcher:
         for call in list(self._calls.values()):
             error = self._failure(call, str(refusal)) if call.is_in_doubt else copy(refusal)
             self._finish(call, error)
-        self._commands, self._reads = [], []
+        self._commands.clear()
+        self._reads.clear()
         self._notify()
 
     async def wait_connected(self, timeout: float) -> None:
@@ -404,7 +435,7 @@ class Dispatcher:
         """Send nothing more to the member, and wait until it has answered all commands."""
         self._is_draining = self.connection is not None
         await self._until(
-            lambda: all(kind is not Kind.COMMAND for kind, _ in self._sent.values()), timeout
+            lambda: all(each.kind is not Kind.COMMAND for each in self._sent.values()), timeout
         )
 
     async def wait_for_call(self, interrupt: asyncio.Event) -> None:
@@ -438,12 +469,13 @@ class Dispatcher:
         finally:
             for call in list(self._calls.values()):
                 self._finish(call, self._failure(call, "the client was closed"))
+            self._deadlines.stop()
         if self._session is not None and self.connection is not None:
             payload = self._session.entry(SessionOp.CLOSE)
-            call = Call(Kind.COMMAND, _CLOSE_SESSION, payload, 1, bytes)
-            self.submit(call, _CLOSE_SESSION_TIMEOUT)
+            pending = self.submit(Kind.COMMAND, _CLOSE_SESSION, payload, 1, _CLOSE_SESSION_TIMEOUT)
             with suppress(MosaikError):  # The session then expires.
-                await call.pending
+                await pending
+            self._deadlines.stop()
 
 
 #: The value of the call that closes the session.

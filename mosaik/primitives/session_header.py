@@ -26,7 +26,15 @@ from typing import Final, NamedTuple
 
 from mosaik.errors import CodecError
 
-__all__ = ["SESSION_MARK", "SESSION_OVERHEAD", "SessionHeader", "SessionOp", "unwrap", "wrap"]
+__all__ = [
+    "SESSION_MARK",
+    "SESSION_OVERHEAD",
+    "SessionHeader",
+    "SessionOp",
+    "unwrap",
+    "wrap",
+    "wrap_command",
+]
 
 #: The first byte of a session's payload.
 SESSION_MARK: Final = 0xC1
@@ -44,6 +52,7 @@ class SessionOp(IntEnum):
     CLOSE = 2
 
 
+_COMMAND: Final = int(SessionOp.COMMAND)
 _OPS: Final = {int(op): op for op in SessionOp}
 
 
@@ -75,6 +84,12 @@ class SessionHeader(NamedTuple):
 def wrap(header: SessionHeader, command: bytes = b"") -> bytes:
     """Prefix an encoded command with a session header."""
     return _HEAD.pack(SESSION_MARK, _VERSION, *header) + command
+
+
+def wrap_command(session: int, sequence: int, first_unanswered: int, command: bytes) -> bytes:
+    """Do what `wrap` does for a ``COMMAND``, without the cost of a `SessionHeader`."""
+    head = _HEAD.pack(SESSION_MARK, _VERSION, _COMMAND, session, sequence, first_unanswered)
+    return head + command
 
 
 def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:

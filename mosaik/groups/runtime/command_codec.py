@@ -56,6 +56,18 @@ class CommandCodec:
         except CodecError:
             return [self._encode_one(command) for command in commands]  # Raises for the culprit.
 
+    def encode_checked(self, command: Any) -> bytes:
+        """Do `encode` and `validate` for one command, at a lower cost. It raises their errors."""
+        try:
+            payload = self._codec.encode_checked(command)
+            if self._is_bounded or len(payload) <= MAX_NESTING or not is_too_deep(payload):
+                return payload
+        except CodecError:
+            pass  # The calls below describe the error.
+        payloads = self.encode((command,))
+        self.validate((command,), payloads)
+        return payloads[0]
+
     def encode_canonical(self, command: Any) -> bytes:
         """Return an encoding of the command that is equal in every process."""
         return self._codec.encode_canonical(command, keep_unset=True)

@@ -192,6 +192,22 @@ class Codec(Generic[T]):
             )
         return encoded
 
+    def encode_checked(self, value: T) -> bytes:
+        """Do `encode` and `validate` for one value, at a lower cost. It raises their errors."""
+        try:
+            encoded = self._encode(value)
+            if len(encoded) <= self.limit:
+                received = self._decode(encoded)
+                if type(received) is type(value) and value == received:
+                    if self._unknown is not None:
+                        self._require_known_fields(received, encoded, self._unknown)
+                    return encoded
+        except Exception:  # noqa: BLE001, S110 - the calls below describe the error
+            pass
+        encoded = self.encode(value)
+        self.validate((value,), (encoded,))
+        return encoded
+
     def encode_canonical(self, value: T, *, keep_unset: bool = False) -> bytes:
         """Encode a value so that equal values give equal bytes in every process.
 
