@@ -9,14 +9,17 @@ Messages are encoded by tag and field position. Never renumber a tag or reorder 
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.entry import join_sealed
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.membership import BootstrapProposal, GroupSettings, Member, Replica, Timeouts
 from mosaik.primitives.position import Count, Cursor
+from mosaik.primitives.run import Entries, decode_runs
 
 __all__ = [
     "NOT_A_MEMBER",
@@ -187,7 +190,7 @@ class AppendEntries(Body, frozen=True, tag=6):
 
     Attributes:
         prev_log: The term, index and checksum of the entry before `entries`.
-        entries: The encoded entries, concatenated.
+        entries: The records of the entries, concatenated; see `mosaik.primitives.run`.
         round: The leader's current round. The reply echoes it, which confirms leadership for reads
             (§6.4).
         acked_positions: The highest position that each member has acknowledged. Sent only without
@@ -371,6 +374,13 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     sender: Replica
     target: Target
     body: AnyBody
+
+    def without_runs(self) -> Envelope:
+        """Return the same message with single sealed entries, for a peer that cannot read runs."""
+        if not isinstance(self.body, AppendEntries):
+            return self
+        entries = join_sealed(Entries[Any](decode_runs(self.body.entries)))
+        return replace(self, body=replace(self.body, entries=entries))
 
 
 #: The maximum size of an encoded envelope in bytes. It fits one entry of the maximum size.

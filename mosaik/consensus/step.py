@@ -70,8 +70,8 @@ from mosaik.consensus.raft import (
     transfer,
 )
 from mosaik.consensus.state.core import ANY_STATUS, Core
-from mosaik.primitives.entry import Entry
 from mosaik.primitives.membership import Replica
+from mosaik.primitives.run import Entries
 
 __all__ = ["Consensus"]
 
@@ -133,7 +133,7 @@ class Consensus:
         """The size of the entries that only memory holds, because their write has not completed."""
         return self._core.log.unstable_bytes
 
-    def entries(self, first: int, last: int) -> list[Entry[Any]] | None:
+    def entries(self, first: int, last: int) -> Entries[Any] | None:
         """Return the entries from index ``first`` to ``last``, inclusive.
 
         Returns:

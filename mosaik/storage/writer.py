@@ -46,6 +46,7 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.hard_state import WriteBatch
+from mosaik.primitives.run import runs_of
 from mosaik.storage.contract import GroupLog, Store
 from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.store.format.watermark import MAX_LAG
@@ -206,7 +207,7 @@ class Worker:
 
 
 def _size(write: WriteRequest) -> int:
-    return sum([len(entry.sealed) for entry in write.batch.entries])
+    return sum([run.size for run in runs_of(write.batch.entries)])
 
 
 def _outcome(work: Callable[[], T]) -> T | Exception:

@@ -21,10 +21,11 @@ from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.roles import RaftRole
 from mosaik.errors import CodecError
-from mosaik.primitives.entry import Corruption, Entry, EntryKind, split_sealed
+from mosaik.primitives.entry import Corruption, Entry, EntryKind
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.primitives.position import Cursor
+from mosaik.primitives.run import Entries, Run, decode_runs, runs_of
 
 __all__ = [
     "AppendResult",
@@ -64,8 +65,8 @@ def on_append_entries(core: Core, sender: Replica, message: AppendEntries) -> Ap
     if reject_stale_leader(core, sender, message.term):
         return AppendResult()
     try:
-        entries = split_sealed(message.entries, first=message.prev_log.index + 1)
-        _validate_entries(core, message, entries)
+        runs = decode_runs(message.entries, first=message.prev_log.index + 1)
+        _validate_entries(core, message, runs)
     except CodecError as error:
         core.report(EventKind.BUG, f"{sender} sent invalid entries: {error}")
         return AppendResult()
@@ -78,11 +79,11 @@ def on_append_entries(core: Core, sender: Replica, message: AppendEntries) -> Ap
         hint = _conflict_hint(core, message.prev_log.index)
         core.send(sender, AppendEntriesReply(core.term, False, 0, message.round, hint))
         return AppendResult(from_leader=True)
-    if entries and not append_entries(core, message.prev_log, entries):
+    if runs and not append_entries(core, message.prev_log, runs):
         return AppendResult(from_leader=True, violation=f"{sender} would replace committed entries")
-    match_index = message.prev_log.index + len(entries)
+    match_index = runs[-1].last if runs else message.prev_log.index
     advance_commit(core, message.leader_commit, match_index)
-    return AppendResult(from_leader=True, accepted=True, last_index=match_index if entries else 0)
+    return AppendResult(from_leader=True, accepted=True, last_index=match_index if runs else 0)
 
 
 def reject_stale_leader(core: Core, sender: Replica, term: int) -> bool:
@@ -120,25 +121,34 @@ def on_snapshot(core: Core, index: int) -> None:
         core.follower.match_index = max(core.follower.match_index, index)
 
 
-def _validate_entries(core: Core, message: AppendEntries, entries: list[Entry[Any]]) -> None:
+def _validate_entries(core: Core, message: AppendEntries, runs: list[Run]) -> None:
     """Reject entries that no correct leader creates. Once stored, they would make the log unusable.
 
     Raises:
         CodecError: An entry is invalid.
     """
-    if not entries:
+    if not runs:
         return
-    first, prev_log = entries[0], message.prev_log
-    prev = core.log.entry(prev_log.index)
-    if first.term < prev_log.term or entries[-1].term > message.term:
-        raise Corruption(first.index, f"its term is not between {prev_log.term} and {message.term}")
-    if first.previous != prev_log.checksum:
-        raise Corruption(first.index, "its checksum chain does not continue the previous entry")
-    if prev is not None and prev.checksum == first.previous and first.time_ms < prev.time_ms:
-        raise Corruption(first.index, "its time is earlier than the previous entry's")
-    for entry in entries:
-        if entry.kind is EntryKind.CONFIG and not configuration_codec.decode(entry.payload).voters:
-            raise Corruption(entry.index, "it is a configuration without a voter")
+    index, start, prev_log = runs[0].first, runs[0], message.prev_log
+    if start.term < prev_log.term or runs[-1].term > message.term:
+        raise Corruption(index, f"its term is not between {prev_log.term} and {message.term}")
+    if start.previous != prev_log.checksum:
+        raise Corruption(index, "its checksum chain does not continue the previous entry")
+    if start.time_ms < core.log.last_time_ms and _is_older_than_previous(core, start):
+        raise Corruption(index, "its time is earlier than the previous entry's")
+    for run in runs:
+        if run.kind is EntryKind.CONFIG and not all(map(_has_voter, run.payloads)):
+            raise Corruption(run.first, "it is a configuration without a voter")
+
+
+def _is_older_than_previous(core: Core, run: Run) -> bool:
+    """Return True if the entry before ``run`` is in memory and has a later time."""
+    before = core.log.entry(run.first - 1)
+    return before is not None and before.checksum == run.previous and run.time_ms < before.time_ms
+
+
+def _has_voter(configuration: bytes) -> bool:
+    return bool(configuration_codec.decode(configuration).voters)
 
 
 def _record_contact(core: Core, message: AppendEntries) -> None:
@@ -200,22 +210,24 @@ def _conflict_hint(core: Core, prev_index: int) -> Cursor:
     return Cursor(log.term_at(index) or 0, index)
 
 
-def append_entries(core: Core, prev_log: LogId, entries: list[Entry[Any]]) -> bool:
+def append_entries(core: Core, prev_log: LogId, runs: list[Run]) -> bool:
     """Append new entries and replace conflicting ones. Return False if that would undo a commit."""
-    if prev_log.index == core.log.last_index:
-        if entries[0].previous != core.log.last.checksum:
+    if prev_log.index == core.log.last.index:
+        if runs[0].previous != core.log.last.checksum:
             return False
-        core.extend(entries)
+        core.extend(runs)
         return True
+    # Only a probe or a repeated message overlaps the log. A conflict may begin inside a run.
+    entries = Entries[Any](runs)
     for offset, entry in enumerate(entries):
         if entry.index > core.log.last_index:
-            core.extend(entries[offset:])
+            core.extend(runs_of(entries[offset:]))
             return True
         if not _has_entry(core, entry):
             if entry.index <= core.commit_index:
                 return False
             core.truncate(entry.index, prev_log)
-            core.extend(entries[offset:])
+            core.extend(runs_of(entries[offset:]))
             return True
         prev_log = LogId(entry.term, entry.index, entry.checksum)
     return True

@@ -26,7 +26,6 @@ proves that no other leader existed when the round began. Linearizable reads rel
 from __future__ import annotations
 
 from math import inf
-from typing import Any
 
 from mosaik.consensus.effects import EventKind
 from mosaik.consensus.inputs import Fetched
@@ -36,10 +35,11 @@ from mosaik.consensus.state.core import ANY_STATUS, Core
 from mosaik.consensus.state.progress import Progress
 from mosaik.consensus.state.quorum import committed_index, has_majority
 from mosaik.consensus.state.roles import RaftRole
-from mosaik.primitives.entry import Entry, EntryKind, join_sealed
+from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica, Timeouts
 from mosaik.primitives.position import Cursor
+from mosaik.primitives.run import Run, join_runs, runs_of
 
 __all__ = [
     "advance_commit",
@@ -170,11 +170,11 @@ def _send_next(core: Core, replica: Replica, progress: Progress, *, send_if_empt
         if send_if_empty:
             _send_append(core, replica, progress, core.log.last, [])
         return False
-    entries = _next_entries(core, progress)
-    if not entries and not send_if_empty:
+    runs = _next_runs(core, progress)
+    if not runs and not send_if_empty:
         return False
-    size = _send_append(core, replica, progress, prev_log, entries)
-    return bool(entries) and progress.record_sent(entries[-1].index, size)
+    size = _send_append(core, replica, progress, prev_log, runs)
+    return bool(runs) and progress.record_sent(runs[-1].last, size)
 
 
 def _offer_snapshot(core: Core, replica: Replica, progress: Progress) -> None:
@@ -200,17 +200,17 @@ def retain_index(core: Core) -> int:
     return lowest if lowest < end else 0
 
 
-def _next_entries(core: Core, progress: Progress) -> list[Entry[Any]]:
+def _next_runs(core: Core, progress: Progress) -> list[Run]:
     """Return the entries that may be sent now. Fetch them from the store if they are not in memory."""
     if progress.probe_sent or progress.fetch_index or _is_window_full(core, progress):
         return []
     if progress.next_index > core.log.last_index:
         return []
-    entries = core.log.entries_from(progress.next_index, core.parameters.message_bytes)
-    if entries is None:
+    runs = core.log.runs_from(progress.next_index, core.parameters.message_bytes)
+    if runs is None:
         _fetch(core, progress)
         return []
-    return entries
+    return runs
 
 
 def _is_window_full(core: Core, progress: Progress) -> bool:
@@ -224,25 +224,25 @@ def _is_window_full(core: Core, progress: Progress) -> bool:
 
 
 def _send_append(
-    core: Core, replica: Replica, progress: Progress, prev_log: LogId, entries: list[Entry[Any]]
+    core: Core, replica: Replica, progress: Progress, prev_log: LogId, runs: list[Run]
 ) -> int:
     """Send one AppendEntries, and return the size of its entries in bytes."""
-    progress.sent_commit = min(core.commit_index, entries[-1].index if entries else prev_log.index)
-    sealed = join_sealed(entries)
+    progress.sent_commit = min(core.commit_index, runs[-1].last if runs else prev_log.index)
+    records = join_runs(runs)
     core.send(
         replica,
         AppendEntries(
             term=core.term,
             prev_log=prev_log,
-            entries=sealed,
+            entries=records,
             leader_commit=core.commit_index,
             round=core.leader.round,
-            acked_positions=() if entries else _known_positions(core),
+            acked_positions=() if runs else _known_positions(core),
             time_ms=core.clock.read(core.log.last_time_ms),
             timeouts=_timeouts_for(core, progress),
         ),
     )
-    return len(sealed)
+    return len(records)
 
 
 def _timeouts_for(core: Core, progress: Progress) -> Timeouts | None:
@@ -286,19 +286,26 @@ def on_fetched(core: Core, fetched: Fetched) -> None:
             continue
         progress.fetch_index = 0
         core.leader.needs_broadcast = True
-        entries = [each for each in fetched.entries if core.log.term_at(each.index) == each.term]
-        if entries and entries[0].index == progress.next_index - 1:
-            prev = entries.pop(0)
-            progress.fetched_prev = LogId(prev.term, prev.index, prev.checksum)
+        runs = [run for run in runs_of(fetched.entries) if _is_in_log(core, run)]
+        if runs and runs[0].first == progress.next_index - 1:
+            prev = runs.pop(0)
+            progress.fetched_prev = LogId(prev.term, prev.first, prev.checksums[0])
+            if prev.last > prev.first:
+                runs.insert(0, prev.part(prev.first + 1, prev.last))
         prev_log = _prev_log(core, progress)
-        if not entries or prev_log is None or entries[0].index != progress.next_index:
+        if not runs or prev_log is None or runs[0].first != progress.next_index:
             continue
         if not core.is_bonded(replica):
             continue
-        last = entries[-1]
-        size = _send_append(core, replica, progress, prev_log, entries)
-        if progress.record_sent(last.index, size):
-            progress.fetched_prev = LogId(last.term, last.index, last.checksum)
+        end = runs[-1]
+        size = _send_append(core, replica, progress, prev_log, runs)
+        if progress.record_sent(end.last, size):
+            progress.fetched_prev = LogId(end.term, end.last, end.checksums[-1])
+
+
+def _is_in_log(core: Core, run: Run) -> bool:
+    """Return True unless some of a run's entries were pruned or replaced while they were fetched."""
+    return core.log.term_at(run.first) == run.term == core.log.term_at(run.last)
 
 
 # -- replies ----------------------------------------------------------------------------------------

@@ -24,7 +24,7 @@ def on_submit(core: Core, submit: Submit) -> None:
         core.respond(Refused(submit.token, None, "a leadership transfer is in progress"))
     else:
         try:
-            first = core.append(submit.kind, list(submit.payloads))
+            first = core.append(submit.kind, submit.payloads)
         except CodecError as error:
             core.respond(Refused(submit.token, core.leader_id, str(error)))
             return

@@ -26,6 +26,7 @@ A reset of the log replaces it.
 from __future__ import annotations
 
 import random
+from collections.abc import Sequence
 from math import inf
 from typing import Any, Final
 
@@ -71,7 +72,7 @@ from mosaik.consensus.state.requests import (
 )
 from mosaik.consensus.state.roles import CandidateState, FollowerState, LeaderState, RaftRole
 from mosaik.errors import InternalError
-from mosaik.primitives.entry import Entry, EntryKind, seal, unseal
+from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import ABANDONED_KEPT, HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.membership import (
     BootstrapProposal,
@@ -83,6 +84,7 @@ from mosaik.primitives.membership import (
     Timeouts,
 )
 from mosaik.primitives.position import Cursor
+from mosaik.primitives.run import Entries, Run, decode_run, seal_runs
 
 __all__ = ["ANY_STATUS", "Core"]
 
@@ -472,36 +474,33 @@ class Core:
 
     # -- the log ------------------------------------------------------------------------------------
 
-    def append(self, kind: EntryKind, payloads: list[bytes]) -> int:
+    def append(self, kind: EntryKind, payloads: Sequence[bytes]) -> int:
         """Create entries in the current term and append them. Return the index of the first.
 
         Raises:
             CodecError: A payload is too large. Nothing was appended.
         """
         time_ms = self.clock.read(self.log.last_time_ms)
-        index, checksum, term = self.log.last.index, self.log.last.checksum, self.term
-        entries: list[Entry[Any]] = []
-        for payload in payloads:
-            index += 1
-            entry = seal(kind, index, term, time_ms, payload, checksum)
-            checksum = entry.checksum
-            entries.append(entry)
-        first = self.log.last.index + 1
-        self.extend(entries)
+        first, previous = self.log.last.index + 1, self.log.last.checksum
+        self.extend(seal_runs(kind, first, self.term, time_ms, payloads, previous))
         return first
 
-    def extend(self, entries: list[Entry[Any]]) -> None:
+    def extend(self, runs: Sequence[Run]) -> None:
         """Append existing entries. Configurations and other control entries take effect at once."""
-        self.log.append(entries)
-        stable = self.log.stable
-        for entry in entries:
-            if entry.kind is not EntryKind.NOOP and self.summary.record(entry, stable):
-                self.mark_dirty()
-                if entry.kind is EntryKind.CONFIG:
-                    self._on_configuration()
+        self.log.append(runs)
+        for run in runs:
+            if run.kind is not EntryKind.COMMAND or not self.summary.first_command:
+                self._summarize(run)
         if self.suspect:
             self.mark_dirty()  # The hard state may refer to corrupt entries that these replace.
         self.leader.on_append()
+
+    def _summarize(self, run: Run) -> None:
+        for entry in Entries[Any]([run]):
+            if self.summary.record(entry, self.log.stable):
+                self.mark_dirty()
+                if entry.kind is EntryKind.CONFIG:
+                    self._on_configuration()
 
     def _on_configuration(self) -> None:
         members = {member.replica for member in self.configuration.members}
@@ -572,14 +571,14 @@ class Core:
 
     def bind_to_proposal(self, proposal: BootstrapProposal) -> None:
         """Become an initial voter: store entry 1, term 1 and a vote for the proposer in one write."""
-        entry = unseal(proposal.entry, expected=1)
+        run = decode_run(proposal.entry, expected=1)
         self.cluster_id = proposal.cluster_id
         self.bootstrap_proposal = proposal
         self.term = 1
         self.voted_for = proposal.proposer
         self.log.reset()
         self.summary = LogSummary()
-        self.extend([entry])
+        self.extend([run])
         self.mark_dirty()
         self.become_follower(None)
         self.announce()

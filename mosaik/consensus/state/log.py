@@ -20,28 +20,25 @@ Pruning and installing a snapshot also take effect here at once. ``stable_snapsh
 ``stable_pruned`` follow when the write is durable. Until an installed snapshot is durable,
 ``stable`` stays below ``last_pruned``.
 
-Only a bounded tail of entries stays in memory; older entries are read from the store. Terms are
-known for the whole log, checksums only for the tail. The cumulative size up to each entry is stored
-with the tail, so that size limits need a binary search instead of a scan. Scanning many small
-entries would stall the event loop.
+Only a bounded `Tail` of entries stays in memory; older entries are read from the store. Terms are
+known for the whole log, checksums only for the tail. Entries are handled in runs, so nothing here
+does work per entry.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections.abc import Sequence
-from itertools import accumulate
-from typing import Any, Final
+from typing import Any
 
+from mosaik.consensus.state.tail import Tail
 from mosaik.errors import InternalError
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.position import Cursor
+from mosaik.primitives.run import Entries, Run, runs_of
 
 __all__ = ["Log"]
-
-#: The maximum number of entries evicted at once. Freeing them takes time too.
-_MAX_EVICTED: Final = 4096
 
 
 class Log:
@@ -66,15 +63,11 @@ class Log:
         self.submitted = last.index
         snapshot_ms = snapshot.metadata.time_ms if snapshot is not None else 0
         self.last_time_ms = recent_entries[-1].time_ms if recent_entries else snapshot_ms
-        self._keep_entries = keep_entries
-        self._keep_bytes = keep_bytes
         self._start_indices = [index for index, _ in term_starts]
         self._start_terms = [term for _, term in term_starts]
-        self._tail: list[Entry[Any]] = list(recent_entries)
-        #: The cumulative encoded size up to each entry of the tail. ``_dropped`` is the size before
-        #: the first.
-        self._ends = list(accumulate(len(entry.sealed) for entry in recent_entries))
-        self._dropped = 0
+        self._tail = Tail(keep_entries, keep_bytes)
+        for run in runs_of(recent_entries):
+            self._tail.append(run)
         # The pending batch, which the next write takes.
         self._reset_to: LogId | None = None
         self._truncate_from: int | None = None
@@ -100,10 +93,7 @@ class Log:
     @property
     def unstable_bytes(self) -> int:
         """The size of the entries that are not durable yet. They cannot be evicted."""
-        if not self._tail:
-            return 0
-        durable = self.stable - self._tail[0].index + 1
-        return self._ends[-1] - (self._ends[durable - 1] if durable > 0 else self._dropped)
+        return self._tail.size_after(self.stable)
 
     def term_at(self, index: int) -> int | None:
         """Return the term at an index; 0 for index 0, and None for an index outside the log.
@@ -137,55 +127,40 @@ class Log:
             return self.last.checksum
         if index == self.last_pruned.index:
             return self.last_pruned.checksum
-        entry = self.entry(index)
-        return entry.checksum if entry is not None else None
+        run = self._tail.find(index)
+        return run.checksums[index - run.first] if run is not None else None
 
     def entry(self, index: int) -> Entry[Any] | None:
         """Return the entry at an index; None if it is not in memory."""
-        if not self._tail:
-            return None
-        at = index - self._tail[0].index
-        return self._tail[at] if 0 <= at < len(self._tail) else None
+        run = self._tail.find(index)
+        return run.entry(index) if run is not None else None
 
-    def entries(self, first: int, last: int) -> list[Entry[Any]] | None:
+    def entries(self, first: int, last: int) -> Entries[Any] | None:
         """Return the entries from ``first`` to ``last``; None unless all of them are in memory."""
-        if last < first:
-            return []
-        if not self._tail or first < self._tail[0].index or last > self.last.index:
-            return None
-        start = first - self._tail[0].index
-        return self._tail[start : start + last - first + 1]
+        runs = self._tail.between(first, last) if first <= last else []
+        return Entries(runs) if runs is not None else None
 
-    def entries_from(self, first: int, limit: int) -> list[Entry[Any]] | None:
+    def runs_from(self, first: int, limit: int) -> list[Run] | None:
         """Return at least one entry from ``first`` on, up to ``limit`` bytes; None if it is not in memory."""
-        if not self._tail or first < self._tail[0].index:
-            return None
-        start = first - self._tail[0].index
-        before = self._ends[start - 1] if start else self._dropped
-        end = bisect_right(self._ends, before + limit, lo=min(start, len(self._ends)))
-        return self._tail[start : max(end, start + 1)]
+        return self._tail.starting_at(first, limit)
 
     # -- changing -----------------------------------------------------------------------------------
 
-    def append(self, entries: Sequence[Entry[Any]]) -> None:
-        """Append entries that directly follow the last one."""
-        if not entries:
+    def append(self, runs: Sequence[Run]) -> None:
+        """Append runs that directly follow the last entry."""
+        if not runs:
             return
-        first = entries[0]
-        if first.index != self.last.index + 1 or first.previous != self.last.checksum:
+        first, end = runs[0], runs[-1]
+        if first.first != self.last.index + 1 or first.previous != self.last.checksum:
             raise InternalError(f"{first} does not continue a log that ends at {self.last}")
-        size = self._ends[-1] if self._ends else self._dropped
-        for entry in entries:
-            if not self._start_terms or entry.term != self._start_terms[-1]:
-                self._start_indices.append(entry.index)
-                self._start_terms.append(entry.term)
-            size += len(entry.sealed)
-            self._ends.append(size)
-        self._tail.extend(entries)
-        end = entries[-1]
-        self.last = LogId(end.term, end.index, end.checksum)
+        for run in runs:
+            if not self._start_terms or run.term != self._start_terms[-1]:
+                self._start_indices.append(run.first)
+                self._start_terms.append(run.term)
+            self._tail.append(run)
+        self.last = LogId(end.term, end.last, end.checksums[-1])
         self.last_time_ms = max(self.last_time_ms, end.time_ms)
-        self._evict()
+        self._tail.evict(self.stable)
 
     def truncate(self, at: int, new_last: LogId) -> None:
         """Remove all entries from index ``at`` on. ``new_last`` is the entry that then ends the log."""
@@ -196,15 +171,11 @@ class Log:
         while self._start_indices and self._start_indices[-1] >= at:
             self._start_indices.pop()
             self._start_terms.pop()
-        if self._tail:
-            keep = max(0, at - self._tail[0].index)
-            del self._tail[keep:], self._ends[keep:]
-            if not keep:
-                self._dropped = 0
+        self._tail.truncate(at)
         self.last = new_last
-        if self._tail:
+        if self._tail.runs:
             # With an empty tail, the time of the removed entries is kept. It is an upper bound.
-            self.last_time_ms = self._tail[-1].time_ms
+            self.last_time_ms = self._tail.runs[-1].time_ms
         if at <= self.submitted:
             self._truncate_from = min(at, self._truncate_from or at)
             self.submitted = at - 1
@@ -256,9 +227,7 @@ class Log:
         self.stable = min(self.stable, agreed)
         self._start_indices.clear()
         self._start_terms.clear()
-        self._tail.clear()
-        self._ends.clear()
-        self._dropped = 0
+        self._tail.truncate(0)
         self._reset_to = last_pruned
         self._truncate_from = None
         self._first_pending = last_pruned.index + 1
@@ -282,23 +251,19 @@ class Log:
 
         Call `mark_stable` when that write completes, before taking the next one.
         """
-        entries: list[Entry[Any]] = []
-        if self.last.index >= self._first_pending:
-            batch = self.entries_from(self._first_pending, limit)
-            if self._reset_to is not None and self.snapshot_index >= self._first_pending:
+        entries: Sequence[Entry[Any]] = ()
+        reset_to, truncate_from, first = self._reset_to, self._truncate_from, self._first_pending
+        if self.last.index >= first:
+            runs = self._tail.starting_at(first, limit)
+            if runs is not None and reset_to is not None and self.snapshot_index > runs[-1].last:
                 # A reset needs its snapshot in the same write, and a newer one has taken its place.
-                needed = self.entries(self._first_pending, self.snapshot_index)
-                batch = max(batch or [], needed or [], key=len)
-            if batch is None:
-                raise InternalError(
-                    f"entry {self._first_pending} was evicted before it was written"
-                )
-            entries = batch
-        reset_to, truncate_from = self._reset_to, self._truncate_from
-        self._reset_to = self._truncate_from = None
-        if entries:
-            self.submitted = entries[-1].index
+                runs = self._tail.between(first, self.snapshot_index)
+            if runs is None:
+                raise InternalError(f"entry {first} was evicted before it was written")
+            entries = Entries(runs)
+            self.submitted = runs[-1].last
             self._first_pending = self.submitted + 1
+        self._reset_to = self._truncate_from = None
         self._in_flight_last = self.submitted
         if reset_to is not None:
             self._submitted_snapshot, self._submitted_pruned = None, reset_to.index
@@ -317,7 +282,7 @@ class Log:
             self.stable = max(self.stable, self._in_flight_last)
             self._in_flight_last = None
         self.stable_snapshot, self.stable_pruned = self._submitted_snapshot, self._submitted_pruned
-        self._evict()
+        self._tail.evict(self.stable)
 
     @property
     def is_reset_pending(self) -> bool:
@@ -341,18 +306,3 @@ class Log:
         if not self.is_reset_pending:
             self.stable_snapshot = self._submitted_snapshot = compaction.snapshot
             self.stable_pruned = self._submitted_pruned = compaction.prune_to or 0
-
-    def _evict(self) -> None:
-        """Evict old durable entries, down to three quarters of the limits, in bounded steps."""
-        if not self._tail:
-            return
-        count, size = len(self._tail), self._ends[-1] - self._dropped
-        if count <= self._keep_entries and size <= self._keep_bytes:
-            return
-        too_many = count - self._keep_entries * 3 // 4
-        too_large = bisect_left(self._ends, self._ends[-1] - self._keep_bytes * 3 // 4) + 1
-        durable = self.stable - self._tail[0].index + 1
-        drop = min(max(too_many, too_large), durable, count - 1, _MAX_EVICTED)
-        if drop > 0:
-            self._dropped = self._ends[drop - 1]
-            del self._tail[:drop], self._ends[:drop]

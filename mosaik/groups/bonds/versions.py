@@ -6,6 +6,7 @@ can read each other's range. A frame without a range comes from a node that spea
 
 * Version 1: the first version.
 * Version 2: machine versions, changes of the settings, and state digests.
+* Version 3: run records in AppendEntries.
 
 A new message needs a new version, because an unknown message ends the bond. See
 ``docs/reference/compatibility.md``.
@@ -20,6 +21,7 @@ from msgspec import Meta
 __all__ = [
     "DIGESTS_SINCE",
     "FIRST",
+    "RUNS_SINCE",
     "SETTINGS_SINCE",
     "SUPPORTED",
     "UPGRADES_SINCE",
@@ -47,8 +49,10 @@ class VersionRange(NamedTuple):
 #: The range of a peer that states none.
 FIRST: Final = VersionRange(1, 1)
 #: The range of this release.
-SUPPORTED: Final = VersionRange(1, 2)
+SUPPORTED: Final = VersionRange(1, 3)
 #: The versions that introduced machine upgrades, changes of the settings, and state digests.
 UPGRADES_SINCE: Final = 2
 SETTINGS_SINCE: Final = 2
 DIGESTS_SINCE: Final = 2
+#: The version from which AppendEntries may hold runs of several entries.
+RUNS_SINCE: Final = 3

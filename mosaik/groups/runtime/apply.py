@@ -105,7 +105,7 @@ def apply_session_entry(
 class EntrySource(Protocol):
     """The applier's access to the log."""
 
-    def entries(self, first: int, last: int) -> list[Entry[Any]] | None:
+    def entries(self, first: int, last: int) -> Sequence[Entry[Any]] | None:
         """Return entries from memory, or None if some of them are not in memory."""
         ...
 
@@ -312,7 +312,7 @@ class Applier:
             last = min(self._target, self.applied + self._chunk)
             entries = source.entries(first, last)
             if entries:
-                return entries
+                return list(entries)
             self._read(first)
             return []
         chunk, self._buffer = self._buffer[: self._chunk], self._buffer[self._chunk :]

@@ -70,6 +70,7 @@ from mosaik.errors import (
 )
 from mosaik.groups.bonds.bond import Bond, BondEvent, Bonds, BondTermination, PartialMessage
 from mosaik.groups.bonds.bootstrap_guard import BootstrapGuard
+from mosaik.groups.bonds.versions import RUNS_SINCE
 from mosaik.groups.bonds.wire import (
     Forward,
     ForwardAccepted,
@@ -114,8 +115,8 @@ log = logging.getLogger("mosaik.groups")
 
 _Reply = Accepted | Refused | ReadReady | Done
 
-#: The bytes of entries to verify in one turn. This equals the size of the largest regular message.
-_STEP_BYTES: Final = 32 * 1024
+#: The bytes of entries to verify in one turn, which is what four of the largest regular messages hold.
+_STEP_BYTES: Final = 128 * 1024
 #: Forwarded commands wait while this many bytes of the leader's log are not durable. The followers
 #: can commit without the leader's disk, so their in-flight limits do not bound that backlog.
 #: It exceeds the leader's own in-flight limit, so that its own commands cannot starve the others.
@@ -670,7 +671,8 @@ class Driver:
         for outgoing in effects.send:
             bond = get(outgoing.peer)
             if bond is not None:
-                bond.send(Raft(outgoing.envelope))
+                envelope, has_runs = outgoing.envelope, bond.protocol_version >= RUNS_SINCE
+                bond.send(Raft(envelope if has_runs else envelope.without_runs()))
 
     def _on_cluster_ended(self, events: Sequence[Event]) -> None:
         """Fail pending requests and reset the machine, because the replica has discarded its log."""
@@ -768,7 +770,7 @@ class Driver:
 
         log_io.read(fetch.first, fetch.last, fetch.limit, on_entries)
 
-    def entries(self, first: int, last: int) -> list[Entry[Any]] | None:
+    def entries(self, first: int, last: int) -> Sequence[Entry[Any]] | None:
         """Return entries from the core's memory; see `EntrySource`."""
         return self._core.entries(first, last) if self._core is not None else None
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
 
 import msgspec
 import pytest
@@ -19,9 +18,10 @@ from mosaik.consensus.raft import election, follower, leader, proposals
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.outbox import Outbox, SendContext
 from mosaik.consensus.state.quorum import VoteResult, committed_index
-from mosaik.primitives.entry import Entry
+from mosaik.consensus.state.tail import Tail
 from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.membership import Replica
+from mosaik.primitives.run import Run
 from tests.consensus.mutants.registry import mutant, nothing
 from tests.consensus.mutants.scenarios import (
     CHURN,
@@ -33,6 +33,15 @@ from tests.consensus.simulation import Property
 from tests.consensus.simulation.network import LinkQuality
 
 __all__ = ["counts_old_terms"]
+
+#: A message holds one or two entries, so a new leader often has only the beginning of a run.
+SMALL_MESSAGES = replace(
+    CHURN,
+    message_bytes=100,
+    window=1,
+    submit_every=0.02,
+    faults={"crash leader": 1, "isolate leader": 2},
+)
 
 
 # -- elections --------------------------------------------------------------------------------------
@@ -201,15 +210,39 @@ def the_old_configuration_decides(patch: pytest.MonkeyPatch) -> None:
 def a_late_message_truncates_below_the_commit(patch: pytest.MonkeyPatch) -> None:
     """The follower truncates after a message's previous entry even without a conflict."""
 
-    def append_entries(core: Core, previous: LogId, entries: list[Entry[Any]]) -> bool:
+    def append_entries(core: Core, previous: LogId, runs: list[Run]) -> bool:
         if previous.index < core.log.last_index:
             commit, core.commit_index = core.commit_index, min(core.commit_index, previous.index)
             core.truncate(previous.index + 1, previous)
             core.commit_index = commit
-        return before(core, previous, entries)
+        return before(core, previous, runs)
 
     before = follower.append_entries
     patch.setattr(follower, "append_entries", append_entries)
+
+
+@mutant(
+    Property.NO_BUG_REPORTED,
+    Property.STORE_CONTRACT,
+    Property.STATE_MACHINE_SAFETY,
+    scenario=SMALL_MESSAGES,
+)
+def a_truncation_inside_a_run_keeps_all_of_it(patch: pytest.MonkeyPatch) -> None:
+    def truncate(tail: Tail, at: int) -> None:
+        run = tail.find(at)
+        before(tail, run.last + 1 if run is not None and run.first < at else at)
+
+    before = Tail.truncate
+    patch.setattr(Tail, "truncate", truncate)
+
+
+@mutant(Property.NO_BUG_REPORTED, Property.STORE_CONTRACT, scenario=SMALL_MESSAGES)
+def a_split_run_keeps_the_previous_checksum_of_the_whole(patch: pytest.MonkeyPatch) -> None:
+    def part(run: Run, first: int, last: int) -> Run:
+        return msgspec.structs.replace(before(run, first, last), previous=run.previous)
+
+    before = Run.part
+    patch.setattr(Run, "part", part)
 
 
 @mutant(Property.LEADER_APPEND_ONLY)

@@ -7,9 +7,10 @@ from typing import Any, Final
 
 from mosaik.consensus import Accepted, Done, ReadReady, Refused
 from mosaik.consensus import messages as m
-from mosaik.primitives.entry import Entry, EntryKind, split_sealed
+from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.membership import Configuration, Replica, Role, configuration_codec
+from mosaik.primitives.run import Entries, decode_runs
 
 __all__ = ["Names", "Show"]
 
@@ -120,7 +121,7 @@ def _status(show: Show, body: m.Status) -> str:
 
 
 def _append(show: Show, body: m.AppendEntries) -> str:
-    entries = " ".join(show.entry(entry) for entry in split_sealed(body.entries))
+    entries = " ".join(show.entry(entry) for entry in Entries[Any](decode_runs(body.entries)))
     previous = f"{body.prev_log.index}/t{body.prev_log.term}"
     return f" t{body.term} after {previous} [{entries}] commit={body.leader_commit}"
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mosaik.consensus.state.log import Log
-from mosaik.primitives.entry import Entry, EntryKind, seal
+from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.run import Entries, seal_runs
 
 KEEP_ENTRIES, KEEP_BYTES = 8, 600
 
@@ -32,17 +34,24 @@ class Model:
     def __init__(self) -> None:
         self.log = Log(LogId(), LogId(), [], [], keep_entries=KEEP_ENTRIES, keep_bytes=KEEP_BYTES)
         self.all: list[Entry[Any]] = []
+        #: The first index of each run.
+        self.starts: list[int] = []
         self.taken = 0
         self.busy = False
 
     def append(self, sizes: list[int]) -> None:
-        made: list[Entry[Any]] = []
-        for size in sizes:
-            last = self.log.last if not made else made[-1]
-            index = len(self.all) + len(made) + 1
-            made.append(seal(EntryKind.COMMAND, index, 1, 0, bytes(size), last.checksum))
-        self.log.append(made)
-        self.all += made
+        payloads, last = [bytes(size) for size in sizes], self.log.last
+        runs = seal_runs(EntryKind.COMMAND, last.index + 1, 1, 0, payloads, last.checksum)
+        self.log.append(runs)
+        self.all += Entries[Any](runs)
+        self.starts += [run.first for run in runs]
+
+    def check_prefix(self, taken: Sequence[Entry[Any]], first: int, limit: int) -> None:
+        """Require the longest prefix within `limit`, or its whole runs if it has the end of one."""
+        longest = prefix_within(self.all[first - 1 :], limit)
+        ends = [start - first for start in (*self.starts, len(self.all) + 1)]
+        count = max((end for end in ends if 0 < end <= len(longest)), default=len(longest))
+        assert list(taken) == longest[:count]
 
     def truncate(self, count: int) -> None:
         at = max(1, len(self.all) + 1 - count)
@@ -50,13 +59,14 @@ class Model:
         previous = LogId(1, before.index, before.checksum) if before else LogId()
         self.log.truncate(at, previous)
         del self.all[at - 1 :]
+        self.starts = [start for start in self.starts if start < at]
         self.taken = min(self.taken, at - 1)
 
     def take(self, limit: int) -> None:
         if self.busy:
             return
         entries = self.log.take_pending(limit).entries
-        assert entries == prefix_within(self.all[self.taken :], limit)
+        self.check_prefix(entries, self.taken + 1, limit)
         self.taken += len(entries)
         self.busy = True
 
@@ -74,16 +84,20 @@ class Model:
         )
         assert all(entry.index <= log.stable for entry in self.all[: -len(cached) or None])
         assert log.last_index == len(self.all)
-        for first in range(1, len(self.all) + 2):
+        for entry in self.all:
+            first, is_cached = entry.index, entry in cached
+            for last in (first, min(first + 4, len(self.all))):
+                assert log.entries(first, last) == (
+                    self.all[first - 1 : last] if is_cached else None
+                )
             for limit in (1, 150, 10_000):
-                run = log.entries_from(first, limit)
-                assert run is None or run == prefix_within(self.all[first - 1 :], limit)
-                assert (run is not None) == bool(cached and first >= cached[0].index)
-        size = sum(len(entry.sealed) for entry in cached)
-        unwritten = [entry for entry in cached if entry.index > log.stable]
-        if len(unwritten) <= 1:
-            assert len(cached) <= KEEP_ENTRIES or len(cached) == 1
-            assert size <= KEEP_BYTES or len(cached) == 1
+                runs = log.runs_from(first, limit)
+                assert (runs is not None) == is_cached
+                if runs is not None:
+                    self.check_prefix(Entries[Any](runs), first, limit)
+        if cached and log.stable + 1 >= self.starts[-1] > cached[0].index:
+            assert len(cached) <= KEEP_ENTRIES
+            assert sum(len(entry.sealed) for entry in cached) <= KEEP_BYTES
 
 
 ACTIONS = st.one_of(

@@ -8,9 +8,12 @@ import msgspec
 import pytest
 
 from mosaik._util.logging import RateLimitedLog
+from mosaik.consensus.raft import follower
 from mosaik.groups.bonds import handshake, mesh
 from mosaik.groups.bonds.versions import FIRST, SUPPORTED, VersionRange
 from mosaik.groups.bonds.wire import HandshakeEnd, HandshakeStart, end_codec, start_codec
+from mosaik.primitives.entry import split_sealed
+from mosaik.primitives.run import runs_of
 from tests.groups.bonds.test_bond import AnyGroup, join
 from tests.groups.fakes import FakeNode, World
 from tests.waiting import until
@@ -33,6 +36,23 @@ async def test_bond_uses_highest_common_version(
     groups = [join_speaking(await world.node(), VersionRange(*each)) for each in (one, other)]
     await until(lambda: all(group.bonds() for group in groups))
     assert [bond.protocol_version for group in groups for bond in group.bonds()] == [expected] * 2
+    for group in groups:
+        await group.close()
+
+
+async def test_leader_sends_single_sealed_entries_over_version_2(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # This is how the previous release reads the entries of a message.
+    monkeypatch.setattr(
+        follower, "decode_runs", lambda blob, first: runs_of(split_sealed(blob, first=first))
+    )
+    groups = [join_speaking(await world.node(), VersionRange(1, 2)) for _ in range(2)]
+    await until(lambda: all(group.bonds() for group in groups))
+    for group in groups:
+        await group.when().online()
+    await groups[0].execute_many([None] * 3)
+    await until(lambda: groups[0].committed == groups[1].committed)
     for group in groups:
         await group.close()
 

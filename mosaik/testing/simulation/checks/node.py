@@ -69,13 +69,13 @@ class MonitoredNode:
             return []
         cached = log.entries(first, last)
         if cached is not None:
-            return cached
+            return list(cached)
         older: list[Entry[Any]] = []
         for entry in self.store.range(first, min(last, log.stable)):
             if log.entry(entry.index) is not None:
                 break
             older.append(entry)
-        return older + (log.entries(first + len(older), last) or [])
+        return [*older, *(log.entries(first + len(older), last) or ())]
 
     def checksum(self, index: int) -> int:
         """Return the checksum of an entry of the core's log, or 0 for index 0."""

@@ -12,6 +12,7 @@ from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId, WriteBatch
+from mosaik.primitives.run import runs_of
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching, view_of
 from tests.consensus.rules.registry import bug, edits, returns, rule, skips
 from tests.consensus.simulation import Property
@@ -254,7 +255,7 @@ def installation_replaces_refused_write() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "submit 1 a", "run 1", "crash 3", "submit 1 b c", "run 1", "start 3")
     offered, core = transcript.snapshot_of(1, 5), core_of(transcript, 3)
-    core.extend(core_of(transcript, 1).log.entries(4, 4) or [])
+    core.extend(runs_of(core_of(transcript, 1).log.entries(4, 4) or []))
     assert core.finish().write is not None
     snapshot.on_received(core, offered)
     write = refuse_write(core)

@@ -12,6 +12,7 @@ from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.consensus.state.roles import RaftRole
 from mosaik.primitives.membership import Configuration
+from mosaik.primitives.run import runs_of
 from tests.consensus.rules.helpers import (
     core_of,
     do,
@@ -111,7 +112,7 @@ def log_with_last_entry_is_kept() -> None:
     ),
     bug(
         "the reset is written without a snapshot",
-        edits(Log.take_pending, "batch = max(batch or [], needed or [], key=len)", "pass"),
+        edits(Log.take_pending, "runs = self._tail.between(first, self.snapshot_index)", "pass"),
     ),
 )
 def snapshot_is_written_with_its_entries() -> None:
@@ -128,7 +129,7 @@ def snapshot_is_written_with_its_entries() -> None:
     core.mark_dirty()
     feed(transcript, 3, persist=False)
     do(transcript, "download 3")
-    core.extend(core_of(transcript, 1).log.entries(6, 7) or [])
+    core.extend(runs_of(core_of(transcript, 1).log.entries(6, 7) or []))
     feed(transcript, 3, SnapshotReceived(transcript.snapshot_of(1, 7)))
     do(transcript, "deliver")
     assert view_of(transcript, 3).snapshot == transcript.snapshot_of(1, 7)
