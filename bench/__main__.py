@@ -6,75 +6,119 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import logging
 import os
 import platform
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
+import msgspec
+
 from bench import machines, snapshots
+from bench.baseline import compare as baseline
 from bench.chart import draw, draw_disk_usage
 from bench.clients import crowd, locks, startup
-from bench.contestant import Contestant
-from bench.group_etcd import Etcd
-from bench.group_mosaik import Mosaik
-from bench.group_pysyncobj import PySyncObj
-from bench.groups import Results, compare, table
-from bench.load import summarize
-from bench.report import DOCS, write
+from bench.groups.compare import compare
+from bench.groups.on_etcd import Etcd
+from bench.groups.on_mosaik import Mosaik
+from bench.groups.on_pysyncobj import PySyncObj
+from bench.groups.system import System, Workload
+from bench.groups.tables import tables
+from bench.report import DOCS, Report, write
 from bench.storage import run as run_storage
 from mosaik.cli.node.run import run_async
 
 __all__ = ["main"]
 
-OUTSTANDING = (1, 64, 256, 1000)
 STORES = ("rocksdb", "lmdb", "sqlite")
-#: The number of commands in flight at which the chart compares throughput.
-CHART_LOAD = 256
+#: The workloads of three members, in the order in which they run.
+WORKLOADS = {
+    "put-1": Workload("put", 1),
+    "put-256": Workload("put", 256),
+    "put-1000": Workload("put", 1000),
+    "get-1": Workload("get", 1),
+    "get-256": Workload("get", 256),
+    "put-4k": Workload("put", 256, 4096),
+}
+RIVALS: dict[str, Callable[[], System]] = {
+    "etcd": Etcd,
+    "pysyncobj-tuned": lambda: PySyncObj("tuned"),
+    "pysyncobj": lambda: PySyncObj("defaults"),
+}
+CHART = [WORKLOADS[name] for name in ("put-256", "get-256", "put-1")]
+#: The one-way network delay of the ``delay`` part, in seconds.
+DELAY = 0.001
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run the benchmarks and print their tables."""
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
-    parser.add_argument("--only", choices=PARTS)
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
     parser.add_argument("--puts", type=int, default=3_000_000, help="length of the snapshot runs")
     parser.add_argument("--keys", type=int, default=1_000_000, help="size of the clients' group")
     parser.add_argument("--clients", type=int, default=1000, help="clients connected at once")
     parser.add_argument("--runs", type=int, default=5, help="alternating runs (default 5)")
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
-    parser.add_argument("--outstanding", type=int, nargs="*", default=list(OUTSTANDING))
+    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
+    parser.add_argument("--rivals", nargs="*", choices=RIVALS, default=list(RIVALS))
+    parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
     parser.add_argument("--stores", nargs="*", default=list(STORES))
     parser.add_argument(
         "--write", action="store_true", help="update the documentation and its chart"
     )
     options = parser.parse_args(arguments)
-    for name in [options.only] if options.only else PARTS:
-        text = f"{_machine()}\n\n{PARTS[name](options)}"
-        print(f"### {name}\n\n{text}\n", flush=True)
+    results: dict[str, object] = {"machine": _machine()}
+    for name in options.only:
+        report = PARTS[name](options)
+        text = f"{_machine()}\n\n{report.text}"
+        results[name] = report._asdict()
+        if not options.json:
+            print(f"### {name}\n\n{text}\n", flush=True)
         if options.write:
             write(DOCS / "reference" / "benchmarks.md", name, text)
+    if options.json:
+        print(msgspec.json.format(msgspec.json.encode(results).decode()))
     return 0
 
 
-def _storage(options: argparse.Namespace) -> str:
-    return run_storage(runs=options.runs)
+def _storage(options: argparse.Namespace) -> Report:
+    return Report.of_tables(run_storage(runs=options.runs))
 
 
-def _groups(options: argparse.Namespace) -> str:
-    contestants: list[Contestant] = [*map(Mosaik, options.stores), Etcd(), PySyncObj()]
-    results, not_run = asyncio.run(
-        compare(contestants, options.outstanding, runs=options.runs, seconds=options.seconds)
-    )
+def _groups(options: argparse.Namespace) -> Report:
+    systems = [*map(Mosaik, options.stores), *(RIVALS[name]() for name in options.rivals)]
+    workloads = [WORKLOADS[name] for name in options.workloads]
+    comparison = run_async(compare(systems, workloads, runs=options.runs, seconds=options.seconds))
     if options.write:
-        _draw_chart(contestants[-3:], results)
-    return table(contestants, options.outstanding, results, not_run)
+        names = [each.name for each in systems[len(options.stores) - 1 :][:3]]
+        shown = [
+            result
+            for workload in CHART
+            for result in comparison.results
+            if result.workload == workload and result.system in names
+        ]
+        draw(DOCS / "images" / "benchmark.svg", shown)
+    return Report(tables(comparison), comparison)
 
 
-def _snapshots(options: argparse.Namespace) -> str:
+def _delay(options: argparse.Namespace) -> Report:
+    systems = [Mosaik(options.stores[-1]), *(RIVALS[name]() for name in options.rivals[:2])]
+    workloads = [WORKLOADS[name] for name in ("put-1", "put-256", "get-1")]
+    comparison = run_async(
+        compare(systems, workloads, runs=1, seconds=options.seconds, delay=DELAY)
+    )
+    return Report(tables(comparison), comparison)
+
+
+def _baseline(options: argparse.Namespace) -> Report:
+    measured = baseline.run(options.stores[-1], runs=options.runs, seconds=options.seconds)
+    return Report.of_tables(run_async(measured))
+
+
+def _snapshots(options: argparse.Namespace) -> Report:
     logging.getLogger("mosaik").setLevel(logging.ERROR)  # the client warns of each restarted node
     small, middle, large = options.puts // 10, options.puts // 3, options.puts
     runs: list[snapshots.Growth] = []
@@ -84,15 +128,15 @@ def _snapshots(options: argparse.Namespace) -> str:
     if options.write:
         draw_disk_usage(DOCS / "images" / "disk-usage.svg", runs)
     joined = run_async(snapshots.join_under_load(options.stores[-1], keys=middle))
-    return f"{snapshots.table(runs)}\n\n{joined}"
+    return Report.of_tables(f"{snapshots.table(runs)}\n\n{joined}")
 
 
-def _machines(options: argparse.Namespace) -> str:
+def _machines(options: argparse.Namespace) -> Report:
     logging.getLogger("mosaik").setLevel(logging.ERROR)  # the members warn that they are volatile
-    return run_async(machines.run(options.runs * options.seconds))
+    return Report.of_tables(run_async(machines.run(options.runs * options.seconds)))
 
 
-def _clients(options: argparse.Namespace) -> str:
+def _clients(options: argparse.Namespace) -> Report:
     storage, runs, seconds = options.stores[-1], options.runs, options.seconds
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as name:
         directory = Path(name)
@@ -101,29 +145,18 @@ def _clients(options: argparse.Namespace) -> str:
             run_async(locks.run(directory, storage, runs=min(runs, 3), seconds=seconds)),
             run_async(crowd.run(directory, storage, clients=options.clients, seconds=2 * seconds)),
         )
-    return "\n\n".join(parts)
+    return Report.of_tables("\n\n".join(parts))
 
 
 PARTS = {
     "storage": _storage,
     "groups": _groups,
+    "delay": _delay,
+    "baseline": _baseline,
     "machines": _machines,
     "snapshots": _snapshots,
     "clients": _clients,
 }
-
-
-def _draw_chart(contestants: Sequence[Contestant], results: Results) -> None:
-    names = [each.name for each in contestants]
-    if any((name, load) not in results for name in names for load in (1, CHART_LOAD)):
-        print(
-            f"chart not updated: it needs all systems at 1 and {CHART_LOAD} outstanding",
-            file=sys.stderr,
-        )
-        return
-    throughput = {name: summarize(results[name, CHART_LOAD]).rate for name in names}
-    latency = {name: summarize(results[name, 1]).p50 for name in names}
-    draw(DOCS / "images" / "benchmark.svg", throughput, latency, CHART_LOAD)
 
 
 def _machine() -> str:

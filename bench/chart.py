@@ -10,6 +10,8 @@ from typing import Any, Final
 import matplotlib as mpl
 from matplotlib.figure import Figure
 
+from bench.groups.compare import Result
+from bench.groups.tables import describe
 from bench.snapshots import MIB, Growth
 
 __all__ = ["draw", "draw_disk_usage"]
@@ -17,22 +19,24 @@ __all__ = ["draw", "draw_disk_usage"]
 _COLORS: Final = ("#4051b5", "#7b8794", "#c99a2e")
 
 
-def draw(
-    path: Path, throughput: Mapping[str, float], latency: Mapping[str, float], load: int
-) -> None:
-    """Write an SVG file with two bar charts.
-
-    Args:
-        path: The file to write.
-        throughput: Commands per second by system, with `load` commands in flight.
-        latency: The median latency in milliseconds by system, with one command in flight.
-        load: The number of commands in flight for `throughput`.
-    """
-    figure: Any = Figure(figsize=(9, 1.7), layout="constrained")
-    left, right = figure.subplots(1, 2, sharey=True)
-    _bars(left, f"Writes per second, {load} in flight", throughput, "{:,.0f}")
-    _bars(right, "Median latency, one write in flight", latency, "{:.1f} ms")
-    left.invert_yaxis()
+def draw(path: Path, results: Sequence[Result]) -> None:
+    """Write an SVG file with a bar chart for each workload of the results."""
+    workloads = list(dict.fromkeys(each.workload for each in results))
+    systems = list(dict.fromkeys(each.system for each in results))
+    figure: Any = Figure(figsize=(10, 1.7), layout="constrained")
+    panels = figure.subplots(1, len(workloads), sharey=True, squeeze=False)[0]
+    for axes, workload in zip(panels, workloads, strict=True):
+        is_latency = workload.outstanding == 1
+        values = {
+            each.system: each.p50_ms if is_latency else each.rate
+            for each in results
+            if each.workload == workload
+        }
+        label = "{:.2f} ms" if is_latency else "{:,.0f}/s"
+        bars = [values.get(name, 0) for name in systems]
+        labels = [label.format(bar) if bar else "not offered" for bar in bars]
+        _bars(axes, describe(workload), dict(zip(systems, bars, strict=True)), labels)
+    panels[0].invert_yaxis()
     _save(figure, path)
 
 
@@ -64,11 +68,11 @@ def _save(figure: Any, path: Path) -> None:
     figure.savefig(path, metadata={"Date": None, "Creator": None})
 
 
-def _bars(axes: Any, title: str, values: Mapping[str, float], label: str) -> None:
+def _bars(axes: Any, title: str, values: Mapping[str, float], labels: list[str]) -> None:
     bars = axes.barh(list(values), list(values.values()), color=_COLORS, height=0.7)
-    axes.bar_label(bars, fmt=label, padding=4)
+    axes.bar_label(bars, labels, padding=4)
     axes.set_title(title, loc="left", fontsize=10, fontweight="bold")
     axes.set_xticks([])
-    axes.margins(x=0.2)
+    axes.margins(x=0.35)
     axes.tick_params(length=0)
     axes.spines[["top", "right", "bottom"]].set_visible(False)

@@ -1,13 +1,39 @@
-"""Writes generated tables into documentation pages, between two HTML comments."""
+"""Writes generated tables into documentation pages, and converts them for ``--json``."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-__all__ = ["DOCS", "write"]
+__all__ = ["DOCS", "ROOT", "Report", "write"]
 
-DOCS: Final = Path(__file__).resolve().parent.parent / "docs"
+ROOT: Final = Path(__file__).resolve().parent.parent
+DOCS: Final = ROOT / "docs"
+
+
+class Report(NamedTuple):
+    """The results of one part of the benchmark, as Markdown and as data for ``--json``."""
+
+    text: str
+    data: object
+
+    @classmethod
+    def of_tables(cls, text: str) -> Report:
+        """Return a report whose data are the rows of the text's tables, by column title."""
+        rows: list[dict[str, str | float]] = []
+        for block in text.split("\n\n"):
+            if block.startswith("|"):
+                titles, _, *lines = (line.split("|")[1:-1] for line in block.splitlines())
+                names = [title.strip() for title in titles]
+                rows += [dict(zip(names, map(_value, line), strict=True)) for line in lines]
+        return cls(text, rows)
+
+
+def _value(cell: str) -> str | float:
+    try:
+        return float(cell.replace(",", ""))
+    except ValueError:
+        return cell.strip()
 
 
 def write(page: Path, name: str, text: str) -> None:

@@ -10,11 +10,12 @@ import re
 import sys
 import time
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
-from bench.group_mosaik import NETWORK, wait_caught_up
-from mosaik import ConsensusConfig, GroupKey, Network, SnapshotPolicy
+from bench.groups.on_mosaik import NETWORK
+from mosaik import ConsensusConfig, Group, GroupKey, Network, QueryOffline, SnapshotPolicy
 from mosaik.cli.node.run import run_async
 from mosaik.groups import Observer
 from mosaik.machines import Map
@@ -52,6 +53,15 @@ class _DownloadCounter(logging.Handler):
         self.count += "downloading the snapshot" in record.getMessage()
 
 
+async def _wait_caught_up(group: Group[Any, Any, Any]) -> None:
+    while True:
+        try:
+            await group.query(Map.Size())
+        except QueryOffline:
+            continue  # The replay can outlast the query timeout.
+        return
+
+
 async def _record_stalls(stalls: list[float]) -> None:
     while True:
         before = time.perf_counter()
@@ -74,7 +84,7 @@ async def _join(options: argparse.Namespace) -> Join:
         await group.when().leader_elected()
         watcher = asyncio.create_task(_record_stalls(stalls))
         await group.when().online()
-        await wait_caught_up(group)
+        await _wait_caught_up(group)
         join = Join(time.perf_counter() - started, peak_memory(), downloads.count, max(stalls))
         watcher.cancel()
     return join

@@ -18,9 +18,9 @@ from pathlib import Path
 from statistics import mean
 from typing import Any, Final, NamedTuple
 
-from bench.contestant import run_client
-from bench.group_mosaik import NETWORK
+from bench.groups.on_mosaik import NETWORK
 from bench.load import KEYS, VALUE
+from bench.processes import run_client
 from bench.snapshot_member import Join, peak_memory
 from mosaik import Group, Network, SnapshotPolicy
 from mosaik.groups import Observer

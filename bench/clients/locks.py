@@ -14,8 +14,9 @@ from typing import Final
 
 import mosaik
 from bench.clients.processes import key_value_group, leader_config, workers
-from bench.contestant import NotRun
-from bench.group_etcd import Etcd
+from bench.groups.on_etcd import Etcd
+from bench.groups.relay import direct_routes
+from bench.processes import NotRun
 from mosaik.testing.processes.process import Process
 
 __all__ = ["run"]
@@ -31,7 +32,7 @@ async def run(directory: Path, storage: str, *, runs: int, seconds: float) -> st
     rates: defaultdict[tuple[int, str], list[float]] = defaultdict(list)
     etcd = Etcd()
     try:
-        await etcd.start(directory / "etcd")
+        await etcd.start(directory / "etcd", direct_routes())
         names = {
             "mosaik": f"mosaik {mosaik.__version__}, {storage}, `Lock`",
             "etcd": f"{etcd.name}, its lock service through etcd3gw {version('etcd3gw')}",
@@ -43,7 +44,10 @@ async def run(directory: Path, storage: str, *, runs: int, seconds: float) -> st
         ):
             for count in CONTENDERS * runs:
                 for lock in names:
-                    target = await (leader_config(cluster) if lock == "mosaik" else etcd.leader())
+                    if lock == "mosaik":
+                        target = await leader_config(cluster)
+                    else:
+                        target = f"http://{etcd.addresses[await etcd.leader()]}"
                     rates[count, lock].append(
                         await _measure(processes[:count], lock, target, seconds)
                     )

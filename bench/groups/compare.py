@@ -1,0 +1,144 @@
+"""Measures the systems in alternating runs, and reduces the runs to medians."""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+from collections import defaultdict
+from collections.abc import Sequence
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+import msgspec
+
+from bench.groups.relay import routes
+from bench.groups.system import System, Target, Workload
+from bench.load import Sample
+from bench.processes import NotRun, cpu_seconds, resident_mib, run_client
+
+__all__ = ["Comparison", "Result", "compare", "measure"]
+
+_CLIENT = "bench.groups.client"
+
+
+class Result(msgspec.Struct, frozen=True):
+    """The medians of one system's runs of one workload.
+
+    Attributes:
+        system: The system's name.
+        workload: The workload.
+        rate: Operations per second.
+        rates: The rate of each run.
+        p50_ms: The median latency.
+        p99_ms: Its 99th percentile.
+        members_cpu_us: The CPU time of all three members per operation, in microseconds.
+        client_cpu_us: That of the client.
+        resident_mib: The resident memory of the largest member after the workload.
+        failed: The number of failed operations in all runs.
+    """
+
+    system: str
+    workload: Workload
+    rate: float
+    rates: list[float]
+    p50_ms: float
+    p99_ms: float
+    members_cpu_us: float
+    client_cpu_us: float
+    resident_mib: float
+    failed: int
+
+
+class Comparison(msgspec.Struct, frozen=True):
+    """The results, and by system the seconds of each failover or the reason why it did not run."""
+
+    results: list[Result]
+    failovers: dict[str, list[float]]
+    not_run: dict[str, str]
+
+
+class Measurement(NamedTuple):
+    """One run of one workload: the client's sample, and what the members consumed."""
+
+    sample: Sample
+    members_cpu: float
+    resident_mib: float
+
+
+async def compare(
+    systems: Sequence[System],
+    workloads: Sequence[Workload],
+    *,
+    runs: int,
+    seconds: float,
+    delay: float = 0.0,
+) -> Comparison:
+    """Start each system in turn, run the workloads in order and kill its leader, ``runs`` times.
+
+    Args:
+        systems: The systems.
+        workloads: The workloads. Gets must follow puts that have written all keys.
+        runs: The number of runs.
+        seconds: The duration of each measurement.
+        delay: The one-way delay of every connection, in seconds. With one, no leader is killed.
+    """
+    measured: defaultdict[tuple[Workload, str], list[Measurement]] = defaultdict(list)
+    comparison = Comparison([], {}, {})
+    for number, system in ((n, each) for n in range(1, runs + 1) for each in systems):
+        with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as directory:
+            async with routes(Path(directory), delay) as addresses:
+                try:
+                    await system.start(Path(directory, "data"), addresses)
+                    for workload in workloads:
+                        if system.has_reads or workload.operation == "put":
+                            result = await measure(system, workload, seconds)
+                            measured[workload, system.name].append(result)
+                            line = f"{system.name}, {workload}: {result.sample.rate:,.0f}/s"
+                            print(f"run {number}/{runs}: {line}", file=sys.stderr, flush=True)
+                    if not delay:
+                        failover = await _failover(system)
+                        comparison.failovers.setdefault(system.name, []).append(failover)
+                except NotRun as reason:
+                    comparison.not_run[system.name] = str(reason)
+                finally:
+                    await system.stop()
+    for workload, name in sorted(measured, key=lambda key: workloads.index(key[0])):
+        comparison.results.append(_medians(name, workload, measured[workload, name]))
+    return comparison
+
+
+async def measure(system: System, workload: Workload, seconds: float) -> Measurement:
+    """Run a workload from a new client process that is connected to the leader."""
+    target = system.target([system.addresses[await system.leader()]])
+    before = cpu_seconds(system.pids)
+    sample = await run_client(Sample, _CLIENT, "load", _json(target), _json(workload), str(seconds))
+    cpu = cpu_seconds(system.pids) - before
+    return Measurement(sample, cpu, max(map(resident_mib, system.pids)))
+
+
+async def _failover(system: System) -> float:
+    leader = await system.leader()
+    followers = [each for number, each in enumerate(system.addresses) if number != leader]
+    target = _json(system.target(followers))
+    return await run_client(float, _CLIENT, "failover", target, str(system.pids[leader]))
+
+
+def _json(value: Target | Workload) -> str:
+    return msgspec.json.encode(value).decode()
+
+
+def _medians(name: str, workload: Workload, runs: list[Measurement]) -> Result:
+    samples = [each.sample for each in runs]
+    return Result(
+        name,
+        workload,
+        rate=median(each.rate for each in samples),
+        rates=[each.rate for each in samples],
+        p50_ms=median(each.p50 for each in samples),
+        p99_ms=median(each.p99 for each in samples),
+        members_cpu_us=median(1e6 * each.members_cpu / each.sample.completed for each in runs),
+        client_cpu_us=median(1e6 * each.cpu / each.completed for each in samples),
+        resident_mib=median(each.resident_mib for each in runs),
+        failed=sum(each.failed for each in samples),
+    )

@@ -1,0 +1,85 @@
+"""mosaik: three ``mosaik node`` processes with `KeyValue`, and a `Client` with exactly-once on."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from time import perf_counter
+from typing import Any, Final
+
+import mosaik
+from bench.groups.system import Done, Route, Send, Target, Workload
+from bench.load import KEYS, key_names
+from mosaik import Client, GroupKey
+from mosaik.machines import KeyValue
+from mosaik.machines.key_value import Get, Put
+from mosaik.testing import Cluster
+
+__all__ = ["NETWORK", "Mosaik", "connect"]
+
+NETWORK: Final = "mosaik-bench"
+
+
+class Mosaik:
+    """Three nodes on one storage backend, with default settings."""
+
+    has_reads = True
+    cluster: Cluster
+
+    def __init__(self, storage: str) -> None:
+        self.name = f"mosaik {mosaik.__version__}, {storage}"
+        self.pids: list[int] = []
+        self.addresses: list[str] = []
+        self._storage = storage
+
+    async def start(self, directory: Path, routes: Sequence[Route]) -> None:
+        """Start three nodes, and wait until they are online."""
+        self.cluster = Cluster(
+            directory, storage=self._storage, network=NETWORK, machine="mosaik.machines:KeyValue"
+        )
+        self.addresses = [each.public for each in routes[:3]]
+        for node, route in zip(self.cluster, routes, strict=False):
+            node.settings["network"].update(_network_settings(route, self.addresses))
+        await self.cluster.start()
+        await self.cluster.wait_online()
+        self.pids = [node.process.pid for node in self.cluster]
+
+    async def leader(self) -> int:
+        """Return the leader's position."""
+        return self.cluster.nodes.index(await self.cluster.leader())
+
+    def target(self, addresses: list[str]) -> Target:
+        """Return the target of a client, with the path of the group key."""
+        return Target(__name__, addresses, {"key": str(self.cluster.directory / "group.key")})
+
+    async def stop(self) -> None:
+        """Kill the nodes."""
+        await self.cluster.kill()
+
+
+def _network_settings(route: Route, addresses: list[str]) -> Mapping[str, Any]:
+    others = [each for each in addresses if each != route.public]
+    return {"listen": route.listen, "advertise": [route.public], "bootstrap": others}
+
+
+@asynccontextmanager
+async def connect(target: Target, workload: Workload, done: Done) -> AsyncGenerator[Send]:
+    """Connect a client. Each operation is one call with its own future."""
+    key, keys, value = GroupKey.from_file(target.options["key"]), key_names(), workload.value
+
+    def on_done(started: float, pending: asyncio.Future[Any]) -> None:
+        done(started, pending.exception() is None)
+
+    def put(number: int) -> None:
+        callback = partial(on_done, perf_counter())
+        client.execute(Put(keys[number % KEYS], value)).add_done_callback(callback)
+
+    def get(number: int) -> None:
+        callback = partial(on_done, perf_counter())
+        client.query(Get(keys[number % KEYS])).add_done_callback(callback)
+
+    async with Client(NETWORK, bootstrap=target.addresses, key=key, machine=KeyValue()) as client:
+        yield put if workload.operation == "put" else get
