@@ -32,6 +32,7 @@ from typing import Any, Final, NamedTuple, get_origin
 from uuid import UUID
 
 import msgspec
+from msgspec.structs import astuple
 
 from mosaik.errors import Rejected
 from mosaik.machines.rejections import declared_types, find_rejection, lineage
@@ -47,6 +48,8 @@ __all__ = ["ResultCodec", "UnavailableResult"]
 #: A larger result is unavailable after a restore. It could exceed the size limit of a chunk.
 _MAX_RESULT: Final = 64 * 1024 * 1024
 _PLAIN: Final = frozenset((type(None), bool, float, str, bytes))
+#: An `int` is plain too, unless MessagePack cannot hold it.
+_PLAIN_OR_INT: Final = _PLAIN | {int}
 _RECORD: Final = "record"
 _REJECTED: Final = "rejected"
 
@@ -68,7 +71,11 @@ _SCALARS: Final[dict[type, tuple[Callable[[Any], Any], Callable[[Any], Any]]]] =
     Index: (int, Index),
     Term: (int, Term),
 }
+_Head = tuple[str, str, str, tuple[str, ...]]
 _BY_TAG: Final[dict[str, Any]] = {cls.__name__: cls for cls in (*_SEQUENCES, *_MAPPINGS, *_SCALARS)}
+
+_pack: Final = msgspec.msgpack.Encoder().encode
+_unpack: Final = msgspec.msgpack.Decoder().decode
 
 
 class UnavailableResult(NamedTuple):
@@ -95,6 +102,10 @@ class ResultCodec:
         self._fields: dict[type, tuple[str, ...]] = {}
         self._classes: dict[frozenset[str], list[type]] = {}
         self._rejections: set[type[Rejected]] = set()
+        #: What precedes the values in the encoding of each struct that keeps its arguments.
+        self._heads: dict[type, _Head] = {}
+        #: The reverse, for those that have been decoded and take positional arguments.
+        self._structs: dict[_Head, type] = {}
         self._declare((*declared, Cursor))
 
     def _declare(self, types: Iterable[Any]) -> None:
@@ -102,8 +113,11 @@ class ResultCodec:
             cls: Any = getattr(part, "cls", None)
             cls = original_of(get_origin(cls) or cls)
             if cls and cls not in self._fields and (names := _field_names(cls)) is not None:
+                self._structs.clear()  # The new class may make a head ambiguous.
                 self._fields[cls] = names
                 self._classes.setdefault(frozenset(names), []).append(cls)
+                if _keeps_its_arguments(cls):
+                    self._heads[cls] = (_RECORD, cls.__module__, cls.__qualname__, names)
 
     def _declare_rejection(self, cls: type[Rejected]) -> None:
         if cls not in self._rejections:
@@ -112,6 +126,18 @@ class ResultCodec:
 
     def encode(self, result: Any) -> bytes:
         """Return the encoded result, or no bytes if it would not be restored as it is."""
+        cls: type = result.__class__
+        try:  # Most results are plain values or flat structs, and need no walk.
+            if cls in _PLAIN_OR_INT:
+                encoded = _pack(result)
+                return encoded if len(encoded) <= _MAX_RESULT else b""
+            if (head := self._heads.get(cls)) is not None:
+                values = astuple(result)
+                if _PLAIN_OR_INT.issuperset(map(type, values)):
+                    encoded = _pack((*head, values))
+                    return encoded if len(encoded) <= _MAX_RESULT else b""
+        except Exception:  # noqa: BLE001, S110 - such as a large integer; the walk decides
+            pass
         if isinstance(result, UnavailableResult):
             return result.encoded
         try:
@@ -129,7 +155,8 @@ class ResultCodec:
     def decode(self, encoded: bytes) -> Any:
         """Return the result, or an `UnavailableResult` if this node cannot rebuild it."""
         try:
-            return self._decode(encoded)
+            node = _unpack(encoded)
+            return self._build(node) if node.__class__ is list else node
         except Exception:  # noqa: BLE001 - as in `encode`
             return UnavailableResult(encoded)
 
@@ -164,7 +191,7 @@ class ResultCodec:
         return rejection
 
     def _decode(self, encoded: bytes) -> Any:
-        return self._build(msgspec.msgpack.decode(encoded))
+        return self._build(_unpack(encoded))
 
     def _flatten(self, value: Any, depth: int, records: set[type]) -> Any:
         cls: Any = value.__class__
@@ -200,20 +227,31 @@ class ResultCodec:
     def _build(self, node: Any) -> Any:
         if node.__class__ is not list:
             return node
+        if node[0] == _RECORD:
+            return self._build_record(node)
         tag, *parts = node
         if tag == _REJECTED:
             return self._build_rejection(*parts)
-        if tag == _RECORD:
-            module, name, names, values = parts
-            if self._across_versions and frozenset(names) not in self._classes:
-                return self._convert(name, names, [*map(self._build, values)])
-            return _construct(self._find(module, name, names), names, [*map(self._build, values)])
         cls = _BY_TAG[tag]
         if cls in _SCALARS:
             return _SCALARS[cls][1](parts[0])
         if cls in _SEQUENCES:
             return cls(map(self._build, parts[0]))
         return cls(dict(zip(map(self._build, parts[0]), map(self._build, parts[1]), strict=True)))
+
+    def _build_record(self, node: list[Any]) -> Any:
+        _, module, name, names, values = node
+        if list in map(type, values):
+            values = [*map(self._build, values)]
+        head = (_RECORD, module, name, tuple(names))
+        if (cls := self._structs.get(head)) is not None and len(values) == len(names):
+            return cls(*values)
+        if self._across_versions and frozenset(names) not in self._classes:
+            return self._convert(name, names, values)
+        cls = self._find(module, name, names)
+        if self._heads.get(cls) == head and getattr(cls, "__match_args__", None) == head[3]:
+            self._structs[head] = cls
+        return _construct(cls, names, values)
 
     def _convert(self, name: str, names: list[str], values: list[Any]) -> Any:
         """Build a record from the fields of another version of its class."""

@@ -27,6 +27,7 @@ from typing import Final, NamedTuple
 from mosaik.errors import CodecError
 
 __all__ = [
+    "command_of",
     "SESSION_MARK",
     "SESSION_OVERHEAD",
     "SessionHeader",
@@ -53,6 +54,7 @@ class SessionOp(IntEnum):
 
 
 _COMMAND: Final = int(SessionOp.COMMAND)
+_COMMAND_PREFIX: Final = bytes((SESSION_MARK, _VERSION, _COMMAND))
 _OPS: Final = {int(op): op for op in SessionOp}
 
 
@@ -111,3 +113,15 @@ def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:
             f"a session's payload of version {version}, kind {number}: a newer mosaik wrote it"
         )
     return SessionHeader(op, *rest), payload[_HEAD.size :]
+
+
+def command_of(payload: bytes) -> bytes | None:
+    """Return the encoded command in a payload, or None if the payload opens or closes a session.
+
+    Raises:
+        CodecError: As for `unwrap`.
+    """
+    if payload[:3] == _COMMAND_PREFIX and len(payload) >= SESSION_OVERHEAD:
+        return payload[SESSION_OVERHEAD:]
+    header, command = unwrap(payload)
+    return command if header is None else None

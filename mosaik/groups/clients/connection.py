@@ -2,9 +2,10 @@
 
 Theory of operation
 -------------------
-Receiving a frame only queues *steps*: short functions that submit a command, run a query or encode a
-result. The service runs the steps of all its clients in turn, in time slices, so that no client can
-delay heartbeats or starve the others. Steps run in order, so commands are submitted in order.
+Receiving a frame queues *steps*: short functions that check a command, run a query or encode a result.
+The service runs the steps of all its clients in turn, in time slices, so that no client can delay
+heartbeats or starve the others. Steps run in order. The commands that one slice has checked are
+proposed together and in that order, and its replies are sent in one frame.
 
 Memory is bounded in both directions. A client that exceeds its limit of unanswered requests is
 disconnected. No step runs while the client has more than `_MAX_BACKLOG` bytes to read, so results
@@ -21,8 +22,10 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import count, groupby, repeat
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from mosaik._util.logging import RateLimitedLog
@@ -52,6 +55,7 @@ from mosaik.groups.clients.wire import (
     Replies,
     Reply,
     Request,
+    Requests,
     Status,
     event_page_codec,
     event_request_codec,
@@ -60,7 +64,7 @@ from mosaik.groups.clients.wire import (
 )
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.request import CommandRequest
+from mosaik.groups.runtime.request import Outcomes
 from mosaik.groups.runtime.session_table import (
     CachedResult,
     ResultDiscarded,
@@ -82,7 +86,16 @@ _MAX_BACKLOG: Final = 1024 * 1024
 _BACKLOG_POLL: Final = 0.005
 #: The most frames without a request between two calls of `ClientConnection.supervise`.
 _MAX_EMPTY_FRAMES: Final = 1000
+#: The results of the applier that are not the state machine's.
+_SPECIAL_RESULTS: Final = frozenset(
+    (CachedResult, ResultDiscarded, SequenceReused, UnknownSession, VersionNotInForce)
+)
+# Python 3.11 is slow to look up the member of an enum.
+_CANCEL: Final = Kind.CANCEL
+_RESULT: Final = Outcome.RESULT
 _PONG: Final = replies_codec.encode(Replies(b"", []))
+
+_id, _kind, _payload, _version = map(attrgetter, ("id", "kind", "payload", "version"))
 
 
 class ServedGroup(NamedTuple):
@@ -90,6 +103,7 @@ class ServedGroup(NamedTuple):
 
     Attributes:
         schedule: Asks the service to call a connection's `ClientConnection.run` soon.
+        serve: The same, but the call may happen at once. The driver must not be in a turn.
     """
 
     running: RunningGroup
@@ -97,6 +111,7 @@ class ServedGroup(NamedTuple):
     queries: Codec[Any]
     outcomes: OutcomeCodec
     schedule: Callable[[ClientConnection], None]
+    serve: Callable[[ClientConnection], None]
 
 
 class ClientConnection:
@@ -116,7 +131,11 @@ class ClientConnection:
         self._driver = group.running.driver
         self._entry = entry
         self._loop = asyncio.get_running_loop()
-        self._steps: deque[Callable[[], None]] = deque()
+        #: Each step is a function and its arguments.
+        self._steps: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
+        #: The valid commands of the current slice, and their decoded values.
+        self._checked: list[Request] = []
+        self._commands: list[Any] = []
         #: The payload size of each unanswered request, and their sum.
         self._unanswered: dict[int, int] = {}
         self._unanswered_bytes = 0
@@ -136,37 +155,47 @@ class ClientConnection:
         """Queue the steps for a frame of requests. An error closes the link."""
         requests = requests_codec.decode(frame)
         self._heard_at = self._loop.time()
-        if all(each.kind is Kind.CANCEL and each.id not in self._polls for each in requests.items):
+        if all(each.kind is _CANCEL and each.id not in self._polls for each in requests.items):
             self._on_ping()
             return
+        version = self._group.running.machine.version
+        # Requests of one kind are consecutive, so they are admitted and queued together.
+        after_barrier: list[Request] = []
+        for kind, group in groupby(requests.items, _kind):
+            items = list(group)
+            if kind is _CANCEL:
+                self._cancel_polls(items)
+                continue
+            self._admit(items)
+            if max(map(_version, items)) > version:
+                self._queue(self._refuse_version, [it for it in items if it.version > version])
+                items = [it for it in items if it.version <= version]
+            if kind is Kind.COMMAND:
+                self._queue(self._check, items)
+            elif kind is Kind.EVENTS:
+                self._polls.update(dict.fromkeys(map(_id, items)))
+                self._queue(self._start_poll, items)
+            elif kind is Kind.WEAK_QUERY and self._is_current(requests):
+                self._queue(self._query, items, repeat(requests.seen))
+            else:
+                after_barrier += items
+        if after_barrier:
+            self._steps.append((self._start_barrier, (after_barrier,)))
+        self._group.serve(self)
+
+    def _is_current(self, requests: Requests) -> bool:
+        """Return True if this member has applied everything that the client has seen."""
         view = self._driver.view
-        is_current = (
+        return (
             view is not None
             and view.bootstrapped
             and requests.cluster in (b"", view.cluster_id)
             and self._driver.applier.applied >= requests.seen
         )
-        after_barrier: list[Request] = []
-        for request in requests.items:
-            if request.kind is Kind.CANCEL:
-                if (task := self._polls.pop(request.id, None)) is not None:
-                    task.cancel()
-                continue
-            self._admit(request)
-            if request.version > self._group.running.machine.version:
-                self._steps.append(partial(self._refuse_version, request))
-            elif request.kind is Kind.COMMAND:
-                self._steps.append(partial(self._submit, request))
-            elif request.kind is Kind.EVENTS:
-                self._polls[request.id] = None
-                self._steps.append(partial(self._start_poll, request))
-            elif request.kind is Kind.WEAK_QUERY and is_current:
-                self._steps.append(partial(self._query, request, requests.seen))
-            else:
-                after_barrier.append(request)
-        if after_barrier:
-            self._steps.append(partial(self._start_barrier, after_barrier))
-        self._group.schedule(self)
+
+    def _queue(self, step: Callable[..., None], *arguments: Iterable[Any]) -> None:
+        """Queue the calls that ``map(step, *arguments)`` would make."""
+        self._steps.extend(zip(repeat(step), zip(*arguments, strict=False)))
 
     def _on_ping(self) -> None:
         """Answer at once, so that a member with a long queue is not mistaken for a dead one."""
@@ -176,20 +205,19 @@ class ClientConnection:
         if self.link.backlog < _MAX_BACKLOG:
             self.link.send(_PONG)
 
-    def _admit(self, request: Request) -> None:
-        limits = self._group.limits
-        if request.id in self._unanswered:
-            raise ProtocolViolation(f"the client reused the request id {request.id}")
-        if (
-            len(self._unanswered) >= limits.max_requests
-            or self._unanswered_bytes >= limits.max_bytes
-        ):
+    def _admit(self, requests: list[Request]) -> None:
+        limits, unanswered = self._group.limits, self._unanswered
+        sizes = list(map(len, map(_payload, requests)))
+        total = len(unanswered) + len(requests)
+        unanswered.update(zip(map(_id, requests), sizes, strict=True))
+        self._unanswered_bytes += sum(sizes)
+        if len(unanswered) < total:
+            raise ProtocolViolation("the client reused the id of an unanswered request")
+        if total > limits.max_requests or self._unanswered_bytes - sizes[-1] >= limits.max_bytes:
             raise ProtocolViolation(
                 f"the client exceeded its limit of {limits.max_requests} requests or "
                 f"{limits.max_bytes} bytes"
             )
-        self._unanswered[request.id] = len(request.payload)
-        self._unanswered_bytes += len(request.payload)
 
     def _refuse_version(self, request: Request) -> None:
         machine = self._group.running.machine
@@ -206,49 +234,61 @@ class ClientConnection:
             if not future.cancelled():
                 future.exception()  # Retrieve it, because the step does not run after a close.
             if not self.link.closed:
-                self._steps.append(partial(step, future))
-                self._group.schedule(self)
+                self._steps.append((step, (future,)))
+                self._group.serve(self)
 
         future.add_done_callback(queue)
 
     # -- commands -----------------------------------------------------------------------------------
 
-    def _submit(self, request: Request) -> None:
-        if self._group.running.state.draining.value:
-            self._reply(request.id, Outcome.NOT_SERVED, b"the member is shutting down")
-            return
-        pending: Pending[Any] = Pending(loop=self._loop)
-        proposal = CommandRequest([None], [request.payload], pending, many=False, feed=False)
+    def _check(self, request: Request) -> None:
         try:
-            if (command := self._driver.codec.check(request.payload)) is not None:
-                proposal.can_defer = partial(self._driver.applier.can_defer, command)
-            self._driver.propose(proposal)
-        except (CodecError, Offline) as error:
+            self._commands.append(self._driver.codec.check(request.payload))
+        except CodecError as error:
             self._fail(request.id, error)
-            return
-        self._when_done(pending, partial(self._finish_command, request.id))
+        else:
+            self._checked.append(request)
 
-    def _finish_command(self, id_: int, pending: Pending[Any]) -> None:
-        error = pending.exception()
+    def _propose_checked(self) -> None:
+        requests, commands = self._checked, self._commands
+        self._checked, self._commands = [], []
+        ids, applier = list(map(_id, requests)), self._driver.applier
+        if self._group.running.state.draining.value:
+            reason = b"the member is shutting down"
+            self._queue(self._reply, ids, repeat(Outcome.NOT_SERVED), repeat(reason))
+            return
+
+        def can_defer() -> bool:
+            return all(each is not None and applier.can_defer(each) for each in commands)
+
+        payloads = list(map(_payload, requests))
+        self._driver.propose_each(payloads, partial(self._on_outcomes, ids), can_defer)
+
+    def _on_outcomes(self, ids: list[int], outcomes: Outcomes) -> None:
+        if self.link.closed:
+            return
+        ids, error = ids[outcomes.start : outcomes.stop], outcomes.error
         if isinstance(error, OutcomeUnknown | GroupTerminated | ClusterLost):
-            self._reply(id_, Outcome.UNKNOWN, _reason(error))
-            return
-        if isinstance(error, Rejected):
-            self._succeed(id_, error, self._driver.applier.applied)
-            return
-        if error is not None:
-            self._fail(id_, error)
-            return
-        index = pending.result()
-        result = index.result
+            self._queue(self._reply, ids, repeat(Outcome.UNKNOWN), repeat(_reason(error)))
+        elif error is not None:
+            self._queue(self._fail, ids, repeat(error))
+        else:
+            is_usual = _SPECIAL_RESULTS.isdisjoint(map(type, outcomes.results))
+            step = self._succeed if is_usual else self._finish_command
+            self._queue(step, ids, outcomes.results, count(outcomes.first))
+        self._group.schedule(self)
+
+    def _finish_command(self, id_: int, result: Any, index: int) -> None:
         if isinstance(result, CachedResult):
             self._succeed(id_, result.result, result.applied_at)
         elif isinstance(result, UnknownSession):
             self._reply(id_, Outcome.NO_SESSION)
         elif isinstance(result, ResultDiscarded | SequenceReused):
             self._reply(id_, Outcome.UNKNOWN, b"the session has no result for the command")
+        elif isinstance(result, VersionNotInForce):
+            self._fail(id_, result)
         else:
-            self._succeed(id_, result, int(index))
+            self._succeed(id_, result, index)
 
     # -- queries and events -------------------------------------------------------------------------
 
@@ -256,16 +296,15 @@ class ClientConnection:
         self._when_done(self._driver.catch_up(), partial(self._pass_barrier, requests))
 
     def _pass_barrier(self, requests: list[Request], barrier: Pending[int]) -> None:
-        error = barrier.exception()
-        for request in requests:
-            if error is None:
-                self._steps.append(partial(self._query, request, barrier.result()))
-            else:
-                self._steps.append(partial(self._fail, request.id, error))
+        if (error := barrier.exception()) is None:
+            self._queue(self._query, requests, repeat(barrier.result()))
+        else:
+            self._queue(self._fail, map(_id, requests), repeat(error))
 
     def _query(self, request: Request, min_index: int) -> None:
-        applied = self._driver.applier.applied
-        if applied < min_index or self._driver.reads.is_suspended:
+        driver = self._driver
+        applied = driver.applier.applied
+        if applied < min_index or driver.reads.is_suspended:
             self._reply(request.id, Outcome.NOT_SERVED, b"the member is rebuilding its state")
             return
         try:
@@ -273,12 +312,19 @@ class ClientConnection:
         except CodecError as error:
             self._fail(request.id, error)
             return
-        pending: Pending[Any] = Pending(loop=self._loop)
-        self._driver.reads.submit_weak(query, pending, self._loop.time())
-        if (failure := pending.exception()) is not None:
-            self._fail(request.id, failure, applied)
+        try:
+            result = driver.versions.gate.query(query)
+        except (KeyboardInterrupt, SystemExit):
+            raise  # These are meant for the process.
+        except BaseException as error:  # noqa: BLE001 - the client receives the error
+            self._fail(request.id, error, applied)
         else:
-            self._succeed(request.id, pending.result(), applied)
+            self._succeed(request.id, result, applied)
+
+    def _cancel_polls(self, requests: list[Request]) -> None:
+        for request in requests:
+            if (task := self._polls.pop(request.id, None)) is not None:
+                task.cancel()
 
     def _start_poll(self, request: Request) -> None:
         async def poll() -> EventPage:
@@ -307,7 +353,7 @@ class ClientConnection:
 
     def _succeed(self, id_: int, result: Any, index: int) -> None:
         try:
-            self._reply(id_, Outcome.RESULT, self._group.outcomes.encode_result(result), index)
+            self._reply(id_, _RESULT, self._group.outcomes.encode_result(result), index)
         except CodecError as error:
             self._fail(id_, error, index)
 
@@ -342,11 +388,14 @@ class ClientConnection:
                 self._backlog_timer = self._loop.call_later(_BACKLOG_POLL, self._on_backlog_timer)
             return False
         self._read_at = self._loop.time()
-        steps = self._steps
-        while steps and self._reply_bytes < BATCH_BYTES and len(self._replies) < MAX_BATCH:
-            steps.popleft()()
-            if time.perf_counter() > until:
+        steps, replies, clock = self._steps, self._replies, time.perf_counter
+        while steps and self._reply_bytes < BATCH_BYTES and len(replies) < MAX_BATCH:
+            step, arguments = steps.popleft()
+            step(*arguments)
+            if clock() > until:
                 break
+        if self._checked:
+            self._propose_checked()
         if self._replies or self._status is not None:
             view = self._driver.view
             frame = Replies(b"" if view is None else view.cluster_id, self._replies, self._status)

@@ -59,7 +59,8 @@ class ClientService:
         self._running = running
         self._loop = asyncio.get_running_loop()
         queries: Codec[Any] = Codec(machine.query_type, limit=MAX_PAYLOAD)
-        self._group = ServedGroup(running, limits, queries, OutcomeCodec(machine), self._schedule)
+        outcomes = OutcomeCodec(machine)
+        self._group = ServedGroup(running, limits, queries, outcomes, self._schedule, self._serve)
         #: An ordered set, so that a simulation is deterministic.
         self._connections: dict[ClientConnection, None] = {}
         #: The connections that have steps to run, in the order of their turns.
@@ -137,6 +138,17 @@ class ClientService:
         if not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._run_slice)
+
+    def _serve(self, connection: ClientConnection) -> None:
+        """Run the first connection of a turn at once, which saves a turn. The others are scheduled."""
+        if self._is_scheduled:
+            self._ready[connection] = None
+            return
+        # The next slice comes before the driver's turn, so the others' commands share its batch.
+        self._is_scheduled = True
+        self._loop.call_soon(self._run_slice)
+        if connection.run(time.perf_counter() + SLICE):
+            self._ready[connection] = None
 
     def _run_slice(self) -> None:
         until = time.perf_counter() + SLICE

@@ -14,7 +14,7 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.primitives.encoding.type_info import has_bounded_depth
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
-from mosaik.primitives.session_header import SESSION_OVERHEAD, SessionOp, unwrap
+from mosaik.primitives.session_header import SESSION_OVERHEAD, command_of
 
 __all__ = ["CommandCodec", "preview"]
 
@@ -119,13 +119,13 @@ class CommandCodec:
         Raises:
             CodecError: The payload is neither a valid command nor a valid session entry.
         """
-        header, command = unwrap(payload)
-        if header is not None and header.op is not SessionOp.COMMAND:
+        command = command_of(payload)
+        if command is None:
             return None
         try:
             decoded = self._codec.decode(command)
         except CodecError as error:
             raise CodecError(f"not a command of {self._machine}: {error}") from error
-        if self._is_too_deep(command):
+        if not self._is_bounded and is_too_deep(command):
             raise CodecError(f"not a command of {self._machine}: {_TOO_DEEP}")
         return decoded

@@ -79,7 +79,7 @@ _MAX_BYTES_UNANSWERED: Final = MAX_BATCH_BYTES
 #: Seconds for which commands that are not urgent wait for another one; see `StateMachine.can_defer`.
 MAX_DEFERRAL: Final = 0.01
 #: More of them are worth a batch of their own.
-_MAX_DEFERRED_REQUESTS: Final = 32
+_MAX_DEFERRED_COMMANDS: Final = 32
 
 #: Accepted batches fail after this many timeouts in which nothing is applied.
 _STALL_TIMEOUTS: Final = 5
@@ -303,7 +303,7 @@ class ProposalPipeline:
 
     def _defer(self, now: float) -> bool:
         """Return True if the queued commands should wait for another one to share their batch."""
-        if len(self._queue) > _MAX_DEFERRED_REQUESTS:
+        if self._queued > _MAX_DEFERRED_COMMANDS:
             return False
         if not all(each.can_defer and each.can_defer() for each in self._queue):
             return False
