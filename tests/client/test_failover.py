@@ -167,6 +167,26 @@ def test_timeouts_without_quorum_tell_sent_commands_from_unsent_ones() -> None:
         assert process.run(lambda client: client.query(VALUE, Consistency.WEAK)) == 1
 
 
+def test_each_call_fails_at_its_own_deadline() -> None:
+    async def time_out(client: AnyClient, delay: float, timeout: float) -> float:
+        await asyncio.sleep(delay)
+        started = asyncio.get_running_loop().time()
+        with pytest.raises(QueryOffline, match=f"timed out after {timeout:g} s"):
+            await client.query(VALUE, timeout=timeout)
+        return asyncio.get_running_loop().time() - started
+
+    calls = [(0, 3.0), (0, 0.5), (0.2, 1.0), (0.7, 0.1), (0.7, 3.0), (2, 0.4), (4, 1.0)]
+    with with_clients() as (cluster, clients):
+        process = clients.new()
+        process.run(lambda client: client.query(VALUE, timeout=0.3))
+        process.cut_off(*cluster.nodes)
+
+        async def run_all(client: AnyClient) -> list[float]:
+            return await asyncio.gather(*(time_out(client, *call) for call in calls))
+
+        assert process.run(run_all) == pytest.approx([timeout for _, timeout in calls], abs=0.05)
+
+
 def test_weak_query_on_a_stale_member_does_not_go_back_in_time() -> None:
     with with_clients() as (cluster, clients):
         leader, (stale, other) = cluster.leader, cluster.followers

@@ -20,6 +20,7 @@ from mosaik.groups.clients.wire import (
     PROTOCOL,
     Kind,
     Outcome,
+    Reply,
     Request,
     Requests,
     replies_codec,
@@ -29,6 +30,7 @@ from mosaik.machines import Counter, KeyValue, Map, StateMachine
 from mosaik.machines.events import EventRequest
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.peer import SecretKey
+from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 from mosaik.transport import CloseReason, Link, tls
 from tests.client.member import ALONE, KEY, Member, member
 from tests.waiting import until
@@ -92,6 +94,22 @@ async def test_undecodable_command_never_enters_the_log() -> None:
         (reply,) = replies_codec.decode(await link.receive(20)).items
         assert reply.outcome is Outcome.ERROR
         assert node.group.log_position == before
+
+
+async def test_commands_of_one_frame_have_their_own_outcomes() -> None:
+    async with member(Counter()) as node:
+        link, add = await raw_link(node), Codec[object](Counter().command_type).encode(ADD)
+        lost = wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1), add)
+        payloads = [add, b"\xa3bad", lost, lost[:10], add]
+        requests = [Request(n, Kind.COMMAND, payload) for n, payload in enumerate(payloads)]
+        link.send(frame(*requests, Request(5, Kind.COMMAND, add, version=2)))
+        replies: dict[int, Reply] = {}
+        while len(replies) < 6:
+            replies |= {it.id: it for it in replies_codec.decode(await link.receive(20)).items}
+        outcomes = [replies[n].outcome.name for n in range(6)]
+        assert outcomes == ["RESULT", "ERROR", "NO_SESSION", "ERROR", "RESULT", "ERROR"]
+        assert (replies[0].data, replies[4].data) == (b"\x01", b"\x02")
+        assert replies[4].index == replies[0].index + 2 == node.group.log_position.index
 
 
 async def test_silent_client_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,6 +19,7 @@ from mosaik.groups.runtime import proposals
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.services.watchers import Watchers
 from mosaik.machines import EventPage, EventRequest, KeyValue
+from mosaik.testing.simulation import NetworkQuality
 from mosaik.testing.simulation.checks.key_value import HISTORY_EVENTS
 from mosaik.testing.simulation.world.client import SimClient
 from mosaik.testing.simulation.world.node import SimNode
@@ -75,6 +76,8 @@ def test_handoff_between_clients_takes_one_batch(
     monkeypatch.setattr(Driver, "dispatch", counted)
     monkeypatch.setattr(proposals, "MAX_DEFERRAL", 0.1)  # The simulated network is slow.
     with simulated(partial(KeyValue, history_events=HISTORY_EVENTS)) as cluster:
+        # With jitter, the next holder's release can overtake the last holder's new request.
+        cluster.world.network.quality = NetworkQuality(delay_seconds=(0.002, 0.002))
         processes = [SimClient(cluster.world, f"c{n}", contend) for n in range(contenders)]
         for process in processes:
             process.start()

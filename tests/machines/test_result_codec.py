@@ -1,0 +1,58 @@
+"""The shortcuts of `ResultCodec` for plain values and flat structs."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from mosaik.machines.result_codec import ResultCodec
+from mosaik.primitives.position import Index
+
+
+class Pair(msgspec.Struct):
+    left: Any
+    right: Any
+
+
+class Named(msgspec.Struct, kw_only=True):
+    first: int
+    second: int
+
+
+class Doubled(msgspec.Struct):
+    number: int
+
+    def __post_init__(self) -> None:
+        self.number *= 2
+
+
+VALUES = [
+    None,
+    True,
+    2**64 - 1,
+    2**64,
+    -(2**63) - 1,
+    Index(3),
+    Pair("a", b"b"),
+    Pair(2**64, 1.5),
+    Pair((1,), Index(2)),
+    Pair(Pair(1, 2), None),
+    Named(first=1, second=2),
+]
+
+
+@pytest.mark.parametrize("value", VALUES, ids=repr)
+def test_result_has_the_same_encoding_alone_and_in_a_list(value: Any) -> None:
+    codec = ResultCodec((Pair, Named))
+    encoded = codec.encode(value)
+    assert codec.encode([value]) == msgspec.msgpack.encode(["list", [msgspec.Raw(encoded)]])
+    for _ in range(2):  # The first decoding fills a cache.
+        decoded = codec.decode(encoded)
+        assert (type(decoded), repr(decoded)) == (type(value), repr(value))
+        assert codec.encode(decoded) == encoded
+
+
+def test_flat_struct_that_its_constructor_changes_is_unavailable() -> None:
+    assert ResultCodec((Doubled,)).encode(Doubled(1)) == b""
