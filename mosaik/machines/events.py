@@ -157,10 +157,15 @@ class EventHistory:
         """Add an event and return its revision. Call this only while applying a command."""
         events = self._events
         revision = self.revision = self.revision + 1
-        event = events[revision] = Event(revision, key, value)
-        self._bytes += _size(event)
-        while len(events) > self.max_events or (self._bytes > self.max_bytes and len(events) > 1):
-            self._bytes -= _size(events.pop(self.compacted + 1))
+        events[revision] = Event(revision, key, value)
+        # `_size` is written out here, because this method runs for every change on every replica.
+        size = self._bytes + len(key) + len(value or b"")
+        count = len(events)
+        while count > self.max_events or (size > self.max_bytes and count > 1):
+            count -= 1
+            oldest = events.pop(revision - count)
+            size -= len(oldest.key) + len(oldest.value or b"")
+        self._bytes = size
         return revision
 
     def after(self, since: int) -> Iterator[StoredEvent]:

@@ -32,6 +32,7 @@ K_co = TypeVar("K_co", covariant=True)
 V_co = TypeVar("V_co", covariant=True)
 
 _SIGNATURE: Final = Digest("mosaik.machines.Map")
+_ALWAYS_HASHABLE: Final = frozenset((str, bytes, int))
 #: The attributes that `Map.__init__` sets.
 _ATTRIBUTES: Final = (
     *("_key", "_value", "_items", "_signature"),
@@ -233,6 +234,11 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
             return None
 
     def apply(self, command: MapCommand[K, V], context: ApplyContext) -> Any:
+        if (
+            isinstance(command, _Insert) and type(command.key) in _ALWAYS_HASHABLE
+        ):  # The usual case.
+            before = self._items.put(command.key, command.value)
+            return self._result(before) if self._copy_results else before
         if not isinstance(command, _Clear) and not _has_hash(command.key):
             # An unhashable key is always absent.
             if isinstance(command, _Exchange):

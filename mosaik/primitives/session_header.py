@@ -21,18 +21,24 @@ command: it stops with an `ApplyError`.
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
 from enum import IntEnum
+from itertools import groupby
 from typing import Final, NamedTuple
 
 from mosaik.errors import CodecError
 
 __all__ = [
-    "command_of",
     "SESSION_MARK",
     "SESSION_OVERHEAD",
+    "SessionCommands",
     "SessionHeader",
     "SessionOp",
+    "command_of",
+    "group_by_session",
+    "has_session",
     "unwrap",
+    "unwrap_commands",
     "wrap",
     "wrap_command",
 ]
@@ -43,6 +49,9 @@ _VERSION: Final = 1
 _HEAD: Final = struct.Struct(">BBBQQQ")
 #: The number of bytes that a session adds to a command.
 SESSION_OVERHEAD: Final = _HEAD.size
+#: The size of the header up to the session id, and the two numbers after that.
+_PREFIX_SIZE: Final = 11
+_NUMBERS: Final = struct.Struct(f">{_PREFIX_SIZE}xQQ")
 
 
 class SessionOp(IntEnum):
@@ -94,6 +103,11 @@ def wrap_command(session: int, sequence: int, first_unanswered: int, command: by
     return head + command
 
 
+def has_session(payload: bytes) -> bool:
+    """Return True if a command entry's payload starts with a session header."""
+    return bool(payload) and payload[0] == SESSION_MARK
+
+
 def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:
     """Split a payload into its session header, or None if it has none, and the encoded command.
 
@@ -125,3 +139,38 @@ def command_of(payload: bytes) -> bytes | None:
         return payload[SESSION_OVERHEAD:]
     header, command = unwrap(payload)
     return command if header is None else None
+
+
+def group_by_session(payloads: Sequence[bytes]) -> list[tuple[bool, int]]:
+    """Divide payloads into consecutive groups that have one session and operation, or no header.
+
+    Returns:
+        For each group, whether it has a session header, and its number of payloads.
+    """
+    prefixes = [
+        payload[:_PREFIX_SIZE] if payload and payload[0] == SESSION_MARK else b""
+        for payload in payloads
+    ]
+    return [(bool(prefix), len(list(group))) for prefix, group in groupby(prefixes)]
+
+
+class SessionCommands(NamedTuple):
+    """Commands of one session, with one item per command in each column. See `SessionHeader`."""
+
+    session: int
+    sequences: tuple[int, ...]
+    first_unanswered: tuple[int, ...]
+    commands: list[bytes]
+
+
+def unwrap_commands(payloads: Sequence[bytes]) -> SessionCommands | None:
+    """Unwrap a group of `group_by_session`. Return None unless all are commands with valid headers."""
+    try:
+        header, _ = unwrap(payloads[0])
+        sequences, first_unanswered = zip(*map(_NUMBERS.unpack_from, payloads), strict=True)
+    except (CodecError, struct.error):
+        return None
+    if header is None or header.op is not SessionOp.COMMAND:
+        return None
+    commands = [payload[SESSION_OVERHEAD:] for payload in payloads]
+    return SessionCommands(header.session, sequences, first_unanswered, commands)

@@ -12,6 +12,11 @@ Entries come from the core's memory, or from the store in reads of `READ_BYTES`.
 read-ahead. The store's thread holds the GIL while it verifies what it has read, and that costs the
 event loop more than the overlap would gain.
 
+A chunk is either consecutive commands of one term, or one other entry. Commands stay in columns, as
+their runs hold them. The only objects that are built per command are the command, its context and,
+in a session, its cached result. The `Applier` decides what is applied when, and its `_Executor` calls
+the machine.
+
 The applier also tracks what a snapshot must say about the applied entries. While the machine is being
 restored from a snapshot, the applier is *suspended*.
 """
@@ -21,9 +26,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import groupby
+from itertools import repeat
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -32,6 +38,7 @@ from mosaik.consensus import advance_metadata
 from mosaik.errors import ApplyError, CodecError, Rejected, VersionNotInForce
 from mosaik.groups.runtime.command_codec import preview
 from mosaik.groups.runtime.session_table import (
+    IMMUTABLE,
     SEQUENCE_REUSED,
     CachedResult,
     ResultDiscarded,
@@ -39,7 +46,9 @@ from mosaik.groups.runtime.session_table import (
     SessionState,
     SessionTable,
     UnknownSession,
+    copy_result,
     fingerprint,
+    identify,
 )
 from mosaik.groups.services.machine_code import MachineCode
 from mosaik.machines.rejections import detach
@@ -49,9 +58,16 @@ from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.position import Cursor
-from mosaik.primitives.session_header import SESSION_MARK, SessionOp, unwrap
+from mosaik.primitives.run import runs_of
+from mosaik.primitives.session_header import (
+    SessionCommands,
+    SessionOp,
+    group_by_session,
+    unwrap,
+    unwrap_commands,
+)
 
-__all__ = ["READ_BYTES", "Applier", "EntrySource", "apply_session_entry", "is_session_entry"]
+__all__ = ["READ_BYTES", "Applier", "EntrySource", "apply_session_entry"]
 
 log = logging.getLogger("mosaik.groups")
 
@@ -62,44 +78,76 @@ SLICE: Final = 0.001
 #: The target duration of one chunk, in seconds.
 _CHUNK_SECONDS: Final = 0.0005
 #: Small enough that a chunk's allocations stay below the garbage collector's threshold of 700 objects.
-_MAX_CHUNK: Final = 128
-#: Bytes per read from the store. Verifying them takes the store's thread about a millisecond.
-READ_BYTES: Final = 32 * 1024
+_MAX_CHUNK: Final = 256
+#: The most entries to take from the core's memory at once.
+_MAX_TAKEN: Final = 1024
+#: Bytes per read from the store. Verifying them takes the store's thread a few milliseconds at most.
+READ_BYTES: Final = 128 * 1024
 #: These exceptions are meant for the process. Anything else that a machine raises is an `ApplyError`.
 _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit)
 
 
-def is_session_entry(entry: Entry[Any]) -> bool:
-    """Return True if a command entry belongs to a session."""
-    sealed = entry.sealed
-    return len(sealed) > HEADER_SIZE and sealed[HEADER_SIZE] == SESSION_MARK
-
-
 def apply_session_entry(
-    sessions: SessionTable, entry: Entry[Any], apply: Callable[[Entry[Any], bytes], Any]
+    sessions: SessionTable, index: int, time_ms: int, payload: bytes, apply: Callable[[bytes], Any]
 ) -> CachedResult | ResultDiscarded | UnknownSession | SequenceReused | VersionNotInForce | None:
     """Update the table with a session entry. Call ``apply`` unless the table already has its outcome."""
     try:
-        header, payload = unwrap(entry.payload)
+        header, command = unwrap(payload)
     except CodecError as error:
-        raise ApplyError(f"entry {entry.index}: {error}", index=entry.index) from error
+        raise ApplyError(f"entry {index}: {error}", index=index) from error
     assert header is not None
     if header.op is SessionOp.OPEN:
-        sessions.open(header.session, entry.time_ms)
+        sessions.open(header.session, time_ms)
         return None
     if header.op is SessionOp.CLOSE:
         sessions.close(header.session)
         return None
-    cached = sessions.find(header, entry.time_ms)
+    cached = sessions.find(header, time_ms)
     if cached is None:
-        result = apply(entry, payload)
+        result = apply(command)
         if isinstance(result, VersionNotInForce):
             return result  # Not cached, so the command may be retried after the upgrade.
-        cached = CachedResult(entry.index, result, fingerprint(payload))
+        cached = CachedResult(index, result, *identify((payload,)))
         sessions.store(header, cached)
-    elif isinstance(cached, CachedResult) and cached.command != fingerprint(payload):
+    elif isinstance(cached, CachedResult) and cached.fingerprint != fingerprint(payload):
         return SEQUENCE_REUSED
     return cached
+
+
+class _Commands(msgspec.Struct, gc=False):
+    """Consecutive command entries of one term, with one item per entry in each list."""
+
+    first: int
+    term: int
+    payloads: list[bytes]
+    checksums: list[int]
+    times_ms: list[int]
+
+    def part(self, start: int, count: int) -> _Commands:
+        """Return up to ``count`` entries from position ``start`` on."""
+        if not start and count >= len(self.payloads):
+            return self
+        at = slice(start, start + count)
+        columns = self.payloads[at], self.checksums[at], self.times_ms[at]
+        return _Commands(self.first + start, self.term, *columns)
+
+
+def _to_columns(entries: Sequence[Entry[Any]]) -> list[_Commands | Entry[Any]]:
+    """Join the consecutive commands of each term, and keep the other entries single."""
+    joined: list[_Commands | Entry[Any]] = []
+    commands = None
+    for run in runs_of(entries):
+        if run.kind is not EntryKind.COMMAND:
+            joined += map(run.entry, range(run.first, run.last + 1))
+            commands = None
+            continue
+        if commands is None or commands.term != run.term:
+            commands = _Commands(run.first, run.term, [], [], [])
+            joined.append(commands)
+        commands.payloads += run.payloads
+        commands.checksums += run.checksums
+        commands.times_ms += [run.time_ms] * len(run.payloads)
+    return joined
 
 
 class EntrySource(Protocol):
@@ -110,7 +158,7 @@ class EntrySource(Protocol):
         ...
 
     def fetch(
-        self, first: int, last: int, limit: int, done: Callable[[list[Entry[Any]]], None]
+        self, first: int, last: int, limit: int, done: Callable[[Sequence[Entry[Any]]], None]
     ) -> None:
         """Read up to ``limit`` bytes of entries from the store, and call ``done`` on the event loop.
 
@@ -125,7 +173,8 @@ class Applier:
     Args:
         machine: The state machine.
         group: The group id, for the machine's `ApplyContext`.
-        on_applied: Called with each chunk of applied entries and their results.
+        on_applied: Called for each applied chunk with its first index, its term, and one result per
+            entry. The result of an entry that is not a command is None.
         guard: Runs each turn of applying and handles its exceptions. Nothing is applied after one.
     """
 
@@ -133,22 +182,20 @@ class Applier:
         self,
         machine: AnyMachine,
         group: bytes,
-        on_applied: Callable[[Sequence[Entry[Any]], Sequence[Any]], None],
+        on_applied: Callable[[int, int, Sequence[Any]], None],
         guard: Callable[[Callable[[], None]], None],
     ) -> None:
         self._machine = machine
         self.code: Final = MachineCode(machine)
         self.sessions: Final = SessionTable()
-        self._group = group
+        self._executor = _Executor(machine, group, self.code, self.sessions)
         self._on_applied = on_applied
         self._guard = guard
-        self._decode = Codec[Any](machine.command_type, strict=True).decode
-        # The default `apply_batch` loops over `apply`. Looping here identifies the entry that raises.
-        self._one_by_one = type(machine).apply_batch is AnyMachine.apply_batch
         self._loop = asyncio.get_running_loop()
         self._source: EntrySource | None = None
         self._target = 0
-        self._buffer: list[Entry[Any]] = []
+        #: The entries after `applied` that have been read. The first item may be applied in part.
+        self._buffer: deque[_Commands | Entry[Any]] = deque()
         self._reading = False
         self._generation = 0
         self._scheduled = False
@@ -196,7 +243,7 @@ class Applier:
 
     def _discard_reads(self) -> None:
         self._generation += 1
-        self._buffer = []
+        self._buffer = deque()
         self._reading = False
         self._target = 0
 
@@ -273,15 +320,15 @@ class Applier:
 
     def _apply_slice(self, turn_start: float) -> None:
         while self.applied < self._target and not self._stopped:
-            chunk = self._next_chunk()
-            if not chunk:
+            if not self._buffer and not self._fill_buffer():
                 return  # A read is in progress.
-            chunk_start = time.perf_counter()
-            results = self._apply(chunk, max(turn_start + SLICE, chunk_start))
-            done = chunk[: len(results)]
-            self._buffer = chunk[len(results) :] + self._buffer
-            self._record(done)
-            self._on_applied(done, results)
+            first, head, chunk_start = self.applied + 1, self._buffer[0], time.perf_counter()
+            if isinstance(head, _Commands):
+                results = self._apply_commands(head, max(turn_start + SLICE, chunk_start))
+            else:
+                self._apply_other(head)
+                results = [None]
+            self._on_applied(first, head.term, results)
             now = time.perf_counter()
             if now - chunk_start < _CHUNK_SECONDS / 2:
                 self._chunk = min(2 * self._chunk, _MAX_CHUNK)
@@ -292,82 +339,54 @@ class Applier:
                 self._loop.call_soon(self._guard, self._run)
                 return
 
-    def _record(self, entries: Sequence[Entry[Any]]) -> None:
-        size = 0
-        for entry in entries:
-            size += len(entry.sealed)
-            if entry.kind is not EntryKind.COMMAND or not self._metadata.first_command:
-                self._metadata = advance_metadata(self._metadata, entry)
-        self.applied_bytes += size
-        last = entries[-1]
-        self.applied, self.checksum = last.index, last.checksum
-        self._term, self._time_ms = last.term, last.time_ms
+    def _apply_commands(self, commands: _Commands, until: float) -> list[Any]:
+        """Apply one chunk of the buffer's first item, or as much of it as fits before ``until``."""
+        start = self.applied + 1 - commands.first
+        chunk = commands.part(start, self._chunk)
+        results = self._executor.apply(chunk, self.version, until)
+        count = len(results)
+        if start + count == len(commands.payloads):
+            self._buffer.popleft()
+        if not self._metadata.first_command:
+            self._metadata = msgspec.structs.replace(self._metadata, first_command=chunk.first)
+        self.applied_bytes += HEADER_SIZE * count + sum(map(len, chunk.payloads[:count]))
+        self.applied, self.checksum = self.applied + count, chunk.checksums[count - 1]
+        self._term, self._time_ms = chunk.term, chunk.times_ms[count - 1]
+        return results
 
-    def _next_chunk(self) -> list[Entry[Any]]:
-        source = self._source
-        if source is None:
-            return []
+    def _apply_other(self, entry: Entry[Any]) -> None:
+        if (record := machine_record_of(entry)) is not None:
+            self._activate(record, entry.index)
+        self._buffer.popleft()
+        self._metadata = advance_metadata(self._metadata, entry)
+        self.applied_bytes += len(entry.sealed)
+        self.applied, self.checksum = entry.index, entry.checksum
+        self._term, self._time_ms = entry.term, entry.time_ms
+
+    def _fill_buffer(self) -> bool:
+        """Take the next entries from memory. Otherwise start a read, and return False."""
+        if self._source is None or self._reading:
+            return False
         first = self.applied + 1
-        if not self._buffer:
-            last = min(self._target, self.applied + self._chunk)
-            entries = source.entries(first, last)
-            if entries:
-                return list(entries)
-            self._read(first)
-            return []
-        chunk, self._buffer = self._buffer[: self._chunk], self._buffer[self._chunk :]
-        return chunk
+        entries = self._source.entries(first, min(self._target, self.applied + _MAX_TAKEN))
+        if entries:
+            self._buffer += _to_columns(entries)
+        else:
+            self._read(self._source, first)
+        return bool(entries)
 
-    def _read(self, first: int) -> None:
-        if self._reading or self._source is None:
-            return
+    def _read(self, source: EntrySource, first: int) -> None:
         self._reading = True
         generation = self._generation
 
-        def done(entries: list[Entry[Any]]) -> None:
+        def done(entries: Sequence[Entry[Any]]) -> None:
             if generation == self._generation:
                 self._reading = False
-                self._buffer.extend(entries)
+                self._buffer += _to_columns(entries)
                 if entries and not self._scheduled:
                     self._guard(self._run)
 
-        self._source.fetch(first, self._target, READ_BYTES, done)
-
-    def _apply(self, entries: Sequence[Entry[Any]], until: float) -> Sequence[Any]:
-        """Apply entries until the time ``until``. Return one result per entry of the applied prefix.
-
-        The result of an entry that is not a command is None.
-
-        Raises:
-            ApplyError: The machine raised, or a command cannot be decoded.
-        """
-        commands = [entry for entry in entries if entry.kind is EntryKind.COMMAND]
-        if len(commands) < len(entries):
-            # A version record is a chunk of its own, so that one version holds for a whole chunk.
-            for count, entry in enumerate(entries):
-                if (record := machine_record_of(entry)) is not None:
-                    if count:
-                        return self._apply(entries[:count], until)
-                    self._activate(record, entry.index)
-                    return [None]
-        if not commands:
-            return [None] * len(entries)
-        results: list[Any] = []
-        for in_session, following in groupby(commands, is_session_entry):
-            run = list(following)
-            run_results = (
-                self._apply_in_sessions(run, until) if in_session else self._apply_run(run, until)
-            )
-            results += run_results
-            if len(run_results) < len(run) or time.perf_counter() > until:
-                break
-        if len(commands) == len(entries):
-            return results
-        by_index = {entry.index: result for entry, result in zip(commands, results, strict=False)}
-        first_unapplied = (
-            commands[len(results)].index if len(results) < len(commands) else self._target + 1
-        )
-        return [by_index.get(entry.index) for entry in entries if entry.index < first_unapplied]
+        source.fetch(first, self._target, READ_BYTES, done)
 
     def _activate(self, record: MachineRecord, index: int) -> None:
         self.code.require(record, f"in the log at index {index}")
@@ -376,76 +395,158 @@ class Applier:
             message = "%s: machine version %d is in force from index %d"
             log.info(message, type(self._machine).__name__, record.version, index)
 
-    def _apply_run(self, entries: Sequence[Entry[Any]], until: float) -> list[Any]:
-        """Apply commands without a session, and return the results of the applied prefix."""
-        payloads = [entry.sealed[HEADER_SIZE:] for entry in entries]
-        return self._apply_payloads(entries, payloads, until)
 
-    def _apply_in_sessions(self, entries: Sequence[Entry[Any]], until: float) -> list[Any]:
-        """Apply session entries, and return the results of the applied prefix."""
+class _Executor:
+    """The calls of a state machine for command entries: sessions, decoding, contexts and errors.
+
+    Each method applies entries until the ``perf_counter`` time ``until``, but at least one, and returns
+    one result for each entry that it has applied.
+    """
+
+    def __init__(
+        self, machine: AnyMachine, group: bytes, code: MachineCode, sessions: SessionTable
+    ) -> None:
+        self._machine = machine
+        self._group = group
+        self._code = code
+        self._sessions = sessions
+        self._codec = Codec[Any](machine.command_type, strict=True)
+        # The default `apply_batch` loops over `apply`. Looping here identifies the entry that raises.
+        self._one_by_one = type(machine).apply_batch is AnyMachine.apply_batch
+        #: The machine version in force for the current chunk.
+        self._version = 1
+
+    def apply(self, chunk: _Commands, version: int, until: float) -> list[Any]:
+        """Apply a chunk. Raise `ApplyError` if the machine raises or a command cannot be decoded."""
+        self._version = version
         results: list[Any] = []
-        for entry in entries:
-            results.append(apply_session_entry(self.sessions, entry, self._apply_one))
+        for in_session, count in group_by_session(chunk.payloads):
+            entries, stop = chunk.part(len(results), count), len(results) + count
+            if in_session:
+                results += self._apply_in_session(entries, until)
+            else:
+                results += self._apply_plain(entries, until)
+            if len(results) < stop or time.perf_counter() > until:
+                break
+        return results
+
+    def _apply_in_session(self, entries: _Commands, until: float) -> list[Any]:
+        """Apply entries of one session."""
+        # A result must be copied before the next command runs, which `apply_batch` does not allow.
+        if len(entries.payloads) > 1 and self._one_by_one and self._version >= self._code.version:
+            commands = unwrap_commands(entries.payloads)
+            if commands is not None and self._sessions.are_new(commands, entries.times_ms[-1]):
+                return self._apply_new(entries, commands, until)
+        results: list[Any] = []
+        for at, payload in enumerate(entries.payloads):
+            index, time_ms = entries.first + at, entries.times_ms[at]
+            apply = partial(self._apply_one, entries, at)
+            results.append(apply_session_entry(self._sessions, index, time_ms, payload, apply))
             if time.perf_counter() > until:
                 break
         return results
 
-    def _apply_one(self, entry: Entry[Any], payload: bytes) -> Any:
-        return self._apply_payloads([entry], [payload], 0.0)[0]
+    def _apply_new(self, entries: _Commands, commands: SessionCommands, until: float) -> list[Any]:
+        """Apply commands that `SessionTable.are_new` has accepted, and cache their results."""
+        copies: dict[int, Any] = {}
+        decoded = self._decode(entries.first, commands.commands)
+        results = self._apply_each(entries, decoded, until, copies)
+        indices = range(entries.first, entries.first + len(results))
+        outcomes: list[Any] = list(map(CachedResult, indices, results, identify(entries.payloads)))
+        cached = dict(zip(commands.sequences, outcomes, strict=False))
+        for at, copy in copies.items():
+            cached[commands.sequences[at]] = CachedResult(indices[at], copy, outcomes[at].command)
+            if isinstance(results[at], VersionNotInForce):  # As in `apply_session_entry`.
+                del cached[commands.sequences[at]]
+                outcomes[at] = results[at]
+        self._sessions.store_new(commands, len(results), cached, entries.times_ms[len(results) - 1])
+        return outcomes
 
-    def _apply_payloads(
-        self, entries: Sequence[Entry[Any]], payloads: Sequence[bytes], until: float
-    ) -> list[Any]:
-        group, version = self._group, self.version
-        decoded = self._decode_all(entries, payloads)
-        if version < self.code.version:
+    def _apply_one(self, entries: _Commands, at: int, encoded: bytes) -> Any:
+        """Apply the entry at one position, which is cheaper without columns."""
+        index, version = entries.first + at, self._version
+        command = self._decode_one(index, encoded)
+        if (refusal := self._code.refusal(command, version)) is not None:
+            return refusal
+        cursor, time_ms = Cursor(entries.term, index), entries.times_ms[at]
+        context = ApplyContext(cursor, time_ms, self._group, entries.checksums[at], version)
+        if not self._one_by_one:
+            return self._apply_many([(command, context)])[0]
+        try:
+            return self._machine.apply(command, context)
+        except Rejected as rejection:
+            return detach(rejection)
+        except _INTERRUPTS:
+            raise
+        except BaseException as error:  # As in `_apply_each`.
+            raise self._apply_error(index, [command], error) from error
+
+    def _apply_plain(self, entries: _Commands, until: float) -> list[Any]:
+        """Apply commands without a session."""
+        decoded = self._decode(entries.first, entries.payloads)
+        if self._version < self._code.version:
             # No correct member proposes a command that is too new. Every replica skips it.
             for count, command in enumerate(decoded):
-                if (refusal := self.code.refusal(command, version)) is not None:
+                if (refusal := self._code.refusal(command, self._version)) is not None:
                     if not count:
                         return [refusal]
-                    entries, decoded = entries[:count], decoded[:count]
+                    decoded = decoded[:count]
                     break
-        work = [
-            (
-                command,
-                ApplyContext(
-                    Cursor(entry.term, entry.index), entry.time_ms, group, entry.checksum, version
-                ),
-            )
-            for command, entry in zip(decoded, entries, strict=True)
-        ]
-        return self._apply_each(work, until) if self._one_by_one else self._apply_many(work)
+        if self._one_by_one:
+            return self._apply_each(entries, decoded, until)
+        return self._apply_many(list(zip(decoded, self._contexts(entries), strict=False)))
 
-    def _decode_all(self, entries: Sequence[Entry[Any]], payloads: Sequence[bytes]) -> list[Any]:
-        commands: list[Any] = []
+    def _decode(self, first: int, encoded: Sequence[bytes]) -> list[Any]:
         try:
-            # `extend` appends one by one, so after an error the length identifies the failed entry.
-            commands.extend(map(self._decode, payloads))
+            return self._codec.decode_all(encoded)
+        except CodecError:  # Raise for the culprit.
+            return [self._decode_one(index, each) for index, each in enumerate(encoded, first)]
+
+    def _decode_one(self, index: int, encoded: bytes) -> Any:
+        try:
+            return self._codec.decode(encoded)
         except CodecError as error:
-            index = entries[len(commands)].index
             raise ApplyError(
                 f"entry {index} is not a valid command of {type(self._machine).__name__}: "
                 f"{error}. A machine's version must rise whenever its commands change.",
                 index=index,
             ) from error
-        return commands
 
-    def _apply_each(self, work: list[tuple[Any, ApplyContext]], until: float) -> list[Any]:
+    def _contexts(self, entries: _Commands) -> Iterator[ApplyContext]:
+        # The constructor of a named tuple is Python code. `tuple.__new__` takes a third of its time.
+        new: Callable[..., Any] = tuple.__new__
+        indices = range(entries.first, entries.first + len(entries.payloads))
+        cursors = map(new, repeat(Cursor), zip(repeat(entries.term), indices))
+        group, version = repeat(self._group), repeat(self._version)
+        fields = zip(cursors, entries.times_ms, group, entries.checksums, version, strict=False)
+        return map(new, repeat(ApplyContext), fields)
+
+    def _apply_each(
+        self,
+        entries: _Commands,
+        commands: list[Any],
+        until: float,
+        copies: dict[int, Any] | None = None,
+    ) -> list[Any]:
+        """Call ``apply`` for each command. ``copies`` receives each mutable result's copy by position."""
         apply, clock = self._machine.apply, time.perf_counter
         results: list[Any] = []
         try:
-            for command, context in work:
+            for command, context in zip(commands, self._contexts(entries), strict=False):
                 try:
-                    results.append(apply(command, context))
+                    result = apply(command, context)
                 except Rejected as rejection:
-                    results.append(detach(rejection))
+                    result = detach(rejection)
+                if copies is not None and type(result) not in IMMUTABLE:
+                    copies[len(results)] = copy_result(result)
+                results.append(result)
                 if clock() > until:
                     break
         except _INTERRUPTS:
             raise
         except BaseException as error:  # Application code may raise even `pytest.fail`.
-            raise self._apply_error([work[len(results)]], error) from error
+            at = len(results)
+            raise self._apply_error(entries.first + at, commands[at : at + 1], error) from error
         return results
 
     def _apply_many(self, work: list[tuple[Any, ApplyContext]]) -> list[Any]:
@@ -458,15 +559,14 @@ class Applier:
         except _INTERRUPTS:
             raise
         except BaseException as error:  # As in `_apply_each`.
-            raise self._apply_error(work, error) from error
+            commands = [command for command, _ in work]
+            raise self._apply_error(work[0][1].cursor.index, commands, error) from error
         return results
 
-    def _apply_error(
-        self, work: list[tuple[Any, ApplyContext]], error: BaseException
-    ) -> ApplyError:
-        first, last = work[0][1].cursor.index, work[-1][1].cursor.index
+    def _apply_error(self, first: int, commands: list[Any], error: BaseException) -> ApplyError:
+        last = first + len(commands) - 1
         where = f"entry {first}" if first == last else f"one of the entries {first} to {last}"
-        command = f" The command was {preview(work[0][0])}." if first == last else ""
+        command = f" The command was {preview(commands[0])}." if first == last else ""
         remedy = (
             "apply_batch() must return a Rejected as the command's result, not raise it"
             if isinstance(error, Rejected)

@@ -728,10 +728,10 @@ class Driver:
         self._set_suspended(is_suspended=False)
         self.reads.on_applied(index)
 
-    def on_applied(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
+    def on_applied(self, first: int, term: int, results: Sequence[Any]) -> None:
         """Resolve the commands and queries that were waiting for these applied entries."""
-        self.pipeline.on_applied(entries, results)
-        index = entries[-1].index
+        self.pipeline.on_applied(first, term, results)
+        index = first + len(results) - 1
         self.reads.on_applied(index)
         self.watchers.on_applied()
         self._publisher.on_applied(index, self.applier.version)

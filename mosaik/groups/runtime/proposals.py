@@ -49,7 +49,6 @@ ahead of the replies.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Sequence
 from operator import attrgetter
@@ -63,7 +62,6 @@ from mosaik.groups.runtime.request import (
     Request,
     count_fitting,
 )
-from mosaik.primitives.entry import Entry
 
 __all__ = ["MAX_DEFERRAL", "Dispatcher", "LeaderTerm", "ProposalPipeline"]
 
@@ -90,7 +88,6 @@ _MAX_EXTENSIONS: Final = 300
 #: The fraction of the timeout for which applying waits for a former leader's replies.
 _LATE_REPLY_FRACTION: Final = 0.25
 
-_term = attrgetter("term")
 _token = attrgetter("token")
 
 
@@ -521,8 +518,14 @@ class ProposalPipeline:
 
     # -- outcomes from the log ----------------------------------------------------------------------
 
-    def on_applied(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
-        """Resolve the batches that these consecutive applied entries decide, with one result per entry."""
+    def on_applied(self, first: int, term: int, results: Sequence[Any]) -> None:
+        """Resolve the batches that consecutive applied entries of one term decide.
+
+        Args:
+            first: The index of the first entry.
+            term: The term of the entries.
+            results: One result per entry.
+        """
         self._progressed = True
         self._extensions_left = _MAX_EXTENSIONS
         if self._stream is None or not (self._accepted or self._sent):
@@ -530,14 +533,10 @@ class ProposalPipeline:
         if not self._sent:
             # This node is catching up, and the log will decide the accepted batches.
             self._stale_since = float("inf")
-        term = self._stream.term
-        low, high = 0, len(entries)
-        if entries[0].term != term or entries[-1].term != term:
-            low = bisect_left(entries, term, key=_term)
-            high = bisect_right(entries, term, key=_term)
-        self._resolve_batches(entries[0].index, results, low, high)
-        if high < len(entries):
-            self._fail_superseded(entries[high].term)
+        if term > self._stream.term:
+            self._fail_superseded(term)
+        else:
+            self._resolve_batches(first, results, is_stream_term=term == self._stream.term)
 
     def on_restored(self, index: int) -> None:
         """Give up on the commands in flight if a snapshot up to ``index`` skipped one of them.
@@ -548,14 +547,15 @@ class ProposalPipeline:
         if self._accepted and self._accepted[0].first + self._accepted[0].applied_count <= index:
             self.mark_all_unknown("this node installed a snapshot that may include the command")
 
-    def _resolve_batches(self, base: int, results: Sequence[Any], low: int, high: int) -> None:
-        """Resolve accepted commands. The entries in ``[base + low, base + high)`` have the stream's term."""
+    def _resolve_batches(self, base: int, results: Sequence[Any], *, is_stream_term: bool) -> None:
+        """Resolve the accepted commands at the indices from ``base`` on that have ``results``."""
+        high = len(results)
         while self._accepted:
             batch = self._accepted[0]
             at = batch.first + batch.applied_count - base
             if at >= high:
                 return
-            if at < low:
+            if at < 0 or not is_stream_term:
                 self._fail_superseded(0)
                 return
             spans = batch.spans

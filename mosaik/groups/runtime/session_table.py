@@ -21,23 +21,29 @@ values would diverge.
 
 Results are cached as deep copies. A later command or the caller may mutate the original, and a
 retry would then return different results on different replicas.
+
+`find` and `store` implement these rules for one command. Usually, many consecutive entries are new
+commands of one session. `are_new` recognizes that case, and `store_new` then leaves the table in the
+same state as a call of `find` and `store` for each.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from copy import deepcopy
+from operator import sub
 from typing import Any, Final, NamedTuple
 
+from blake3 import blake3
 from msgspec import Struct
 from msgspec.structs import astuple
 
 from mosaik.machines.result_codec import UnavailableResult
-from mosaik.primitives.ids import Digest
-from mosaik.primitives.session_header import SessionHeader
+from mosaik.primitives.session_header import SESSION_OVERHEAD, SessionCommands, SessionHeader
 
 __all__ = [
+    "IMMUTABLE",
     "MAX_RESULTS",
     "MAX_SESSIONS",
     "SEQUENCE_REUSED",
@@ -50,7 +56,9 @@ __all__ = [
     "SessionTable",
     "UnavailableResult",
     "UnknownSession",
+    "copy_result",
     "fingerprint",
+    "identify",
 ]
 
 #: How long an unused session is kept, in milliseconds of log time: one day.
@@ -59,20 +67,28 @@ SESSION_MS: Final = 24 * 60 * 60 * 1000
 MAX_SESSIONS: Final = 10_000
 #: The most results that it caches per session.
 MAX_RESULTS: Final = 1024
+#: A payload up to this size is cached instead of its fingerprint, which is rarely needed.
+_MAX_CACHED_PAYLOAD: Final = 256
 
 
-class CachedResult(NamedTuple):
+class CachedResult(Struct, frozen=True, gc=False):
     """The result of a session's command.
 
     Attributes:
         applied_at: The log index at which the command was applied.
         result: The state machine's result.
-        command: The command's `fingerprint`, to detect the reuse of a sequence number.
+        command: What `identify` returned for the entry, to detect the reuse of a sequence number.
     """
 
     applied_at: int
     result: Any
     command: bytes = b""
+
+    @property
+    def fingerprint(self) -> bytes:
+        """The command's `fingerprint`."""
+        is_payload = len(self.command) >= SESSION_OVERHEAD
+        return fingerprint(self.command) if is_payload else self.command
 
 
 class SessionState(NamedTuple):
@@ -95,8 +111,13 @@ class ResultDiscarded(NamedTuple):
 
 
 def fingerprint(payload: bytes) -> bytes:
-    """Return a short hash of a command. It is part of the log format, because replicas must agree."""
-    return Digest.hash(payload)[:8]
+    """Return a short hash of the command in a session's payload. It is part of the log format."""
+    return blake3(payload[SESSION_OVERHEAD:]).digest(8)
+
+
+def identify(payloads: Sequence[bytes]) -> list[bytes]:
+    """Return `CachedResult.command` for each payload: the payload, or its fingerprint if it is large."""
+    return [each if len(each) <= _MAX_CACHED_PAYLOAD else fingerprint(each) for each in payloads]
 
 
 class SequenceReused:
@@ -119,30 +140,38 @@ class UnknownSession:
 UNKNOWN_SESSION: Final = UnknownSession()
 
 
-_IMMUTABLE: Final = frozenset((type(None), bool, int, float, str, bytes))
+#: Results of exactly these types need no copy.
+IMMUTABLE: Final = frozenset((type(None), bool, int, float, str, bytes))
 
 
 def _is_immutable(result: Any) -> bool:
     if isinstance(result, Struct) and result.__struct_config__.frozen:
-        return _IMMUTABLE.issuperset(map(type, astuple(result)))
-    return type(result) in _IMMUTABLE
+        return IMMUTABLE.issuperset(map(type, astuple(result)))
+    return type(result) in IMMUTABLE
+
+
+def copy_result(result: Any) -> Any:
+    """Return a copy of a result for the cache, or the result itself if it cannot change."""
+    if _is_immutable(result):
+        return result
+    try:
+        return deepcopy(result)
+    except Exception:  # noqa: BLE001 - an uncopyable result is still a valid result
+        return result
 
 
 def _copy(cached: CachedResult) -> CachedResult:
-    if _is_immutable(cached.result):
-        return cached
-    try:
-        return cached._replace(result=deepcopy(cached.result))
-    except Exception:  # noqa: BLE001 - an uncopyable result is still a valid result
-        return cached
+    return CachedResult(cached.applied_at, copy_result(cached.result), cached.command)
 
 
 class _Session:
-    __slots__ = ("first_unanswered", "last_used", "results")
+    __slots__ = ("first_unanswered", "highest", "last_used", "results")
 
     def __init__(self, last_used: int) -> None:
         self.last_used = last_used
         self.first_unanswered = 0
+        #: No cached result has a higher sequence number.
+        self.highest = 0
         self.results: dict[int, CachedResult] = {}
 
     def acknowledge(self, first_unanswered: int) -> None:
@@ -182,6 +211,7 @@ class SessionTable:
         for session, last_used, first_unanswered, results in sessions:
             state = self._sessions[session] = _Session(last_used)
             state.first_unanswered, state.results = first_unanswered, results
+            state.highest = max(results, default=0)
 
     def open(self, session: int, time_ms: int) -> None:
         """Open a session. Opening it again, as a retry does, keeps its state."""
@@ -225,10 +255,52 @@ class SessionTable:
         """Cache the result of a command that was just applied."""
         session = self._sessions[header.session]
         session.results[header.sequence] = _copy(cached)
+        session.highest = max(session.highest, header.sequence)
         if len(session.results) > MAX_RESULTS:  # The client is not acknowledging its results.
             lowest = min(session.results)
             del session.results[lowest]
             session.first_unanswered = lowest + 1
+
+    def are_new(self, commands: SessionCommands, last_time_ms: int) -> bool:
+        """Return True if each command must be applied, and none would push a result out of the cache.
+
+        False only means that the commands must be looked up one by one.
+
+        Args:
+            commands: The commands of consecutive entries.
+            last_time_ms: The log time of the last of them.
+        """
+        session, sequences = self._sessions.get(commands.session), commands.sequences
+        if session is None or last_time_ms - session.last_used > SESSION_MS:
+            return False
+        first = sequences[0]
+        if first <= session.highest or first < session.first_unanswered:
+            return False
+        # After each command, the cached results lie between its two numbers.
+        windows = list(map(sub, sequences, commands.first_unanswered))
+        is_consecutive = sequences == tuple(range(first, first + len(sequences)))
+        return is_consecutive and min(windows) >= 0 and max(windows) < MAX_RESULTS
+
+    def store_new(
+        self, commands: SessionCommands, count: int, cached: dict[int, CachedResult], time_ms: int
+    ) -> None:
+        """Record that commands which `are_new` accepted were applied.
+
+        Args:
+            commands: The commands.
+            count: How many of the first ones were applied, at least 1.
+            cached: Their results by sequence number, each from `copy_result`.
+            time_ms: The log time of the last applied command.
+        """
+        session = self._sessions[commands.session]
+        session.last_used = time_ms
+        self._sessions.move_to_end(commands.session)
+        self._expire(time_ms)
+        session.results.update(cached)
+        session.highest = commands.sequences[count - 1]
+        first_unanswered = max(commands.first_unanswered[:count])
+        if first_unanswered > session.first_unanswered:
+            session.acknowledge(first_unanswered)
 
     def _expire(self, time_ms: int) -> None:
         while self._sessions:

@@ -34,9 +34,6 @@ class SortedItems:
     def __len__(self) -> int:
         return self._count
 
-    def _locate(self, key: str) -> int:
-        return bisect_right(self._bounds, key) - 1
-
     def _writable(self, number: int) -> dict[str, Item]:
         if self._bounds[number] not in self._private:
             self._private.add(self._bounds[number])
@@ -45,24 +42,30 @@ class SortedItems:
 
     def get(self, key: str) -> Item | None:
         """Return a key's item, or None."""
-        return self._segments[self._locate(key)].get(key)
+        return self._segments[bisect_right(self._bounds, key) - 1].get(key)
 
     def put(self, item: Item) -> Item | None:
         """Store an item, and return the one that it replaces."""
-        number = self._locate(item.key)
-        segment = self._writable(number)
-        old = segment.get(item.key)
-        segment[item.key] = item
-        self._count += old is None
+        key = item.key
+        number = bisect_right(self._bounds, key) - 1
+        is_private = self._bounds[number] in self._private
+        segment = self._segments[number] if is_private else self._writable(number)
+        old = segment.get(key)
+        segment[key] = item
+        if old is not None:
+            return old
+        self._count += 1
         if len(segment) > _MAX_SEGMENT:
             upper = sorted(segment)[_MAX_SEGMENT // 2 :]
-            self._segments.insert(number + 1, {key: segment.pop(key) for key in upper})
+            self._segments.insert(
+                number + 1, dict(zip(upper, map(segment.pop, upper), strict=True))
+            )
             self._bounds.insert(number + 1, upper[0])
-        return old
+        return None
 
     def pop(self, key: str) -> Item | None:
         """Remove a key, and return its item if it existed."""
-        number = self._locate(key)
+        number = bisect_right(self._bounds, key) - 1
         segment = self._writable(number)
         old = segment.pop(key, None)
         self._count -= old is not None
@@ -73,7 +76,7 @@ class SortedItems:
 
     def starting_at(self, lowest: str) -> Iterator[Item]:
         """Yield the items whose keys are not lower than ``lowest``. Do not write meanwhile."""
-        for number in range(self._locate(lowest), len(self._segments)):
+        for number in range(bisect_right(self._bounds, lowest) - 1, len(self._segments)):
             segment = self._segments[number]
             yield from (segment[key] for key in sorted(segment) if key >= lowest)
 

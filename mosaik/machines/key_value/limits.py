@@ -24,6 +24,7 @@ __all__ = [
 
 #: The longest key or lock name, in UTF-8.
 MAX_KEY_BYTES: Final = 4096
+_MAX_SHORT_KEY: Final = MAX_KEY_BYTES // 4
 MAX_VALUE_BYTES: Final = 1 << 20
 #: The most conditions and changes in one transaction, and the most bytes of their keys and values.
 MAX_OPERATIONS: Final = 128
@@ -54,6 +55,9 @@ def check_prefix(prefix: object) -> None:
 
 def check_key(key: object) -> None:
     """Raise `ConfigError` or `FrameTooLarge` unless the argument is a valid key or lock name."""
+    # Every replica checks every command, so accept a short key at once. A character has up to 4 bytes.
+    if type(key) is str and 0 < len(key) <= _MAX_SHORT_KEY and "\0" not in key:
+        return
     check_prefix(key)
     if not key:
         raise ConfigError("a key must not be empty")
@@ -63,8 +67,9 @@ def check_value(value: object) -> None:
     """Raise `ConfigError` or `FrameTooLarge` unless the argument is a valid value."""
     if not isinstance(value, bytes):
         raise ConfigError(f"a value must be bytes, not {type(value).__name__}; encode it first")
-    remedy = "Store large values elsewhere and replicate a reference"
-    check_size("the value", len(value), MAX_VALUE_BYTES, "bytes", remedy)
+    if len(value) > MAX_VALUE_BYTES:
+        remedy = "Store large values elsewhere and replicate a reference"
+        check_size("the value", len(value), MAX_VALUE_BYTES, "bytes", remedy)
 
 
 def check_ttl(ttl: object) -> None:

@@ -84,6 +84,8 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         return Digest(f"mosaik.machines.KeyValue/{history.max_events}/{history.max_bytes}")
 
     def apply(self, command: KeyValueCommand, context: ApplyContext) -> KeyValueResult:
+        if isinstance(command, Put) and command.ttl is None and not command.lease:
+            return self._store.put(command.key, command.value, 0)  # The usual case needs no check.
         store, at = self._store, context.cursor
         match command:
             case Put():

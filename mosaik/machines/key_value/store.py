@@ -59,7 +59,7 @@ class Store:
     def add(self, item: Item) -> None:
         """Store an item without an event."""
         old = self.items.put(item)
-        if old is not None:
+        if old is not None and old.lease:
             self._detach(old)
         if item.lease:
             self._attached[item.lease] = (*self.keys_of(item.lease), item.key)

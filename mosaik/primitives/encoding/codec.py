@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Generic, TypeVar
@@ -292,6 +292,23 @@ class Codec(Generic[T]):
         except Exception as error:  # a type's own `__post_init__` may raise anything
             raise CodecError(f"not a valid {self.of!r}: {error}") from error
         return value
+
+    def decode_all(self, encoded: Sequence[bytes]) -> list[T]:
+        """Decode and validate many values. This is much faster than calling `decode` for each.
+
+        Raises:
+            CodecError: One is invalid or too large. Call `decode` on each to find out which.
+        """
+        if max(map(len, encoded), default=0) > self.limit:
+            raise FrameTooLarge(f"an encoded value exceeds the limit of {self.limit} bytes")
+        try:
+            values = list(map(self._decode, encoded))
+            if self._unknown is not None:
+                for value, each in zip(values, encoded, strict=True):
+                    self._require_known_fields(value, each, self._unknown)
+        except Exception as error:  # see `decode`
+            raise CodecError(f"not a valid {self.of!r}: {error}") from error
+        return values
 
     def find_later_field(self, value: T, encoded: bytes, version: int) -> str:
         """Describe a field that `encoded` spells out although `version` lacks it, or return "".

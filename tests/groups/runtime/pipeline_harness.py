@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final
 
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
 from mosaik.groups.runtime.request import CommandRequest
-from mosaik.primitives.entry import Entry, EntryKind, seal
 
 __all__ = ["A1", "B2", "FakeLeader", "PipelineHarness", "outcome"]
 
@@ -71,11 +72,9 @@ class PipelineHarness:
         self.pipeline.on_refused(self._recipient(token), token, reason, retry=retry)
 
     def apply(self, first: int, *terms: int) -> None:
-        entries: list[Entry[Any]] = [
-            seal(EntryKind.COMMAND, first + offset, term, 0, b"", 0)
-            for offset, term in enumerate(terms)
-        ]
-        self.pipeline.on_applied(entries, [f"r{entry.index}" for entry in entries])
+        for term, group in groupby(enumerate(terms, first), key=itemgetter(1)):
+            indices = [index for index, _ in group]
+            self.pipeline.on_applied(indices[0], term, [f"r{index}" for index in indices])
 
 
 def outcome(pending: Pending[Any]) -> Any:

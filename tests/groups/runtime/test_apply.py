@@ -60,9 +60,8 @@ class ApplierHarness:
         self.applier = Applier(machine, bytes(32), self._on_applied, self._guard)
         self.applier.attach(source)
 
-    def _on_applied(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
-        assert len(entries) == len(results)
-        self.applied += [(e.index, result) for e, result in zip(entries, results, strict=True)]
+    def _on_applied(self, first: int, term: int, results: Sequence[Any]) -> None:
+        self.applied += enumerate(results, first)
 
     def _guard(self, work: Callable[[], None]) -> None:
         try:

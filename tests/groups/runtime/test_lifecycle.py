@@ -24,7 +24,6 @@ from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.groups.runtime.proposals import ProposalPipeline
 from mosaik.machines import ApplyContext, Counter
-from mosaik.primitives.entry import Entry
 from mosaik.primitives.position import Cursor
 from tests.groups.fakes import KEY, FakeStore, World, fast
 from tests.groups.runtime.log.test_storage_faults import Fault, formed
@@ -118,12 +117,12 @@ async def test_error_in_later_apply_turn_ends_group(
     landed, apply = ProposalPipeline.on_applied, Counter.apply
 
     def mosaik_bug(
-        pipeline: ProposalPipeline, entries: Sequence[Entry[Any]], results: Sequence[Any]
+        pipeline: ProposalPipeline, first: int, term: int, results: Sequence[Any]
     ) -> None:
-        if entries[-1].index > 500 and not once:
-            once.append(entries[-1].index)
+        if first > 500 and not once:
+            once.append(first)
             raise IndexError("planted by the test")
-        landed(pipeline, entries, results)
+        landed(pipeline, first, term, results)
 
     def machine_bug(machine: Counter, command: Any, context: ApplyContext) -> int:
         if context.cursor.index > 500:

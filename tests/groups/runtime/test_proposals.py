@@ -22,7 +22,6 @@ from mosaik.groups.runtime.request import (
     VALIDATED_PER_TURN,
     CommandRequest,
 )
-from mosaik.primitives.entry import Entry, seal
 from mosaik.primitives.position import Applied, Index, IndexRange
 from tests.groups.runtime.pipeline_harness import A1, B2, PipelineHarness, outcome
 from tests.waiting import turns
@@ -71,9 +70,8 @@ async def test_command_replaced_by_higher_term_is_offline() -> None:
 
 async def test_planted_bug_ignoring_term_reports_false_success() -> None:
     class TrustsTheIndex(ProposalPipeline):
-        def on_applied(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
-            same = [seal(e.kind, e.index, 1, 0, b"", 0) for e in entries]
-            super().on_applied(same, results)
+        def on_applied(self, first: int, term: int, results: Sequence[Any]) -> None:
+            super().on_applied(first, 1, results)
 
     harness = PipelineHarness(TrustsTheIndex)
     one = harness.submit("one")

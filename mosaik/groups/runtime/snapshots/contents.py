@@ -161,7 +161,7 @@ class Capture:
                 encoded = codec.encode(cached.result)
                 if not encoded:
                     self.unavailable = type(cached.result).__name__
-                rows[-1].results.append((sequence, cached.applied_at, cached.command, encoded))
+                rows[-1].results.append((sequence, cached.applied_at, cached.fingerprint, encoded))
                 size += _ROW_BYTES + len(encoded)
         yield rows
 

@@ -33,7 +33,7 @@ import msgspec
 
 from mosaik.consensus import advance_metadata
 from mosaik.errors import ApplyError, InvalidSnapshot, SnapshotUnavailable, StorageMismatch
-from mosaik.groups.runtime.apply import READ_BYTES, apply_session_entry, is_session_entry
+from mosaik.groups.runtime.apply import READ_BYTES, apply_session_entry
 from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.groups.runtime.session_table import SessionState, SessionTable
 from mosaik.groups.runtime.snapshots import contents
@@ -41,7 +41,7 @@ from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
-from mosaik.primitives.session_header import SessionOp, unwrap
+from mosaik.primitives.session_header import SessionOp, has_session, unwrap
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots import SnapshotArchive
 
@@ -212,7 +212,9 @@ class _Scan:
         for entry in entries:
             self.size += len(entry.sealed)
             self.metadata = advance_metadata(self.metadata, entry)
-            if entry.kind is EntryKind.COMMAND and is_session_entry(entry):
-                apply_session_entry(self.sessions, entry, lambda _entry, _payload: None)
+            if entry.kind is EntryKind.COMMAND and has_session(payload := entry.payload):
+                apply_session_entry(
+                    self.sessions, entry.index, entry.time_ms, payload, lambda _: None
+                )
         self.index = entries[-1].index
         self.metadata = msgspec.structs.replace(self.metadata, time_ms=entries[-1].time_ms)

@@ -26,6 +26,7 @@ from tests.groups.runtime.snapshots.harness import (
     join,
     running,
 )
+from tests.groups.runtime.test_session_model import as_stored
 
 
 class Durable(Counter):
@@ -209,10 +210,10 @@ async def test_resumed_replica_has_the_sessions_and_metadata_of_one_that_replaye
         await group.session()
         assert await in_session(group, 1, 0) == 1  # A duplicate renews the session.
         await group.execute(ONE)
-        sessions = group._driver.applier.sessions.export()
+        sessions = as_stored(group._driver.applier.sessions)
     machine = machine.restarted()
     async with running(tmp_path, machine) as group:
-        assert group._driver.applier.sessions.export() == sessions
+        assert as_stored(group._driver.applier.sessions) == sessions
         assert await in_session(group, 1, 0) == 1
     assert machine.calls == []
 

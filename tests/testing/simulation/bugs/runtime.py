@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import count
 from typing import Any
 
@@ -31,8 +31,6 @@ from mosaik.groups.runtime.session_table import (
 )
 from mosaik.groups.session import Session
 from mosaik.machines import ApplyContext, Map
-from mosaik.primitives.entry import Entry
-from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionHeader
 from mosaik.testing.simulation import Property
 from tests.testing.simulation.bugs.registry import bug
@@ -63,9 +61,10 @@ def proposal_is_matched_by_index_only(patch: pytest.MonkeyPatch) -> None:
     """A command counts as applied when another leader's entry is applied at its index."""
 
     def on_applied(
-        pipeline: ProposalPipeline, entries: Sequence[Entry[Any]], results: Sequence[Any]
+        pipeline: ProposalPipeline, first: int, term: int, results: Sequence[Any]
     ) -> None:
-        pipeline._resolve_batches(entries[0].index, results, 0, len(entries))
+        del term
+        pipeline._resolve_batches(first, results, is_stream_term=True)
 
     patch.setattr(ProposalPipeline, "on_applied", on_applied)
 
@@ -233,26 +232,27 @@ def state_machine_reads_local_clock(patch: pytest.MonkeyPatch) -> None:
 def apply_context_has_local_time(patch: pytest.MonkeyPatch) -> None:
     """The context has the time of the apply instead of the timestamp of the entry."""
 
-    def context(
-        cursor: Cursor, time_ms: int, group: bytes, checksum: int, version: int
-    ) -> ApplyContext:
-        del time_ms
-        return ApplyContext(cursor, time.time_ns() // 1_000_000, group, checksum, version)
+    def contexts(executor: Any, entries: Any) -> Iterator[ApplyContext]:
+        now_ms = time.time_ns() // 1_000_000
+        return (each._replace(time_ms=now_ms) for each in original(executor, entries))
 
-    patch.setattr(applier, "ApplyContext", context)
+    original = applier._Executor._contexts
+    patch.setattr(applier._Executor, "_contexts", contexts)
 
 
 @bug(Property.MACHINES_EQUAL, seeds=5)
 def command_is_applied_twice(patch: pytest.MonkeyPatch) -> None:
     """The last command of some batches is applied again, which leaves the map unchanged."""
 
-    def apply_each(applier: Applier, work: list[tuple[Any, Any]], until: float) -> list[Any]:
-        twice = work[-1][1].cursor.index % 10 == 0
-        return original(applier, [*work, work[-1]] if twice else work, until)[: len(work)]
+    def apply_each(executor: Any, entries: Any, commands: list[Any], *more: Any) -> list[Any]:
+        results = original(executor, entries, commands, *more)
+        last = len(results) - 1
+        if (entries.first + last) % 10 == 0:
+            original(executor, entries.part(last, 1), [commands[last]], 0.0)
+        return results
 
-    target: Any = Applier
-    original: Callable[..., list[Any]] = target._apply_each
-    patch.setattr(target, "_apply_each", apply_each)
+    original = applier._Executor._apply_each
+    patch.setattr(applier._Executor, "_apply_each", apply_each)
 
 
 @bug(Property.LIVENESS, seeds=10, faults={"sync failure": 4.0})
