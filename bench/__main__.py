@@ -161,9 +161,11 @@ PARTS = {
 
 def _machine() -> str:
     done = datetime.now(UTC).date().isoformat()
+    # Distributions optimize their builds. One from pyenv, for example, is about a quarter slower.
+    build = "the distribution's build" if sys.base_prefix == "/usr" else "a local build"
     return (
         f"Measured {done} on {platform.system()} {platform.machine()}, {os.cpu_count()} cores, "
-        f"Python {platform.python_version()}."
+        f"Python {platform.python_version()} ({build})."
     )
 
 

@@ -29,6 +29,10 @@ _CONFIGS = {
 }
 
 
+async def _online(group: Group[Any, Any, Any]) -> None:
+    await group.when().online()
+
+
 async def _load(group: Group[Any, Any, Any], outstanding: int, seconds: float) -> float:
     loop, keys = ClosedLoop(seconds, 0.5), key_names()
 
@@ -66,7 +70,7 @@ async def _serve(role: str, directory: str, storage: str, listen: str, *bootstra
         stage = builder.with_state_machine(Map(str, str)).with_log_storage(storage)
         async with stage.join() as group:
             operations: dict[str, Any] = {
-                "online": lambda _: group.when().online(),
+                "online": _online,
                 "load": _load,
                 "fill": _fill,
                 "replayed": _replayed,

@@ -9,6 +9,7 @@ import shutil
 import subprocess
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import ExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -102,13 +103,12 @@ async def connect(target: Target, workload: Workload, done: Done) -> AsyncGenera
     requests = [GrpcConnection.request(key.encode(), *fields) for key in key_names()]
     host, port = target.addresses[0].split(":")
     count = -(-workload.outstanding // _STREAMS)
-    connections = [GrpcConnection(f"/etcdserverpb.KV/{method}", done) for _ in range(count)]
+    create = partial(GrpcConnection, f"/etcdserverpb.KV/{method}", done)
+    connections: list[GrpcConnection] = []
+    loop = asyncio.get_running_loop()
     with ExitStack() as stack:
-        for connection in connections:
-            transport, _ = await asyncio.get_running_loop().create_connection(
-                lambda each=connection: each,
-                host,
-                int(port),  # type: ignore[misc]
-            )
+        for _ in range(count):
+            transport, connection = await loop.create_connection(create, host, int(port))
+            connections.append(connection)
             stack.callback(transport.abort)
         yield lambda number: connections[number % count].call(requests[number % KEYS])

@@ -11,6 +11,7 @@ import sys
 import threading
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from time import perf_counter
@@ -93,9 +94,11 @@ async def connect(target: Target, workload: Workload, done: Done) -> AsyncGenera
     node, values = _node(None, target.addresses, **_PROFILES[target.options["profile"]])
     keys, value = key_names(), workload.value
 
+    def on_done(started: float, _: object, error: int) -> None:
+        done(started, not error)
+
     def put(number: int) -> None:
-        started = perf_counter()
-        values.set(keys[number % KEYS], value, callback=lambda _, error: done(started, not error))
+        values.set(keys[number % KEYS], value, callback=partial(on_done, perf_counter()))
 
     try:
         yield put

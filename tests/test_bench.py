@@ -1,0 +1,57 @@
+"""The parts of ``make bench`` on which the fairness of its comparison depends."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from bench.groups.grpc import GrpcConnection
+from bench.groups.on_etcd import Etcd, connect
+from bench.groups.relay import direct_routes
+from bench.groups.system import Workload
+from bench.processes import NotRun
+from bench.report import Report
+
+
+def test_report_of_tables_converts_numbers_and_keeps_text() -> None:
+    text = "Title\n\n| store | puts/s |\n|---|--:|\n| lmdb | 1,200 |\n\nA sentence."
+    assert Report.of_tables(text).data == [{"store": "lmdb", "puts/s": 1200.0}]
+
+
+@pytest.mark.slow
+async def test_grpc_client_writes_distinct_keys_and_reports_refused_call(tmp_path: Path) -> None:
+    etcd, workload = Etcd(), Workload("put", 100, 4096)
+    outcomes = asyncio.Queue[bool]()
+
+    def done(_: float, succeeded: bool) -> None:
+        outcomes.put_nowait(succeeded)
+
+    try:
+        await etcd.start(tmp_path, direct_routes())
+        leader = etcd.addresses[await etcd.leader()]
+        async with connect(etcd.target([leader]), workload, done) as send:
+            for number in range(100):  # They exceed the initial flow-control window.
+                send(number)
+            assert [await outcomes.get() for _ in range(100)] == [True] * 100
+
+        host, port = leader.split(":")
+        transport, connection = await asyncio.get_running_loop().create_connection(
+            lambda: GrpcConnection("/etcdserverpb.KV/Put", done), host, int(port)
+        )
+        connection.call(GrpcConnection.request(b"", b"a value without a key"))
+        assert not await outcomes.get()
+        transport.abort()
+
+        command = ["etcdctl", "--endpoints", leader, "get", "--prefix", "key-", "-w", "json"]
+        environ = {"ETCDCTL_API": "3", "PATH": os.environ["PATH"]}
+        output = await asyncio.to_thread(subprocess.check_output, command, env=environ)
+        assert json.loads(output)["count"] == 100
+    except NotRun as reason:
+        pytest.skip(str(reason))
+    finally:
+        await etcd.stop()
