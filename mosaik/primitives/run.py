@@ -27,8 +27,9 @@ offset  size  field
 All integers are big-endian. A run of one entry is encoded as that sealed entry, whose header has the
 same layout. The two kinds of *record* can be concatenated in any order.
 
-The run's own CRC covers every byte, so one call verifies all its entries. Only if that fails are the
-entries' checksums computed again, to name the first corrupt entry.
+The run's own CRC covers every byte, so one call verifies all its entries. Only if a stored run fails
+it are the entries' checksums computed again, to name the corrupt ones
+(`mosaik.storage.store.format.expansion`).
 """
 
 from __future__ import annotations
@@ -51,10 +52,10 @@ from mosaik.primitives.entry import (
     Corruption,
     Entry,
     EntryKind,
-    unseal,
 )
 
 __all__ = [
+    "RECORD_HEADER",
     "RUN_BYTES",
     "RUN_VERSION",
     "Entries",
@@ -71,9 +72,11 @@ C = TypeVar("C")
 RUN_VERSION: Final = 2
 #: The most bytes in a run of several entries, counted as `Run.size` counts them.
 RUN_BYTES: Final = 32 * 1024
+#: The header of both kinds of record.
+RECORD_HEADER: Final = struct.Struct(">BBHIQQQII")
 
 _HEAD: Final = struct.Struct(">BBHIQQQI")
-_HEADER: Final = struct.Struct(">BBHIQQQII")
+_INDEX_LIMIT: Final = 1 << 64
 _KINDS: Final = {int(kind): kind for kind in EntryKind}
 _first: Final = attrgetter("first")
 _encode_payloads: Final = msgspec.msgpack.Encoder().encode
@@ -93,6 +96,7 @@ class Run(msgspec.Struct, gc=False):
         payloads: The payload of each entry.
         checksums: The chained checksum of each entry.
         encoded: The record, as it is stored and sent.
+        size: The size of the entries as single sealed entries, in bytes. Splitting preserves the sum.
     """
 
     first: int
@@ -104,11 +108,7 @@ class Run(msgspec.Struct, gc=False):
     payloads: list[bytes]
     checksums: Sequence[int]
     encoded: bytes
-
-    @property
-    def size(self) -> int:
-        """The size of the entries as single sealed entries, in bytes. Splitting preserves the sum."""
-        return HEADER_SIZE * len(self.payloads) + sum(map(len, self.payloads))
+    size: int
 
     def entry(self, index: int, decode: Callable[[bytes], Any] | None = None) -> Entry[Any]:
         """Build the entry at ``index``, which must be in the run. `Entry.command` uses ``decode``."""
@@ -116,10 +116,22 @@ class Run(msgspec.Struct, gc=False):
         payload, checksum = self.payloads[at], self.checksums[at]
         previous = self.checksums[at - 1] if at else self.previous
         kind, term, time_ms = self.kind, self.term, self.time_ms
-        header = _HEADER.pack(
+        header = RECORD_HEADER.pack(
             SEAL_VERSION, kind, 0, len(payload), index, term, time_ms, previous, checksum
         )
         return Entry(index, term, kind, time_ms, previous, checksum, header + payload, decode)
+
+    def sealed_entries(self) -> list[bytes]:
+        """Return each entry as `mosaik.primitives.entry.seal` encodes it."""
+        if self.first == self.last:
+            return [self.encoded]
+        pack, kind, term, time_ms = RECORD_HEADER.pack, int(self.kind), self.term, self.time_ms
+        columns = zip(self.payloads, (self.previous, *self.checksums), self.checksums, strict=False)
+        return [
+            pack(SEAL_VERSION, kind, 0, len(payload), index, term, time_ms, previous, checksum)
+            + payload
+            for index, (payload, previous, checksum) in enumerate(columns, self.first)
+        ]
 
     def part(self, first: int, last: int) -> Run:
         """Return the entries of this run from ``first`` to ``last``. There must be at least one."""
@@ -199,7 +211,8 @@ def _encode(
         checksum = crc32(body, crc32(head))
     encoded = b"".join((head, checksum.to_bytes(4), body))
     last = first + count - 1
-    return Run(first, last, term, kind, time_ms, previous, payloads, checksums, encoded)
+    size = HEADER_SIZE * count + sum(map(len, payloads))
+    return Run(first, last, term, kind, time_ms, previous, payloads, checksums, encoded, size)
 
 
 def _chain(
@@ -272,9 +285,17 @@ def runs_of(entries: Iterable[Entry[Any]]) -> Sequence[Run]:
     runs: list[Run] = []
     for group in groups:
         start = group[0]
+        if len(group) == 1:
+            runs.append(_run_of_one(start))
+            continue
         head = (start.kind, start.index, start.term, start.time_ms, start.previous)
         runs += _divide(*head, [each.payload for each in group], [each.checksum for each in group])
     return runs
+
+
+def _run_of_one(entry: Entry[Any]) -> Run:
+    head = (entry.index, entry.index, entry.term, entry.kind, entry.time_ms, entry.previous)
+    return Run(*head, [entry.payload], (entry.checksum,), entry.sealed, len(entry.sealed))
 
 
 def decode_run(blob: bytes, offset: int = 0, *, expected: int = 0) -> Run:
@@ -289,29 +310,45 @@ def decode_run(blob: bytes, offset: int = 0, *, expected: int = 0) -> Run:
         Corruption: The record is truncated, or has a wrong checksum, a wrong index, or an unknown
             version or kind.
     """
-    if len(blob) - offset < HEADER_SIZE or blob[offset] != RUN_VERSION:
-        entry = unseal(blob, offset, expected=expected)
-        head = (entry.index, entry.index, entry.term, entry.kind, entry.time_ms, entry.previous)
-        return Run(*head, [entry.payload], (entry.checksum,), entry.sealed)
-    _, number, count, length, first, term, time_ms, previous, checksum = _HEADER.unpack_from(
-        blob, offset
+    if len(blob) - offset < HEADER_SIZE:
+        raise Corruption(expected, f"truncated: {len(blob) - offset} of {HEADER_SIZE} header bytes")
+    version, number, count, length, first, term, time_ms, previous, checksum = (
+        RECORD_HEADER.unpack_from(blob, offset)
     )
-    encoded = blob[offset : offset + HEADER_SIZE + length]
-    view = memoryview(encoded)
-    if crc32(view[HEADER_SIZE:], crc32(view[:36])) != checksum or len(view) < HEADER_SIZE + length:
+    size = HEADER_SIZE + length
+    encoded = blob[offset : offset + size]
+    if len(encoded) < size:
+        raise Corruption(expected or first, f"truncated: {len(encoded)} of {size} bytes")
+    body = encoded[HEADER_SIZE:]
+    if crc32(body, crc32(encoded[:36])) != checksum:
         raise Corruption(expected or first, "its checksum does not match its content")
     if expected and first != expected:
         raise Corruption(expected, f"entry {first} is stored at its position")
+    kind = _KINDS.get(number)
+    if kind is not None and version == SEAL_VERSION and not count:
+        return Run(first, first, term, kind, time_ms, previous, [body], (checksum,), encoded, size)
+    if kind is None or version != RUN_VERSION:
+        raise Corruption(first, f"sealed in an unknown format (version {version}, kind {number})")
+    checksums, payloads, size = _decode_body(body, first, count)
+    last = first + count - 1
+    return Run(first, last, term, kind, time_ms, previous, payloads, checksums, encoded, size)
+
+
+def _decode_body(body: bytes, first: int, count: int) -> tuple[Sequence[int], list[bytes], int]:
+    """Return the checksums, the payloads and the `Run.size` of a run whose CRC is valid."""
+    if count < 2 or len(body) > RUN_BYTES or first + count > _INDEX_LIMIT:
+        raise Corruption(first, f"its run is malformed: {count} entries in {len(body)} bytes")
     try:
-        checksums = struct.unpack_from(f">{count}I", encoded, HEADER_SIZE)
-        payloads = _decode_payloads(view[HEADER_SIZE + 4 * count :])
+        checksums = struct.unpack_from(f">{count}I", body)
+        payloads = _decode_payloads(memoryview(body)[4 * count :])
     except (struct.error, msgspec.DecodeError) as error:
         raise Corruption(first, f"its run is malformed: {error}") from error
-    kind = _KINDS.get(number)
-    if kind is None or count < 2 or len(payloads) != count:
-        raise Corruption(first, f"sealed in an unknown format (kind {number}, {count} entries)")
-    last = first + count - 1
-    return Run(first, last, term, kind, time_ms, previous, payloads, checksums, encoded)
+    size = HEADER_SIZE * count + sum(map(len, payloads))
+    if len(payloads) != count or size > RUN_BYTES:
+        raise Corruption(
+            first, f"its run is malformed: {len(payloads)} of {count} entries, {size} B"
+        )
+    return checksums, payloads, size
 
 
 def decode_runs(blob: bytes, *, first: int = 0) -> list[Run]:

@@ -205,8 +205,10 @@ class GroupLog(Protocol[C]):
         """Return the entry at ``index``, or None if it is not available."""
         ...
 
-    def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[C]]:
+    def get_range(self, first: int, last: int, *, limit: int | None = None) -> Sequence[Entry[C]]:
         """Return the available entries from ``first`` to ``last``, in ascending order.
+
+        The result is a read-only sequence, which may build each `Entry` when it is accessed.
 
         Args:
             first: The first index, included.

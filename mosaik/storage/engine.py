@@ -61,11 +61,11 @@ class Layout(StrEnum):
 
 
 class Schema(NamedTuple):
-    """The schema versions of a store.
+    """The versions of an engine's own tables. They are independent of the store's format.
 
     Attributes:
         current: The version that the store has. Empty if it has none.
-        latest: The version that this release of mosaik writes.
+        latest: The version that this release of mosaik writes. Empty if the engine has no schema.
     """
 
     current: str

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from mosaik.cli import main
-from mosaik.primitives.entry import HEADER_SIZE, split_sealed
+from mosaik.primitives.run import decode_runs
 from mosaik.storage import open_storage
 from mosaik.storage.store.format.segments import HEAD_SIZE
 from tests.admin.test_copy_and_backup import bootstrapped
 from tests.storage.stores import place_of, require, url_of
-from tests.storage.support import PEER
+from tests.storage.support import PEER, payload_offset
 
 __all__ = ["corrupt_entries", "lose_last_segment", "lose_log", "make_store", "run_json"]
 
@@ -37,10 +37,10 @@ def corrupt_entries(where: Path, *indices: int) -> None:
     with closing(sqlite3.connect(file)) as connection, connection:
         for first, blob in connection.execute("SELECT first, entries FROM mosaik_rows").fetchall():
             changed, offset = bytearray(blob), HEAD_SIZE
-            for entry in split_sealed(blob[HEAD_SIZE:], first=first):
-                if entry.index in indices:
-                    changed[offset + HEADER_SIZE + 1] ^= 1
-                offset += len(entry.sealed)
+            for run in decode_runs(blob[HEAD_SIZE:], first=first):
+                for index in {*indices} & {*range(run.first, run.last + 1)}:
+                    changed[offset + payload_offset(run, index) + 1] ^= 1
+                offset += len(run.encoded)
             connection.execute(
                 "UPDATE mosaik_rows SET entries = ? WHERE first = ?", [bytes(changed), first]
             )

@@ -27,6 +27,7 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind, join_sealed, seal, split_sealed
 from mosaik.primitives.hard_state import HardState, LogId, hard_state_codec
 from mosaik.primitives.membership import configuration_codec
+from mosaik.primitives.run import runs_of
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap, wrap
 from mosaik.storage.backends.rocksdb import wal as rocksdb_wal
 from mosaik.storage.backends.sql import sqlite_wal
@@ -91,7 +92,7 @@ def in_segment(data: bytes) -> None:
     run = split_sealed(blob)
     if not run:
         return
-    [row, *_] = segments.pack(run, [entry.sealed for entry in run])
+    [row, *_] = segments.pack(runs_of(run), as_runs=True)
     read_segment(row.first, row.blob)
     read_segment(row.first, row.blob[: segments.HEAD_SIZE] + data)
 
@@ -102,7 +103,7 @@ def read_segment(first: int, blob: bytes) -> None:
 
     good, last = segments.valid_prefix(first, blob)
     recovered: list[Entry[Any]] = (
-        list(segments.read(read, first, good.index, 1 << 20, None)) if good else []
+        list(segments.read(read, first, good.index, 1 << 20)) if good else []
     )
     assert [entry.index for entry in recovered] == list(range(first, first + len(recovered)))
     assert good is None or recovered[-1] == good

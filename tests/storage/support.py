@@ -12,6 +12,7 @@ import msgspec
 from mosaik.errors import StorageFull
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId
+from mosaik.primitives.run import Run
 from mosaik.storage import Change, Description, LogIdentity, SyncMode
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.engine import Layout
@@ -51,6 +52,14 @@ def entries(
         result.append(entry)
         previous = entry.checksum
     return result
+
+
+def payload_offset(run: Run, index: int) -> int:
+    """Return the offset of an entry's payload in the record of its run."""
+    payload, *later = run.payloads[index - run.first :]
+    return (
+        len(run.encoded) - sum(len(msgspec.msgpack.encode(each)) for each in later) - len(payload)
+    )
 
 
 def end_of(run: Sequence[Entry[Any]]) -> LogId:

@@ -6,10 +6,10 @@ Theory of operation
 after the commit, and it writes nothing. An invalid batch is therefore rejected before the
 transaction begins, and cannot affect the batches of other groups.
 
-The hot path is a batch that only appends. It costs one pass to check that the entries continue the
-log, and one join. The log's record is rewritten only if a new term starts. Checksums are not
+The hot path is a batch that only appends. It costs one check per run of entries, that the run
+continues the log, and one join. The log's record is rewritten only if a new term starts. Checksums are not
 recomputed, because the entries were just sealed or were verified on arrival. Only the link of each
-entry to its predecessor's checksum is compared.
+run to its predecessor's checksum is compared.
 
 Every other batch rewrites the record and increments its revision. The watermark stores the log's
 last entry and that revision, so it detects the loss of any kind of batch.
@@ -41,9 +41,10 @@ from mosaik.errors import CorruptEntry, InvalidBatch
 from mosaik.primitives.entry import Corruption, Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.position import MAX_COUNT, IndexRange
+from mosaik.primitives.run import Run, runs_of
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
-from mosaik.storage.store.format.metadata import log_record
+from mosaik.storage.store.format.metadata import StoreRecord, log_record
 from mosaik.storage.store.format.segments import EntryLocation, ReadSegments, Segment, find, pack
 from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.repair import overwrite_entries, uncovered_segments
@@ -75,7 +76,7 @@ def plan_batch(
     state: LogState,
     segments: ReadSegments,
     *,
-    store: bytes,
+    store: StoreRecord,
     identity: LogIdentity,
     url: str = "",
 ) -> BatchPlan:
@@ -85,7 +86,7 @@ def plan_batch(
         batch: The batch.
         state: The log's current state.
         segments: A reader of the log's segments.
-        store: The id of the store, for the log's record.
+        store: The store's own record, with its id and its format.
         identity: The log's identity.
         url: The store's URL, for messages.
 
@@ -94,7 +95,7 @@ def plan_batch(
         CorruptEntry: The entry at a truncation or pruning boundary is corrupt.
     """
     try:
-        draft = _Draft(state, segments)
+        draft = _Draft(state, segments, as_runs=store.has_runs)
         if batch.hard_state is not None:
             draft.replace(batch.hard_state, emptied=batch.reset_to is not None)
         if batch.reset_to is not None:
@@ -119,7 +120,9 @@ def plan_batch(
     except Corruption as corruption:
         raise CorruptEntry(corruption.index, corruption.reason, url=url) from corruption
     after = draft.state()
-    meta = None if draft.record_is_current else log_record.encode(after.record(store, identity))
+    meta = (
+        None if draft.record_is_current else log_record.encode(after.record(store.store, identity))
+    )
     cut = Mark(draft.cut, state.revision) if draft.cut is not None else None
     return BatchPlan(draft.change(identity.group, meta), after, cut)
 
@@ -132,6 +135,7 @@ class _Draft:
     """A mutable copy of a log's state, to which the fields of a batch are applied one by one."""
 
     __slots__ = (
+        "_as_runs",
         "_delete_below",
         "_delete_from",
         "_drop",
@@ -153,7 +157,7 @@ class _Draft:
         "suspect_term",
     )
 
-    def __init__(self, state: LogState, segments: ReadSegments) -> None:
+    def __init__(self, state: LogState, segments: ReadSegments, *, as_runs: bool) -> None:
         self.hard_state = state.hard_state
         self.last_pruned = state.last_pruned
         self.last_id = state.last_id
@@ -169,6 +173,7 @@ class _Draft:
         # If entries are removed from the end, the last one that remains.
         self.cut: LogId | None = None
         self._read = segments
+        self._as_runs = as_runs
         self._drop = False
         self._delete_from: int | None = None
         self._delete_below: int | None = None
@@ -239,26 +244,28 @@ class _Draft:
 
     def append(self, entries: Sequence[Entry[Any]]) -> None:
         """Append entries that continue the log."""
-        if self.has_corrupt_tail and not self._may_be_continued(entries[-1]):
+        runs = runs_of(entries)
+        last = runs[-1]
+        last_id = LogId(last.term, last.last, last.checksums[-1])
+        if self.has_corrupt_tail and not self._may_be_continued(last_id):
             self._remove_from(self.last_id.index + 1)
-        sealed, starts = self._validate_entries(entries)
-        last = entries[-1]
-        if self.has_corrupt_tail:
-            self._segments.extend(overwrite_entries(self._read, entries))
-            self.faulty_index = last.index + 1
-        else:
-            self._segments.extend(pack(entries, sealed))
-        self._entries = entries
-        if max(last.index, last.term) > MAX_COUNT:
+        starts = self._validate_runs(runs)
+        if max(last.last, last.term) > MAX_COUNT:
             raise _BatchError(f"terms and indices end at {MAX_COUNT}")
-        self.last_id = LogId(last.term, last.index, last.checksum)
+        if self.has_corrupt_tail:
+            self._segments += overwrite_entries(self._read, list(entries))
+            self.faulty_index = last.last + 1
+        else:
+            self._segments += pack(runs, as_runs=self._as_runs)
+        self._entries = entries
+        self.last_id = last_id
         self.last_time_ms = last.time_ms
         if starts:
             self.starts = (*self.starts, *starts)
             self.record_is_current = False
         if self.suspect is not None:
             end = self.suspect.end
-            self.suspect = IndexRange(last.index + 1, end) if last.index < end else None
+            self.suspect = IndexRange(last.last + 1, end) if last.last < end else None
             self.record_is_current = False
 
     def record_snapshot(self, snapshot: SnapshotRef) -> None:
@@ -343,7 +350,7 @@ class _Draft:
             return find(self._read, log_id.index).entry.checksum == log_id.checksum
         return True
 
-    def _may_be_continued(self, last: Entry[Any]) -> bool:
+    def _may_be_continued(self, last: LogId) -> bool:
         """Return True if the stored entries after a faulty one may continue the appended entry ``last``."""
         if not self.faulty_index or self.suspect is None or last.index >= self.suspect.end:
             return False
@@ -373,38 +380,31 @@ class _Draft:
         self.starts = starts_before(self.starts, self.last_id.index + 1)
         self.record_is_current = False
 
-    def _validate_entries(
-        self, entries: Sequence[Entry[Any]]
-    ) -> tuple[list[bytes], list[tuple[int, int]]]:
-        """Check that the entries continue the log. Return their sealed bytes and the new term starts.
-
-        Whole columns are compared, which for a large batch costs a third of a loop over the
-        entries. Only an invalid batch is looped over, to describe the error.
-        """
-        last = self.last_id
-        after = last.index + 1
-        indices = [entry.index for entry in entries]
-        checksums = [entry.checksum for entry in entries]
-        previous = [entry.previous for entry in entries]
-        terms = [entry.term for entry in entries]
-        times = [entry.time_ms for entry in entries]
-        if (
-            indices != list(range(after, after + len(indices)))
-            or previous != [last.checksum, *checksums[:-1]]
-            or _decreases(last.term, terms)
-            or _decreases(self.last_time_ms, times)
-        ):
-            raise _BatchError(_describe_discontinuity(entries, last, self.last_time_ms))
-        # In an empty log the first entry always starts a term, even if `last_pruned` has the same
-        # term.
-        term = last.term if self.starts else None
+    def _validate_runs(self, runs: Sequence[Run]) -> list[tuple[int, int]]:
+        """Check that the runs continue the log, and return the new term starts."""
+        term, index, checksum = self.last_id
+        time = self.last_time_ms
         starts: list[tuple[int, int]] = []
-        if terms[0] != term or terms[-1] != term:
-            for index, entry_term in zip(indices, terms, strict=True):
-                if entry_term != term:
-                    term = entry_term
-                    starts.append((index, term))
-        return [entry.sealed for entry in entries], starts
+        for run in runs:
+            if run.first != index + 1:
+                raise _BatchError(f"entry {run.first} cannot follow {index}")
+            if run.previous != checksum:
+                raise _BatchError(
+                    f"entry {run.first} continues an entry with checksum {run.previous:08x}; "
+                    f"the log's has {checksum:08x}"
+                )
+            if run.term < term:
+                raise _BatchError(f"entry {run.first} has term {run.term}, after term {term}")
+            if run.time_ms < time:
+                raise _BatchError(
+                    f"entry {run.first} has the time {run.time_ms} ms, after {time} ms"
+                )
+            # In an empty log the first entry always starts a term, even if `last_pruned` has the
+            # same term.
+            if run.term != term or not (self.starts or starts):
+                starts.append((run.first, run.term))
+            term, index, checksum, time = run.term, run.last, run.checksums[-1], run.time_ms
+        return starts
 
     def _prune_boundary(self, up_to: int) -> tuple[int, int]:
         """Return the term and checksum of the last entry to prune, and set which segments to delete."""
@@ -454,28 +454,3 @@ def _check_incarnation(old: HardState, new: HardState) -> None:
         raise _BatchError(
             f"a second vote in term {old.term}: {new.voted_for} after {old.voted_for}"
         )
-
-
-def _decreases(before: int, column: list[int]) -> bool:
-    """Return True if a column decreases anywhere. Sorting a sorted list takes one pass."""
-    return column[0] < before or sorted(column) != column
-
-
-def _describe_discontinuity(entries: Sequence[Entry[Any]], last_id: LogId, time: int) -> str:
-    """Describe the first entry that does not continue the log."""
-    term, index, checksum = last_id
-    for entry in entries:
-        index += 1
-        if entry.index != index:
-            return f"entry {entry.index} cannot follow {index - 1}"
-        if entry.previous != checksum:
-            return (
-                f"entry {index} continues an entry with checksum {entry.previous:08x}; "
-                f"the log's has {checksum:08x}"
-            )
-        if entry.term < term:
-            return f"entry {index} has term {entry.term}, after term {term}"
-        if entry.time_ms < time:
-            return f"entry {index} has the time {entry.time_ms} ms, after {time} ms"
-        term, time, checksum = entry.term, entry.time_ms, entry.checksum
-    return "it does not continue the log"

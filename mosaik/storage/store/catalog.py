@@ -173,7 +173,7 @@ class LogCatalog:
             if first <= self.get(group).last_pruned.index:
                 return entries
         with suppress(Corruption):
-            for entry in read(self.segments(group), first, MAX_COUNT, limit, None):
+            for entry in read(self.segments(group), first, MAX_COUNT, limit):
                 entries.append(entry)  # noqa: PERF402  # Keeps what was read before the exception.
         return entries
 

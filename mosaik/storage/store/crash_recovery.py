@@ -221,7 +221,7 @@ def is_readable_after_fault(record: LogRecord, segments: ReadSegments, max_index
     try:
         return all(
             entry.index > last_pruned.index + 1 or entry.previous == last_pruned.checksum
-            for entry in read(segments, first, max_index, sys.maxsize, None)
+            for entry in read(segments, first, max_index, sys.maxsize)
         )
     except (Corruption, CorruptEntry):
         return False

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.entry import Corruption, Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.position import Cursor, IndexRange
+from mosaik.primitives.run import Entries
 from mosaik.storage.contract import LogIdentity, Store
 from mosaik.storage.store.format import segments
 from mosaik.storage.store.state import LogSlot, term_at
@@ -100,16 +101,14 @@ class EngineLog(Generic[C]):
     def get(self, index: int) -> Entry[C] | None:
         return next(iter(self.get_range(index, index)), None)
 
-    def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[C]]:
+    def get_range(self, first: int, last: int, *, limit: int | None = None) -> Entries[C]:
         with self._store.reading(self.slot) as read:
             state = self.slot.state
             first = max(first, state.last_pruned.index + 1)
             last = min(last, state.last_id.index)
-            entries: Iterator[Entry[Any]] = segments.read(
-                read, first, last, sys.maxsize if limit is None else limit, self._decode
-            )
+            runs = segments.read_runs(read, first, last, sys.maxsize if limit is None else limit)
             try:
-                return list(entries)
+                return Entries(list(runs), self._decode)
             except Corruption as corruption:
                 raise CorruptEntry(
                     corruption.index, corruption.reason, url=self._store.url

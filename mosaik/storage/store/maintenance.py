@@ -281,7 +281,9 @@ def start_new_cluster(
         batch: WriteBatch[Any] = WriteBatch(truncate_from=entry.index, entries=[entry])
         state, identity = replace(state, hard_state=hard_state, snapshot=snapshot), record.identity
         store_id, next_store_record = _successor(store, engine, group)
-        plan = plan_batch(batch, state, segments, store=store_id, identity=identity, url=store.url)
+        plan = plan_batch(
+            batch, state, segments, store=store.record, identity=identity, url=store.url
+        )
         state = replace(plan.new_state, revision=record.revision + 1)
         meta = log_record.encode(state.record(store_id, identity))
         _replace_log(store, engine, replace(plan.change, meta=meta), next_store_record)

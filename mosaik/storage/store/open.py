@@ -43,7 +43,6 @@ from mosaik.storage.contract import Store, SyncMode
 from mosaik.storage.engine import Engine, Fenced, Layout, Location, Probe, SavesCopy, Schema
 from mosaik.storage.store.crash_recovery import is_complete
 from mosaik.storage.store.fork_safety import close_engine, register_engine, store_file_matcher
-from mosaik.storage.store.format.metadata import FORMAT
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.ownership import (
     RECREATED_WARNING,
@@ -299,8 +298,7 @@ def read_store_format(
     with _lock_closed_store(spec, url, data_dir) as (location, _):
         if spec.schema is not None:
             return spec.schema(location, options)
-        # There is only one format so far.
-        return Schema(str(FORMAT), str(FORMAT))
+        return Schema("", "")
 
 
 @contextmanager

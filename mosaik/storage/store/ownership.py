@@ -227,7 +227,7 @@ def _stamp_new_store(
             "new replica",
             url=url,
         )
-    record = StoreRecord(os.urandom(STORE_ID_SIZE), peer, url)
+    record = StoreRecord.new(os.urandom(STORE_ID_SIZE), peer, url)
     if watermark is not None:
         watermark.close()
     new_watermark = Watermark.create(path, _header(record, sync)) if path is not None else None
@@ -252,7 +252,7 @@ def _recreate_store(
     if path is None:
         raise InternalError("a watermark is open, but its path is unknown")
     _logger.warning(RECREATED_WARNING, url)
-    record = StoreRecord(os.urandom(STORE_ID_SIZE), peer, url)
+    record = StoreRecord.new(os.urandom(STORE_ID_SIZE), peer, url)
     emptied = [
         Change(log=key, drop=True, meta=_emptied(engine, key, record, url))
         for key in engine.logs()

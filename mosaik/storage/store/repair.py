@@ -21,11 +21,13 @@ from msgspec.structs import replace
 
 from mosaik.primitives.entry import Corruption, Entry
 from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.run import runs_of
 from mosaik.storage.store.format.metadata import LogRecord
 from mosaik.storage.store.format.segments import (
     HEAD_SIZE,
     ReadSegments,
     Segment,
+    expanded,
     find,
     pack,
     read_valid,
@@ -92,6 +94,7 @@ def overwrite_entries(segments: ReadSegments, entries: Sequence[Entry[Any]]) -> 
     """Return the segments that overwrite the entries at these indices and keep all later ones.
 
     Each old segment is replaced by one with the same first index, so that none has to be deleted.
+    The entries are stored singly, which is valid in every format.
     """
     first, last = entries[0].index, entries[-1].index
     result: list[Segment] = []
@@ -107,10 +110,9 @@ def overwrite_entries(segments: ReadSegments, entries: Sequence[Entry[Any]]) -> 
             break
         if start > first:
             starts.append(start)
-        segment_first, blob, offset = start, content, HEAD_SIZE
+        segment_first, blob, offset = start, expanded(start, content), HEAD_SIZE
     for start, end in pairwise([*starts, last + 1]):
-        run = entries[start - first : end - first]
-        result += pack(run, [entry.sealed for entry in run])
+        result += pack(runs_of(entries[start - first : end - first]), as_runs=False)
     # If these are the original entries, the rest of the segment begins exactly where they end,
     # whatever is corrupt in between. If they are not, the rest will fail verification.
     offset += sum(len(entry.sealed) for entry in entries[max(segment_first, first) - first :])
@@ -118,7 +120,8 @@ def overwrite_entries(segments: ReadSegments, entries: Sequence[Entry[Any]]) -> 
         following = find(segments, last + 1)
         segment_first, blob = following.first, following.blob
         offset = following.end - len(following.entry.sealed)
-    rest = segment_suffix(segment_first, blob, offset, last + 1) if segment_first <= last else None
+    last_id = LogId(entries[-1].term, last, entries[-1].checksum)
+    rest = segment_suffix(segment_first, blob, last_id, offset) if segment_first <= last else None
     return [*result, rest] if rest is not None else result
 
 

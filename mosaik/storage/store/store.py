@@ -533,7 +533,7 @@ class EngineStore:
                     batch,
                     slot.state,
                     self.catalog.segments(group),
-                    store=self.record.store,
+                    store=self.record,
                     identity=slot.identity,
                     url=self.url,
                 )

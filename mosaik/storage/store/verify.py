@@ -6,7 +6,7 @@ continues past each one, because an operator who must choose a remedy needs to s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -14,6 +14,7 @@ import msgspec
 from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.run import runs_of
 from mosaik.storage.contract import GroupLog
 
 __all__ = [
@@ -67,9 +68,8 @@ def verify(log: GroupLog[Any], url: str, report: _Report | None = None) -> None:
             raise CorruptEntry(index, _MISSING, url=url)
         if not _continues(entries[0], previous):
             raise CorruptEntry(index, _BROKEN_CHAIN, url=url)
-        for entry in entries:
-            if reason := _term_mismatch(log, entry):
-                raise CorruptEntry(entry.index, reason, url=url)
+        for finding in _wrong_terms(log, entries, end.index):
+            raise CorruptEntry(finding.first, finding.reason, url=url)
         previous = _log_id(entries[-1])
         index = previous.index + 1
         if report is not None:
@@ -118,9 +118,7 @@ def _scan(
         else:
             if previous is not None and not _continues(run[0], previous):
                 yield Finding(run[0].index, run[0].index, _BROKEN_CHAIN)
-            for entry in run:
-                if entry.index <= last_known_term and (reason := _term_mismatch(log, entry)):
-                    yield Finding(entry.index, entry.index, reason)
+            yield from _wrong_terms(log, run, last_known_term)
             reached, previous = run[-1].index, _log_id(run[-1])
         if report is not None:
             report(reached)
@@ -128,7 +126,7 @@ def _scan(
 
 def read_past_corruption(
     log: GroupLog[Any], first: int, last: int
-) -> Iterator[list[Entry[Any]] | Finding]:
+) -> Iterator[Sequence[Entry[Any]] | Finding]:
     """Yield a range of entries in runs of about a megabyte, and a finding for each unreadable one."""
     while first <= last:
         run = _read_run(log, first, last)
@@ -136,7 +134,7 @@ def read_past_corruption(
         first = (run.last if isinstance(run, Finding) else run[-1].index) + 1
 
 
-def _read_run(log: GroupLog[Any], first: int, last: int) -> list[Entry[Any]] | Finding:
+def _read_run(log: GroupLog[Any], first: int, last: int) -> Sequence[Entry[Any]] | Finding:
     """Return valid entries that start at ``first``, or the finding for that entry."""
     try:
         entries = log.get_range(first, last, limit=_CHUNK_SIZE)
@@ -153,7 +151,7 @@ def _read_run(log: GroupLog[Any], first: int, last: int) -> list[Entry[Any]] | F
 
 def _attribute_error(
     log: GroupLog[Any], first: int, last: int, error: CorruptEntry | StorageUnavailable
-) -> list[Entry[Any]] | Finding:
+) -> Sequence[Entry[Any]] | Finding:
     """Return the finding for entry ``first`` if it caused the failed read, or else the entry."""
     if isinstance(error, CorruptEntry) and error.index == first:
         return Finding(first, first, error.reason)
@@ -186,10 +184,14 @@ def _continues(entry: Entry[Any], previous: LogId) -> bool:
     return entry.previous == previous.checksum and entry.term >= previous.term
 
 
-def _term_mismatch(log: GroupLog[Any], entry: Entry[Any]) -> str:
-    """Describe how an entry's term differs from the log's record; empty if it does not."""
-    term = log.term_at(entry.index)
-    return "" if term == entry.term else f"it has term {entry.term}, the log's record says {term}"
+def _wrong_terms(log: GroupLog[Any], entries: Sequence[Entry[Any]], last: int) -> Iterator[Finding]:
+    """Yield each entry up to the index ``last`` whose term differs from the log's record."""
+    for run in runs_of(entries):
+        if log.term_at(run.first) == log.term_at(run.last) == run.term:
+            continue
+        for index in range(run.first, min(run.last, last) + 1):
+            if (term := log.term_at(index)) != run.term:
+                yield Finding(index, index, f"it has term {run.term}, the log's record says {term}")
 
 
 def _log_id(entry: Entry[Any]) -> LogId:

@@ -26,6 +26,7 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.ids import short
 from mosaik.primitives.position import Cursor, IndexRange
+from mosaik.primitives.run import Entries
 from mosaik.storage import (
     Description,
     GroupLog,
@@ -103,7 +104,7 @@ class TeeLog(WrappedLog[C], Generic[C]):
     def get(self, index: int) -> Entry[C] | None:
         return self._compare(f"get({index})", lambda log: log.get(index), index)
 
-    def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[C]]:
+    def get_range(self, first: int, last: int, *, limit: int | None = None) -> Sequence[Entry[C]]:
         operation = f"get_range({first}, {last}, limit={limit})"
         return self._compare(operation, lambda log: log.get_range(first, last, limit=limit))
 
@@ -344,8 +345,8 @@ def _comparable(result: object) -> object:
         return type(result.error), _index_of(result.error)
     if isinstance(result, Entry):
         return result.sealed
-    if isinstance(result, list):
-        return [_comparable(each) for each in cast("list[object]", result)]
+    if isinstance(result, list | Entries):
+        return [_comparable(each) for each in cast("Sequence[object]", result)]
     return result
 
 
@@ -356,8 +357,8 @@ def _first_difference(one: object, other: object) -> int:
             return _index_of(result.error)
     if isinstance(one, LogId) and isinstance(other, LogId):
         return min(one.index, other.index) + (one.index != other.index)
-    if isinstance(one, list) and isinstance(other, list):
-        pairs = zip_longest(cast("list[object]", one), cast("list[object]", other))
+    if isinstance(one, list | Entries) and isinstance(other, list | Entries):
+        pairs = zip_longest(cast("Sequence[object]", one), cast("Sequence[object]", other))
         for pair in pairs:
             if _comparable(pair[0]) != _comparable(pair[1]):
                 return next((each.index for each in pair if isinstance(each, Entry)), 0)

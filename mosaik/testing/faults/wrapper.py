@@ -100,7 +100,7 @@ class WrappedLog(Generic[C]):
         self._store.check_usable()
         return self.inner.get(index)
 
-    def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[C]]:
+    def get_range(self, first: int, last: int, *, limit: int | None = None) -> Sequence[Entry[C]]:
         self._store.check_usable()
         return self.inner.get_range(first, last, limit=limit)
 

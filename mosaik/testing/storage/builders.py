@@ -33,7 +33,8 @@ def make_entries(
 ) -> list[Entry[Any]]:
     """Return consecutive command entries with a valid checksum chain.
 
-    Equal arguments give identical bytes.
+    Equal arguments give identical bytes. The log time advances with every eighth index, so a store
+    can keep up to eight entries in one run.
 
     Args:
         count: The number of entries.
@@ -48,7 +49,9 @@ def make_entries(
     previous = start.checksum
     for index in range(start.index + 1, start.index + count + 1):
         payload = f"{tag}{term}.{index}".encode().ljust(size, b".")
-        entry: Entry[Any] = seal(EntryKind.COMMAND, index, term, index, payload, previous)
+        entry: Entry[Any] = seal(
+            EntryKind.COMMAND, index, term, (index + 7) // 8, payload, previous
+        )
         entries.append(entry)
         previous = entry.checksum
     return entries

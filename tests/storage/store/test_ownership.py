@@ -178,10 +178,10 @@ def test_foreign_lmdb_database_is_refused_untouched(tmp_path: Path) -> None:
 def test_store_of_newer_format_is_refused(
     disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(metadata, "FORMAT", 2)
+    monkeypatch.setattr(metadata, "FORMAT", 3)
     open_disk(disk, tmp_path).close()
     monkeypatch.undo()
-    with pytest.raises(StorageFormatTooNew, match="format 2"):
+    with pytest.raises(StorageFormatTooNew, match="format 3"):
         open_disk(disk, tmp_path)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mosaik.primitives.entry import HEADER_SIZE, Corruption
+from mosaik.primitives.run import runs_of
 from mosaik.storage.store.format import segments
 from mosaik.storage.store.format.segments import HEAD_SIZE, ReadSegments, pack, read, valid_prefix
 from tests.storage.support import entries
@@ -17,7 +18,7 @@ SIZES = [0, 8, 24, 60, 88]
 
 def make_segment(size: int) -> bytes:
     stored = entries(COUNT, size=size)
-    [packed] = pack(stored, [entry.sealed for entry in stored])
+    [packed] = pack(runs_of(stored), as_runs=True)
     return packed.blob
 
 
@@ -80,7 +81,7 @@ def test_valid_prefix_never_underestimates_truncated_segment(size: int) -> None:
         assert max_index >= COUNT
         assert max_index > (valid.index if valid is not None else 0)
     with pytest.raises(Corruption, match=r"missing|truncated"):
-        list(read(reader_of(blob[: HEAD_SIZE + HEADER_SIZE + size]), 1, COUNT, 1 << 20, None))
+        list(read(reader_of(blob[: HEAD_SIZE + HEADER_SIZE + size]), 1, COUNT, 1 << 20))
 
 
 @pytest.mark.parametrize("size", SIZES)

@@ -33,7 +33,6 @@ from mosaik.storage.engine import Layout, Probe, Schema
 from mosaik.storage.plugin import API_VERSION
 from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage
 from mosaik.storage.store.fork_safety import store_file_matcher
-from mosaik.storage.store.format.metadata import FORMAT
 from mosaik.storage.store.open import SidecarFiles, StoreLock, open_engine_store, probe_missing_path
 from mosaik.storage.store.ownership import read_owner
 from mosaik.storage.store.pool import share
@@ -202,7 +201,7 @@ class ClassPlugin:
     def format(self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None) -> Schema:
         """See `EnginePlugin.format`."""
         self.owner(url, options, data_dir=data_dir)
-        return Schema(str(FORMAT), str(FORMAT))
+        return Schema("", "")
 
     def _display_url(self, url: StorageURL, store: Storage[Any]) -> str:
         path = path_of(store)

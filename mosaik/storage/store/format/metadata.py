@@ -5,12 +5,17 @@ version is outside the body, so that a newer format is recognized whatever it ch
 is needed because not every engine has its own. It is seeded with the version, so that a flipped bit
 in the version is reported as corruption and not as a newer format. For format 1 the seed is zero.
 
+The version in the store's own record is the format of the whole store, so a release that does not
+know that format refuses the store. Format 2 differs from format 1 only in that segments may hold
+runs. All other records, and the watermark, still have version 1.
+
 The records are encoded as arrays: never reorder their fields.
 """
 
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 from zlib import crc32
 
@@ -31,8 +36,8 @@ __all__ = [
     "store_record",
 ]
 
-#: The version of all stored formats: segments, records and the watermark.
-FORMAT: Final = 1
+#: The format of new stores, and the newest that this release reads.
+FORMAT: Final = 2
 #: The log key under which the store's own record is kept. No group has this id.
 STORE_KEY: Final = bytes(32)
 
@@ -47,11 +52,23 @@ class StoreRecord(msgspec.Struct, frozen=True, array_like=True):
         store: The store's id: 16 random bytes, chosen when it is created.
         peer: The id of the node that owns it.
         url: The URL at which it was created. This is only informational.
+        format: The store's format. Only `mosaik storage upgrade` changes it.
     """
 
     store: bytes
     peer: bytes
     url: str
+    format: int = 1
+
+    @classmethod
+    def new(cls, store: bytes, peer: bytes, url: str) -> StoreRecord:
+        """Return the record of a new store, which has the current format."""
+        return cls(store, peer, url, FORMAT)
+
+    @property
+    def has_runs(self) -> bool:
+        """True if the store's segments may hold run records."""
+        return self.format >= 2
 
 
 class LogRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -85,16 +102,23 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RecordCodec(Generic[T]):
-    """The encoder and decoder of one type of record."""
+    """The encoder and decoder of one type of record.
 
-    def __init__(self, of: type[T], name: str) -> None:
+    Args:
+        of: The type.
+        name: What the record describes, for messages.
+        version: Returns the version with which a record is written.
+    """
+
+    def __init__(self, of: type[T], name: str, version: Callable[[T], int] = lambda _: 1) -> None:
+        self._version = version
         self._codec: Codec[T] = Codec(of, limit=32 * 1024 * 1024)
         self._name: Final = name
 
     def encode(self, record: T) -> bytes:
-        """Encode a record with the current format version and a checksum."""
-        body = self._codec.encode(record)
-        return _HEAD.pack(FORMAT, _checksum(FORMAT, body)) + body
+        """Encode a record with its version and a checksum."""
+        version, body = self._version(record), self._codec.encode(record)
+        return _HEAD.pack(version, _checksum(version, body)) + body
 
     def decode(self, blob: bytes, *, url: str) -> T:
         """Decode a record.
@@ -125,5 +149,5 @@ def _checksum(version: int, body: bytes) -> int:
     return crc32(body, (version - 1) & 0xFFFFFFFF)
 
 
-store_record: Final = RecordCodec(StoreRecord, "store")
+store_record: Final = RecordCodec(StoreRecord, "store", lambda record: record.format)
 log_record: Final = RecordCodec(LogRecord, "log")

@@ -1,11 +1,16 @@
 """The format of a segment, and the functions that read entries from segments.
 
-A segment is a head followed by consecutive sealed entries. The head holds the last index, and a
-checksum of the first and last index. It is needed because a corrupt engine may return a truncated
-value. If that value ended on an entry boundary, nothing else would reveal the loss.
+A segment is a head followed by consecutive records. In format 1 every record is a single sealed
+entry. In format 2 a record may also be a run (`mosaik.primitives.run`). The head holds the last
+index, and a checksum of the first and last index. It is needed because a corrupt engine may return
+a truncated value. If that value ended on a record boundary, nothing else would reveal the loss.
 
-To find an entry, the reader follows the length fields from the start of the segment, which costs a
-fifth of verifying each entry on the way. Every entry that is returned is verified. If the walk
+`pack` and `read_runs` handle whole runs, and do no work per entry. Every other function, and
+`read_runs` once it meets corruption, expands the segment into single entries first
+(`mosaik.storage.store.format.expansion`). What they store again is valid in both formats.
+
+To find a record, the reader follows the length fields from the start of the segment, which costs a
+fifth of verifying each record on the way. Every entry that is returned is verified. If the walk
 meets an impossible header, the whole segment is verified so that the error names the right entry.
 """
 
@@ -13,7 +18,7 @@ from __future__ import annotations
 
 import struct
 import sys
-from bisect import bisect_right
+from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import accumulate
@@ -28,7 +33,9 @@ from mosaik.primitives.entry import (
     unseal,
 )
 from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.run import RUN_VERSION, Entries, Run, decode_run, decode_runs, runs_of
 from mosaik.storage.engine import SEGMENT_SIZE
+from mosaik.storage.store.format.expansion import expand
 
 __all__ = [
     "HEAD_SIZE",
@@ -36,11 +43,14 @@ __all__ = [
     "ReadSegments",
     "Segment",
     "all_segments",
+    "expanded",
     "find",
     "valid_prefix",
     "pack",
     "read",
+    "read_runs",
     "read_valid",
+    "repack",
     "segment_after",
     "segment_suffix",
     "segment_of_entry",
@@ -59,7 +69,9 @@ _MAX_ENTRIES: Final = (SEGMENT_SIZE - _HEAD.size) // HEADER_SIZE
 _ENDS: Final = struct.Struct(">QQ")
 #: The payload length and the index in a sealed entry's header.
 _WALK: Final = struct.Struct(">4xIQ")
-#: The offset of the index in that header.
+#: The version, the number of entries, the body length and the first index in a record's header.
+_WALK_RECORDS: Final = struct.Struct(">BxHIQ")
+#: The offset of the index in a header.
 _INDEX_OFFSET: Final = 8
 #: The approximate number of bytes to fetch from the engine at a time.
 _READ_SIZE: Final = 1 << 20
@@ -79,7 +91,7 @@ class EntryLocation(NamedTuple):
 
     Attributes:
         first: The segment's first index.
-        blob: The segment's bytes.
+        blob: The segment's bytes, expanded.
         end: The offset at which the entry ends.
         entry: The verified entry.
     """
@@ -112,23 +124,31 @@ def _last_of(first: int, blob: bytes) -> int:
     raise Corruption(first, "the head of its segment is corrupt")
 
 
-def segment_suffix(first: int, blob: bytes, offset: int, index: int) -> Segment | None:
+def expanded(first: int, blob: bytes) -> bytes:
+    """Return a segment with single entries in place of its runs. Corrupt entries stay corrupt."""
+    with suppress(Corruption):
+        if (last := _last_of(first, blob)) > first:
+            return expand(blob, HEAD_SIZE, first, last)
+    return blob
+
+
+def segment_suffix(first: int, blob: bytes, after: LogId, offset: int) -> Segment | None:
     """Return the rest of a segment as a segment of its own, without verifying it.
 
     Args:
         first: The segment's first index.
-        blob: The segment's bytes.
-        offset: The offset at which the rest begins.
-        index: The index of the entry at that offset.
+        blob: The segment's bytes, expanded.
+        after: The entry after which the rest begins.
+        offset: Where the rest is assumed to begin if its first entry cannot be found.
 
     Returns:
-        The new segment, or None if the old one ends before that entry or its head is corrupt.
+        The new segment, or None if the old one ends at or before that entry or its head is corrupt.
     """
     try:
         last = _last_of(first, blob)
     except Corruption:
         return None
-    rest = blob[offset:]
+    index, rest = after.index + 1, blob[_search(blob, first, after) or offset :]
     return Segment(index, last, _head(index, last) + rest) if last >= index and rest else None
 
 
@@ -147,11 +167,13 @@ def segment_after(first: int, blob: bytes, entry: LogId) -> Segment | None:
         return Segment(following, first - 1 + _MAX_ENTRIES, bytes(HEAD_SIZE))
     if last < following:
         return None
-    return Segment(following, last, _head(following, last) + blob[_search(blob, first, entry) :])
+    blob = expanded(first, blob)
+    offset = _search(blob, first, entry) or len(blob)
+    return Segment(following, last, _head(following, last) + blob[offset:])
 
 
 def _search(blob: bytes, first: int, previous: LogId) -> int:
-    """Return the offset of the entry after ``previous``, or the segment's size if it is not found."""
+    """Return the offset of the entry after ``previous``, in an expanded segment, or 0."""
     index = previous.index + 1
     with suppress(Corruption):
         return _offset(blob, first, index)
@@ -159,38 +181,47 @@ def _search(blob: bytes, first: int, previous: LogId) -> int:
     needle, at = index.to_bytes(8), HEAD_SIZE + _INDEX_OFFSET
     while (at := blob.find(needle, at)) >= 0:
         with suppress(Corruption):
-            if unseal(blob, at - _INDEX_OFFSET, expected=index).previous == previous.checksum:
+            if decode_run(blob, at - _INDEX_OFFSET, expected=index).previous == previous.checksum:
                 return at - _INDEX_OFFSET
         at += 1
-    return len(blob)
+    return 0
 
 
-def pack(entries: Sequence[Entry[Any]], sealed: list[bytes]) -> list[Segment]:
-    """Pack consecutive entries into segments.
+def pack(runs: Sequence[Run], *, as_runs: bool) -> list[Segment]:
+    """Pack consecutive runs into segments, each of which fits `SEGMENT_SIZE` even when it is expanded.
 
     Args:
-        entries: The entries.
-        sealed: Their sealed bytes, which the caller has collected already.
+        runs: At least one run.
+        as_runs: Store run records, as format 2 allows. Otherwise store single entries.
     """
-    first = entries[0].index
-    ends = list(accumulate(map(len, sealed)))
-    capacity = SEGMENT_SIZE - HEAD_SIZE
-    if ends[-1] <= capacity:
-        return [_make_segment(first, sealed)]
     segments: list[Segment] = []
-    start, offset = 0, 0
-    while start < len(sealed):
-        stop = max(start + 1, bisect_right(ends, offset + capacity))
-        # Each segment is joined separately. One large string would cost an mmap and a munmap per
-        # batch.
-        segments.append(_make_segment(first + start, sealed[start:stop]))
-        start, offset = stop, ends[stop - 1]
+    records: list[bytes] = []
+    first, size = runs[0].first, HEAD_SIZE
+    for run in runs:
+        if records and size + run.size > SEGMENT_SIZE:
+            segments.append(_make_segment(first, run.first - 1, records))
+            records, first, size = [], run.first, HEAD_SIZE
+        records += [run.encoded] if as_runs else run.sealed_entries()
+        size += run.size
+    segments.append(_make_segment(first, runs[-1].last, records))
     return segments
 
 
-def _make_segment(first: int, sealed: list[bytes]) -> Segment:
-    last = first + len(sealed) - 1
-    return Segment(first, last, b"".join([_head(first, last), *sealed]))
+def _make_segment(first: int, last: int, records: list[bytes]) -> Segment:
+    return Segment(first, last, b"".join([_head(first, last), *records]))
+
+
+def repack(first: int, blob: bytes) -> Segment:
+    """Verify a segment, and return it with its entries in as few runs as possible.
+
+    Raises:
+        Corruption: The segment is corrupt or incomplete.
+    """
+    last, runs = _last_of(first, blob), decode_runs(blob[HEAD_SIZE:], first=first)
+    if not runs or runs[-1].last != last:
+        raise Corruption(runs[-1].last + 1 if runs else first, "it is missing")
+    entries: list[Entry[Any]] = list(Entries(runs))
+    return _make_segment(first, last, [run.encoded for run in runs_of(entries)])
 
 
 def segment_of_entry(index: int, sealed: bytes) -> bytes:
@@ -201,7 +232,7 @@ def segment_of_entry(index: int, sealed: bytes) -> bytes:
 def split_segment(first: int, blob: bytes) -> list[bytes]:
     """Return the sealed entries of a newly packed segment, without verifying them."""
     entries: list[bytes] = []
-    offset = HEAD_SIZE
+    blob, offset = expanded(first, blob), HEAD_SIZE
     for _ in range(first, _last_of(first, blob)):
         end = offset + HEADER_SIZE + _WALK.unpack_from(blob, offset)[0]
         entries.append(blob[offset:end])
@@ -210,7 +241,7 @@ def split_segment(first: int, blob: bytes) -> list[bytes]:
 
 
 def _offset(blob: bytes, first: int, index: int) -> int:
-    """Return the offset of the entry ``index`` in a segment that begins with the entry ``first``.
+    """Return the offset of the entry ``index`` in an expanded segment that begins with ``first``.
 
     Raises:
         Corruption: The header of this entry or of an earlier one is invalid.
@@ -237,29 +268,23 @@ def find(segments: ReadSegments, index: int) -> EntryLocation:
     """
     for first, blob in segments(index, index, 1)[:1]:
         if first <= index:
-            start = _offset(blob, first, index)
-            entry: Entry[Any] = unseal(blob, start, expected=index)
-            return EntryLocation(first, blob, start + len(entry.sealed), entry)
+            entries = expanded(first, blob)
+            start = _offset(entries, first, index)
+            entry: Entry[Any] = unseal(entries, start, expected=index)
+            return EntryLocation(first, entries, start + len(entry.sealed), entry)
     raise Corruption(index, "it is missing")
 
 
-def read(
-    segments: ReadSegments,
-    first: int,
-    last: int,
-    limit: int,
-    decode: Callable[[bytes], Any] | None,
-) -> Iterator[Entry[Any]]:
-    """Yield the entries from ``first`` to ``last``, verifying each one and its link to the previous
-    one.
+def read_runs(segments: ReadSegments, first: int, last: int, limit: int) -> Iterator[Run]:
+    """Yield the entries from ``first`` to ``last``, verifying each run and its link to the one before.
 
     Stops after ``limit`` sealed bytes, but yields at least one entry.
 
     Raises:
-        Corruption: For the first entry that is missing or corrupt.
+        Corruption: For the first entry that is missing or corrupt, after all earlier ones were yielded.
     """
     expected, size = first, 0
-    before: Entry[Any] | None = None
+    before: Run | None = None
     while expected <= last:
         # The first segment may begin well before `expected`, so ask for one segment more than is
         # needed.
@@ -269,20 +294,58 @@ def read(
         for segment_first, blob in found:
             if segment_first > expected:
                 raise Corruption(expected, "it is missing")
-            offset, end = (
-                _offset(blob, segment_first, expected),
-                min(last, _last_of(segment_first, blob)),
-            )
-            while expected <= end:
-                entry = unseal(blob, offset, expected=expected, decode=decode)
-                _check_link(before, entry)
-                yield entry
-                before = entry
-                expected += 1
-                offset += len(entry.sealed)
-                size += len(entry.sealed)
-                if size >= limit:
+            for run in _read_segment(segment_first, blob, expected, last):
+                _check_link(before, run)
+                if size + run.size >= limit:
+                    ends = list(accumulate(HEADER_SIZE + len(each) for each in run.payloads))
+                    yield run.part(run.first, run.first + bisect_left(ends, limit - size))
                     return
+                yield run
+                before, expected = run, run.last + 1
+                size += run.size
+            if expected > last:
+                return
+
+
+def _read_segment(first: int, blob: bytes, index: int, last: int) -> Iterator[Run]:
+    """Yield a segment's entries from ``index`` to its end or to ``last``."""
+    last = min(last, _last_of(first, blob))
+    if last < index:
+        raise Corruption(last + 1, "it is missing")
+    offset, at = (HEAD_SIZE, first) if index == first else _record_offset(blob, first, index)
+    try:
+        while True:
+            run = decode_run(blob, offset, expected=at)
+            yield run.part(index, last) if at < index or run.last > last else run
+            if run.last >= last:
+                return
+            index = at = run.last + 1
+            offset += len(run.encoded)
+    except Corruption:
+        blob = expanded(first, blob)
+    offset = _offset(blob, first, index)
+    for at in range(index, last + 1):
+        entry: Entry[Any] = unseal(blob, offset, expected=at)
+        yield from runs_of([entry])
+        offset += len(entry.sealed)
+
+
+def _record_offset(blob: bytes, first: int, index: int) -> tuple[int, int]:
+    """Return the offset and the first index of the record that should hold the entry ``index``."""
+    offset, at = HEAD_SIZE, first
+    while offset + HEADER_SIZE <= len(blob):
+        version, count, length, found = _WALK_RECORDS.unpack_from(blob, offset)
+        following = at + (count if version == RUN_VERSION else 1)
+        if found != at or following > index:
+            break
+        offset, at = offset + HEADER_SIZE + length, following
+    return offset, at
+
+
+def read(segments: ReadSegments, first: int, last: int, limit: int) -> Iterator[Entry[Any]]:
+    """Yield the entries of `read_runs` one by one."""
+    for run in read_runs(segments, first, last, limit):
+        yield from Entries[Any]([run])
 
 
 def read_valid(segments: ReadSegments, first: int, last: int) -> Iterator[Entry[Any]]:
@@ -291,20 +354,20 @@ def read_valid(segments: ReadSegments, first: int, last: int) -> Iterator[Entry[
         try:
             # With this check, each corrupt entry costs only one segment read.
             _ = find(segments, first)
-            for entry in read(segments, first, last, sys.maxsize, None):
+            for entry in read(segments, first, last, sys.maxsize):
                 first = entry.index + 1
                 yield entry
         except Corruption:
             first += 1
 
 
-def _check_link(before: Entry[Any] | None, entry: Entry[Any]) -> None:
+def _check_link(before: Run | None, run: Run) -> None:
     if before is None:
         return
-    if entry.previous != before.checksum:
-        raise Corruption(entry.index, "it does not continue the entry before it")
-    if entry.term < before.term or entry.time_ms < before.time_ms:
-        raise Corruption(entry.index, "its term or time goes back")
+    if run.previous != before.checksums[-1]:
+        raise Corruption(run.first, "it does not continue the entry before it")
+    if run.term < before.term or run.time_ms < before.time_ms:
+        raise Corruption(run.first, "its term or time goes back")
 
 
 def all_segments(segments: ReadSegments) -> Iterator[list[tuple[int, bytes]]]:
@@ -340,21 +403,11 @@ def valid_prefix(first: int, blob: bytes, pruned: int = 0) -> tuple[Entry[Any] |
         last = _last_of(first, blob)
     except Corruption:
         return None, first - 1 + _MAX_ENTRIES
-    valid: Entry[Any] | None = None
-    offset, index = HEAD_SIZE, first
-    if first <= pruned < last:
-        index = pruned + 1
-        try:
-            offset = _offset(blob, first, index)
-        except Corruption:
-            return None, last
-    while index <= last:
-        try:
-            entry: Entry[Any] = unseal(blob, offset, expected=index)
-            _check_link(valid, entry)
-        except Corruption:
-            break
-        valid = entry
-        index += 1
-        offset += len(entry.sealed)
-    return valid, last
+    valid: Run | None = None
+    with suppress(Corruption):
+        for run in _read_segment(
+            first, blob, pruned + 1 if first <= pruned < last else first, last
+        ):
+            _check_link(valid, run)
+            valid = run
+    return valid.entry(valid.last) if valid is not None else None, last

@@ -42,10 +42,11 @@ from mosaik.errors import (
 )
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import SyncMode
-from mosaik.storage.store.format.metadata import FORMAT
 
 __all__ = ["MAX_LOGS", "MAX_LAG", "Header", "Mark", "Watermark"]
 
+#: The version of the watermark's own format.
+FORMAT: Final = 1
 #: The maximum number of seconds by which a mark lags behind the acknowledgements.
 MAX_LAG: Final = 1.0
 SLOT_SIZE: Final = 128

@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from mosaik.errors import CorruptEntry
-from mosaik.primitives import entry as entry_module
-from mosaik.primitives.entry import HEADER_SIZE, Corruption, Entry, EntryKind, unseal
+from mosaik.primitives import run as run_module
 from mosaik.primitives.hard_state import HardState, LogId
+from mosaik.primitives.run import Run, decode_run
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
 from mosaik.storage.store import catalog, crash_recovery
@@ -186,14 +186,13 @@ def corrupt_tail_is_truncated_on_open(patch: pytest.MonkeyPatch) -> None:
 def checksums_are_not_verified(patch: pytest.MonkeyPatch) -> None:
     """The store returns entries whose checksum does not match their content."""
 
-    def unseal_unchecked(blob: bytes, offset: int = 0, **options: Any) -> Entry[Any]:
-        try:
-            return unseal(blob, offset, **options)
-        except Corruption:
-            _, kind, _, size, index, term, time, previous, checksum = (
-                entry_module._HEADER.unpack_from(blob, offset)
-            )
-            sealed = blob[offset : offset + HEADER_SIZE + size]
-            return Entry(index, term, EntryKind(kind), time, previous, checksum, sealed)
+    class AnyChecksum(int):
+        def __ne__(self, other: object) -> bool:
+            return False
 
-    patch.setattr(segments, "unseal", unseal_unchecked)
+    def decode_unchecked(blob: bytes, offset: int = 0, *, expected: int = 0) -> Run:
+        with pytest.MonkeyPatch.context() as during:
+            during.setattr(run_module, "crc32", lambda *_: AnyChecksum())
+            return decode_run(blob, offset, expected=expected)
+
+    patch.setattr(segments, "decode_run", decode_unchecked)

@@ -8,8 +8,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from mosaik.errors import InvalidBatch
-from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
+from mosaik.primitives.run import Run
 from mosaik.storage import LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.store import batch as planning
@@ -25,7 +25,7 @@ from .bug import Original, caught_by, missing_check
 __all__: list[str] = []
 
 GET_RANGE = (EngineLog, "get_range")
-VALIDATE_ENTRIES = (_Draft, "_validate_entries")
+VALIDATE_ENTRIES = (_Draft, "_validate_runs")
 RECORDS = (RecordCodec, "encode")
 
 
@@ -69,17 +69,15 @@ def page_has_only_one_entry(original: Original, *args: Any, limit: int | None = 
 
 
 @caught_by("LOG-05", "it is missing", (planning, "pack"))
-def large_segments_are_dropped(original: Original, *run: Any) -> list[Segment]:
-    return [row for row in original(*run) if len(row.blob) <= SEGMENT_SIZE + 200]
+def large_segments_are_dropped(original: Original, *runs: Any, as_runs: bool) -> list[Segment]:
+    return [row for row in original(*runs, as_runs=as_runs) if len(row.blob) <= SEGMENT_SIZE + 200]
 
 
 @caught_by("LOG-05", "it is too large", (planning, "pack"))
-def largest_entry_is_rejected(
-    original: Original, entries: Sequence[Any], sealed: Sequence[bytes]
-) -> Any:
-    if max(map(len, sealed)) > 1 << 20:
+def largest_entry_is_rejected(original: Original, runs: Sequence[Run], *, as_runs: bool) -> Any:
+    if max(run.size for run in runs) > 1 << 20:
         raise planning._BatchError("it is too large")
-    return original(entries, sealed)
+    return original(runs, as_runs=as_runs)
 
 
 @caught_by("LOG-06", "expected term_starts", (planning, "starts_before"))
@@ -130,29 +128,29 @@ def reset_keeps_term_starts(original: Original, draft: _Draft, last_pruned: LogI
     draft.starts = starts
 
 
-def _accept(_: _Draft, entries: Sequence[Any]) -> Any:
-    return [entry.sealed for entry in entries], [(entries[0].index, entries[0].term)]
+def _accept(_: _Draft, runs: Sequence[Run]) -> Any:
+    return [(runs[0].first, runs[0].term)]
 
 
 def _ignore(*_: object) -> None:
     """Ignore the request without raising."""
 
 
-def _has_gap(draft: _Draft, entries: Sequence[Entry[Any]]) -> bool:
-    return entries[0].index > draft.last_id.index + 1
+def _has_gap(draft: _Draft, runs: Sequence[Run]) -> bool:
+    return runs[0].first > draft.last_id.index + 1
 
 
-def _has_earlier_term(draft: _Draft, entries: Sequence[Entry[Any]]) -> bool:
-    return entries[0].term < draft.last_id.term
+def _has_earlier_term(draft: _Draft, runs: Sequence[Run]) -> bool:
+    return runs[0].term < draft.last_id.term
 
 
-def _has_wrong_predecessor(draft: _Draft, entries: Sequence[Entry[Any]]) -> bool:
-    first, last_id = entries[0], draft.last_id
-    return first.index == last_id.index + 1 and first.previous != last_id.checksum
+def _has_wrong_predecessor(draft: _Draft, runs: Sequence[Run]) -> bool:
+    first, last_id = runs[0], draft.last_id
+    return first.first == last_id.index + 1 and first.previous != last_id.checksum
 
 
-def _has_zero_timestamp(_: _Draft, entries: Sequence[Entry[Any]]) -> bool:
-    return entries[0].time_ms == 0
+def _has_zero_timestamp(_: _Draft, runs: Sequence[Run]) -> bool:
+    return runs[0].time_ms == 0
 
 
 def _always(*_: object) -> bool:
@@ -171,11 +169,9 @@ missing_check("LOG-11", "a negative reset index", (_Draft, "reset"), _always, _i
 
 
 @caught_by("LOG-11", "a batch with a gap between its entries", VALIDATE_ENTRIES)
-def only_the_first_entry_is_checked(
-    original: Original, draft: _Draft, entries: Sequence[Any]
-) -> Any:
-    original(draft, entries[:1])
-    return _accept(draft, entries)
+def only_the_first_entry_is_checked(original: Original, draft: _Draft, runs: Sequence[Run]) -> Any:
+    original(draft, runs[:1])
+    return _accept(draft, runs)
 
 
 @caught_by("LOG-11", "but changed the log", (EngineStore, "commit"))

@@ -26,7 +26,7 @@ from mosaik.storage import (
 )
 from mosaik.storage.engine import Location
 from mosaik.storage.offline import as_engine_store
-from mosaik.storage.store.format.segments import HEAD_SIZE, all_segments
+from mosaik.storage.store.format.segments import HEAD_SIZE, all_segments, expanded
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.open import SidecarFiles, open_engine_store
 
@@ -142,7 +142,7 @@ class TakesSecondVotes(StoreProxy):
 class UnpagedLog(LogProxy):
     """Ignores the `limit` of `get_range`."""
 
-    def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[Any]]:
+    def get_range(self, first: int, last: int, *, limit: int | None = None) -> Sequence[Entry[Any]]:
         del limit
         return self.inner.get_range(first, last)
 
@@ -190,7 +190,7 @@ class CutsSuspects(StoreProxy):
 class UncheckedLog(LogProxy):
     """Serves entries with wrong checksums."""
 
-    def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[Any]]:
+    def get_range(self, first: int, last: int, *, limit: int | None = None) -> Sequence[Entry[Any]]:
         try:
             return self.inner.get_range(first, last, limit=limit)
         except CorruptEntry:
@@ -200,7 +200,7 @@ class UncheckedLog(LogProxy):
         found: list[Entry[Any]] = []
         inner: Any = self.inner
         with inner.store.reading(inner.slot) as rows:
-            for blob in [blob for run in all_segments(rows) for _, blob in run]:
+            for blob in [expanded(*row) for run in all_segments(rows) for row in run]:
                 at = HEAD_SIZE
                 while at < len(blob):
                     _, kind, _, size, index, term, time, previous, checksum = _HEADER.unpack_from(
@@ -208,7 +208,15 @@ class UncheckedLog(LogProxy):
                     )
                     sealed = blob[at : at + _HEADER.size + size]
                     found.append(
-                        Entry(index, term, EntryKind(kind), time, previous, checksum, sealed)
+                        Entry(
+                            index,
+                            term,
+                            EntryKind(kind or EntryKind.COMMAND),
+                            time,
+                            previous,
+                            checksum,
+                            sealed,
+                        )
                     )
                     at += len(sealed)
         return found

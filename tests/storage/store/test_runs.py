@@ -1,0 +1,229 @@
+"""Tests that truncation, pruning, corruption reports and repair are exact inside runs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik.errors import CorruptEntry
+from mosaik.primitives.entry import HEADER_SIZE, Corruption, Entry, EntryKind
+from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
+from mosaik.primitives.position import IndexRange
+from mosaik.primitives.run import Entries, Run, runs_of, seal_runs
+from mosaik.storage import SEGMENT_SIZE
+from mosaik.storage.store.format import expansion
+from mosaik.storage.store.format.segments import (
+    HEAD_SIZE,
+    ReadSegments,
+    expanded,
+    pack,
+    read,
+    read_valid,
+    valid_prefix,
+)
+from mosaik.storage.store.repair import splice
+from mosaik.storage.store.verify import find_corruption
+from tests.storage.support import (
+    Disk,
+    abandon,
+    end_of,
+    entries,
+    identity,
+    open_disk,
+    payload_offset,
+)
+
+LOG = identity().group
+ALL = 1 << 30
+
+
+def sealed(*batches: list[bytes]) -> list[Run]:
+    runs: list[Run] = []
+    for time_ms, payloads in enumerate(batches, 1):
+        first, previous = (runs[-1].last + 1, runs[-1].checksums[-1]) if runs else (1, 0)
+        runs += seal_runs(EntryKind.COMMAND, first, 1, time_ms, payloads, previous)
+    return runs
+
+
+#: Entries 3 to 6 are a run between two others. Some payloads look like MessagePack themselves.
+RUNS = sealed([b"a", b"b"], [b"three", b"\xc4\x00", b"", b"\xc4\x01x"], [b"y", b"z"])
+ENTRIES: list[Entry[Any]] = list(Entries(RUNS))
+[SEGMENT] = pack(RUNS, as_runs=True)
+
+
+def blamed() -> Iterator[tuple[int, set[int]]]:
+    """Yield each offset of the records in `SEGMENT`, and the entries that depend on that byte."""
+    start = HEAD_SIZE
+    for run in RUNS:
+        indices = range(run.first, run.last + 1)
+        owners = [{run.first} for _ in run.encoded]
+        for at in (1, *range(16, 32)):  # The kind, the term and the time.
+            owners[at] = set(indices)
+        for number, index in enumerate(indices):
+            checksum, payload = HEADER_SIZE + 4 * number, payload_offset(run, index)
+            end = payload + len(run.payloads[number])
+            for at in (*range(checksum, checksum + 4), *range(payload - 2, end)):
+                owners[at] = {index}
+        yield from enumerate(owners, start)
+        start += len(run.encoded)
+
+
+def flipped(blob: bytes, at: int, bit: int = 0) -> bytes:
+    return blob[:at] + bytes([blob[at] ^ 1 << bit]) + blob[at + 1 :]
+
+
+def reader_of(stored: dict[int, bytes]) -> ReadSegments:
+    def found(first: int, last: int, _limit: int) -> list[tuple[int, bytes]]:
+        start = max((each for each in stored if each <= first), default=0)
+        return [each for each in sorted(stored.items()) if start <= each[0] <= max(start, last)]
+
+    return found
+
+
+def assert_every_flip_is_exact() -> None:
+    for at, corrupt in blamed():
+        for bit in range(8):
+            blob = flipped(SEGMENT.blob, at, bit)
+            segments, where = reader_of({1: blob}), f"byte {at}, bit {bit}"
+            intact = [entry for entry in ENTRIES if entry.index not in corrupt]
+            assert list(read_valid(segments, 1, 8)) == intact, where
+            with pytest.raises(Corruption) as caught:
+                list(read(segments, 1, 8, ALL))
+            assert caught.value.index == min(corrupt), where
+            assert valid_prefix(1, blob) == ([None, *ENTRIES][min(corrupt) - 1], 8), where
+
+
+def test_every_flipped_bit_is_reported_for_exactly_the_entries_that_depend_on_it() -> None:
+    assert_every_flip_is_exact()
+
+
+def test_planted_expansion_that_trusts_a_corrupt_run_is_caught(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(expansion, "_placeholder", lambda index: ENTRIES[index - 1].sealed)  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType, reportUnknownMemberType]
+    expansion.expand.cache_clear()
+    with pytest.raises(AssertionError):
+        assert_every_flip_is_exact()
+    expansion.expand.cache_clear()
+
+
+def test_repair_of_the_reported_entries_restores_the_segment_after_any_flip() -> None:
+    for at, corrupt in blamed():
+        stored = {1: flipped(SEGMENT.blob, at, at % 8)}
+        copies = ENTRIES[min(corrupt) - 1 : max(corrupt)]
+        repaired = splice(reader_of(stored), LogId(), end_of(ENTRIES), copies)
+        assert repaired is not None, at
+        stored |= {each.first: each.blob for each in repaired}
+        assert list(read(reader_of(stored), 1, 8, ALL)) == ENTRIES, at
+
+
+def test_repair_of_one_entry_leaves_another_corrupt_entry_of_the_run_corrupt() -> None:
+    start = HEAD_SIZE + len(RUNS[0].encoded)
+    blob = flipped(SEGMENT.blob, start + payload_offset(RUNS[1], 3))
+    stored = {1: flipped(blob, start + payload_offset(RUNS[1], 6))}
+    repaired = splice(reader_of(stored), LogId(), end_of(ENTRIES), ENTRIES[2:3])
+    assert repaired is not None
+    stored |= {each.first: each.blob for each in repaired}
+    assert list(read_valid(reader_of(stored), 1, 8)) == [*ENTRIES[:5], *ENTRIES[6:]]
+
+
+def test_repair_of_a_run_without_a_header_keeps_the_runs_after_it() -> None:
+    start = HEAD_SIZE + len(RUNS[0].encoded)
+    stored = {1: SEGMENT.blob[:start] + bytes(HEADER_SIZE) + SEGMENT.blob[start + HEADER_SIZE :]}
+    repaired = splice(reader_of(stored), LogId(), end_of(ENTRIES[:6]), ENTRIES[2:6])
+    assert repaired is not None
+    stored |= {each.first: each.blob for each in repaired}
+    assert list(read(reader_of(stored), 1, 8, ALL)) == ENTRIES
+
+
+def test_truncated_segment_keeps_the_complete_entries_of_its_last_run() -> None:
+    start = HEAD_SIZE + len(RUNS[0].encoded)
+    for size in range(start, start + len(RUNS[1].encoded)):
+        ends = [payload_offset(RUNS[1], each.index) + len(each.payload) for each in ENTRIES[2:6]]
+        complete = 2 + sum(start + end <= size for end in ends)
+        assert valid_prefix(1, SEGMENT.blob[:size]) == (ENTRIES[complete - 1], 8), size
+
+
+def test_zeroed_sector_loses_only_the_entries_in_it() -> None:
+    [run] = sealed([b"%03d" % number * 100 for number in range(1, 41)])
+    [segment] = pack([run], as_runs=True)
+    start = HEAD_SIZE + payload_offset(run, 10) + 200
+    blob = segment.blob[:start] + bytes(512) + segment.blob[start + 512 :]
+    valid = [entry.index for entry in read_valid(reader_of({1: blob}), 1, 40)]
+    assert valid == [*range(1, 10), *range(13, 41)]
+
+
+def test_segments_of_tiny_entries_fit_the_limit_when_expanded() -> None:
+    for segment in pack(sealed([b""] * 5000), as_runs=True):
+        assert len(expanded(segment.first, segment.blob)) <= SEGMENT_SIZE
+
+
+@pytest.mark.parametrize("at", range(1, 9))
+def test_truncation_and_pruning_inside_a_run_survive_reopening(at: int, tmp_path: Path) -> None:
+    disk, following = Disk(), entries(2, end_of(ENTRIES[:at]), term=2, time_ms=9)
+    with closing(open_disk(disk, tmp_path)) as store:
+        log = store.log(identity())
+        log.append(Entries(RUNS))
+        assert disk.cache[LOG, 1] == SEGMENT.blob
+        log.write(WriteBatch(truncate_from=at + 1, entries=following))
+        log.prune_prefix(at - 1)
+    with closing(open_disk(disk, tmp_path)) as store:
+        assert store.log(identity()).get_range(0, 99) == [ENTRIES[at - 1], *following]
+
+
+def test_get_range_stops_at_the_entry_that_reaches_the_limit(tmp_path: Path) -> None:
+    written = entries(10, size=60, time_ms=1)
+    with closing(open_disk(Disk(), tmp_path)) as store:
+        log = store.log(identity())
+        log.append(written)
+        for limit, count in {0: 1, 100: 1, 101: 2, 300: 3, 701: 8, 5000: 8}.items():
+            assert log.get_range(2, 9, limit=limit) == written[1 : 1 + count]
+        assert len(runs_of(log.get_range(2, 9))) == 1
+
+
+def corrupt_payload(disk: Disk, index: int) -> None:
+    at = HEAD_SIZE + len(RUNS[0].encoded) + payload_offset(RUNS[1], index)
+    disk.cache[LOG, 1] = flipped(disk.cache[LOG, 1], at)
+
+
+def test_store_names_one_corrupt_entry_of_a_run_and_repairs_it(tmp_path: Path) -> None:
+    disk = Disk()
+    with closing(open_disk(disk, tmp_path)) as store:
+        log = store.log(identity())
+        log.append(Entries(RUNS))
+        corrupt_payload(disk, 4)
+        with pytest.raises(CorruptEntry) as caught:
+            store.verify(log)
+        assert caught.value.index == store.first_corrupt(identity(), 4) == 4
+        assert [(each.first, each.last) for each in find_corruption(log)] == [(4, 4)]
+        assert store.read_for_repair(identity(), 1, ALL) == ENTRIES[:3]
+        assert store.read_for_repair(identity(), 5, ALL) == ENTRIES[4:]
+        assert store.repair(identity(), ENTRIES[3:4])
+        assert log.get_range(0, 99) == ENTRIES
+
+
+def test_suspect_tail_begins_at_the_corrupt_entry_of_a_run(tmp_path: Path) -> None:
+    disk = Disk()
+    store = open_disk(disk, tmp_path)
+    store.log(identity()).append(Entries(RUNS))
+    abandon(store)
+    corrupt_payload(disk, 4)
+    with closing(open_disk(disk, tmp_path)) as store:
+        log = store.log(identity())
+        assert (log.get_range(0, 99), log.suspect) == (ENTRIES[:3], IndexRange(4, 8))
+
+
+@pytest.mark.parametrize("covered", [3, 4])
+def test_corruption_in_the_pruned_part_of_a_run_is_harmless(covered: int, tmp_path: Path) -> None:
+    disk, included = Disk(), end_of(ENTRIES[:covered])
+    with closing(open_disk(disk, tmp_path)) as store:
+        log = store.log(identity())
+        log.append(Entries(RUNS))
+        corrupt_payload(disk, 3)
+        log.write(WriteBatch(snapshot=SnapshotRef(included, "s", 1, b"d" * 32), prune_to=covered))
+    with closing(open_disk(disk, tmp_path)) as store:
+        assert store.log(identity()).get_range(0, 99) == ENTRIES[covered:]
