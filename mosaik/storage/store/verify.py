@@ -187,9 +187,10 @@ def _continues(entry: Entry[Any], previous: LogId) -> bool:
 def _wrong_terms(log: GroupLog[Any], entries: Sequence[Entry[Any]], last: int) -> Iterator[Finding]:
     """Yield each entry up to the index ``last`` whose term differs from the log's record."""
     for run in runs_of(entries):
-        if log.term_at(run.first) == log.term_at(run.last) == run.term:
+        indices = range(run.first, min(run.last, last) + 1)
+        if indices and log.term_at(indices[0]) == log.term_at(indices[-1]) == run.term:
             continue
-        for index in range(run.first, min(run.last, last) + 1):
+        for index in indices:
             if (term := log.term_at(index)) != run.term:
                 yield Finding(index, index, f"it has term {run.term}, the log's record says {term}")
 

@@ -52,6 +52,7 @@ def sealed(*batches: list[bytes]) -> list[Run]:
 #: Entries 3 to 6 are a run between two others. Some payloads look like MessagePack themselves.
 RUNS = sealed([b"a", b"b"], [b"three", b"\xc4\x00", b"", b"\xc4\x01x"], [b"y", b"z"])
 ENTRIES: list[Entry[Any]] = list(Entries(RUNS))
+LATER = entries(1, end_of(ENTRIES))
 [SEGMENT] = pack(RUNS, as_runs=True)
 
 
@@ -190,20 +191,27 @@ def corrupt_payload(disk: Disk, index: int) -> None:
     disk.cache[LOG, 1] = flipped(disk.cache[LOG, 1], at)
 
 
-def test_store_names_one_corrupt_entry_of_a_run_and_repairs_it(tmp_path: Path) -> None:
+def disk_with_corrupt_entry(index: int, path: Path) -> Disk:
+    """Store `ENTRIES` and `LATER` in a segment each, and corrupt one payload."""
     disk = Disk()
-    with closing(open_disk(disk, tmp_path)) as store:
+    with closing(open_disk(disk, path)) as store:
+        store.log(identity()).append(Entries(RUNS))
+        store.log(identity()).append(LATER)
+    corrupt_payload(disk, index)
+    return disk
+
+
+def test_store_names_one_corrupt_entry_of_a_run_and_repairs_it(tmp_path: Path) -> None:
+    with closing(open_disk(disk_with_corrupt_entry(4, tmp_path), tmp_path)) as store:
         log = store.log(identity())
-        log.append(Entries(RUNS))
-        corrupt_payload(disk, 4)
         with pytest.raises(CorruptEntry) as caught:
             store.verify(log)
         assert caught.value.index == store.first_corrupt(identity(), 4) == 4
         assert [(each.first, each.last) for each in find_corruption(log)] == [(4, 4)]
         assert store.read_for_repair(identity(), 1, ALL) == ENTRIES[:3]
-        assert store.read_for_repair(identity(), 5, ALL) == ENTRIES[4:]
+        assert store.read_for_repair(identity(), 5, ALL) == ENTRIES[4:] + LATER
         assert store.repair(identity(), ENTRIES[3:4])
-        assert log.get_range(0, 99) == ENTRIES
+        assert log.get_range(0, 99) == ENTRIES + LATER
 
 
 def test_suspect_tail_begins_at_the_corrupt_entry_of_a_run(tmp_path: Path) -> None:
@@ -219,11 +227,9 @@ def test_suspect_tail_begins_at_the_corrupt_entry_of_a_run(tmp_path: Path) -> No
 
 @pytest.mark.parametrize("covered", [3, 4])
 def test_corruption_in_the_pruned_part_of_a_run_is_harmless(covered: int, tmp_path: Path) -> None:
-    disk, included = Disk(), end_of(ENTRIES[:covered])
+    disk, included = disk_with_corrupt_entry(3, tmp_path), end_of(ENTRIES[:covered])
     with closing(open_disk(disk, tmp_path)) as store:
         log = store.log(identity())
-        log.append(Entries(RUNS))
-        corrupt_payload(disk, 3)
         log.write(WriteBatch(snapshot=SnapshotRef(included, "s", 1, b"d" * 32), prune_to=covered))
     with closing(open_disk(disk, tmp_path)) as store:
-        assert store.log(identity()).get_range(0, 99) == ENTRIES[covered:]
+        assert store.log(identity()).get_range(0, 99) == ENTRIES[covered:] + LATER

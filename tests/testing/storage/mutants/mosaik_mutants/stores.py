@@ -207,17 +207,8 @@ class UncheckedLog(LogProxy):
                         blob, at
                     )
                     sealed = blob[at : at + _HEADER.size + size]
-                    found.append(
-                        Entry(
-                            index,
-                            term,
-                            EntryKind(kind or EntryKind.COMMAND),
-                            time,
-                            previous,
-                            checksum,
-                            sealed,
-                        )
-                    )
+                    kind = EntryKind(kind or EntryKind.COMMAND)  # A placeholder has no kind.
+                    found.append(Entry(index, term, kind, time, previous, checksum, sealed))
                     at += len(sealed)
         return found
 
