@@ -7,6 +7,7 @@ import os
 import warnings
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import AsyncExitStack
+from functools import cached_property
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
@@ -23,6 +24,8 @@ from mosaik.transport.address import HostPort
 if TYPE_CHECKING:
     from mosaik.discovery.node_tickets import NodeTickets
     from mosaik.groups import Groups
+    from mosaik.groups.status.roster import Roster
+    from mosaik.monitoring import Monitor
 
 __all__ = ["LocalNode", "Network", "TransportFactory"]
 
@@ -203,9 +206,23 @@ class Network:
             tickets = running.tickets
             validators = [tickets.validator] if tickets and tickets.validator else []
             node = _GroupsNode(self, running, self._handlers)
-            running.groups = Groups(node, validators, self.config.clients)
+            running.groups = Groups(node, validators, self.config.clients, running.roster)
             running.discovery.validators = running.groups.validators
         return running.groups
+
+    def monitor(self) -> Monitor:
+        """Return the source of this node's status and metrics, which any thread may then use.
+
+        Raises:
+            NetworkError: The node is not running.
+        """
+        running = self._started()
+        if running.monitor is None:
+            from mosaik.monitoring import Monitor
+
+            running.monitor = Monitor(self.name, running.discovery, running.roster)
+            running.resources.push_async_callback(running.monitor.close)
+        return running.monitor
 
     def renew_tickets(self, reread: Callable[[], Config] | None = None) -> None:
         """Reload the node's ticket and the issuers' keys from the configured files.
@@ -447,10 +464,18 @@ class _Running:
         self.discovery = discovery
         self.tickets = tickets
         self.groups: Groups | None = None
-        self._resources = resources
+        self.monitor: Monitor | None = None
+        self.resources = resources
         self._loop = asyncio.get_running_loop()
         self._pid = os.getpid()
         _open.add(self)
+
+    @cached_property
+    def roster(self) -> Roster:
+        """The node's groups, for its status."""
+        from mosaik.groups.status.roster import Roster
+
+        return Roster()
 
     @property
     def inherited(self) -> bool:
@@ -462,7 +487,7 @@ class _Running:
             if self.groups is not None:
                 await self.groups.close()
         finally:
-            await self._resources.aclose()
+            await self.resources.aclose()
             _open.discard(self)
 
     def abandon(self) -> None:

@@ -97,6 +97,7 @@ class Network(Closing[aio.Network]):
     storage_url = Attribute[str | None]()
     addresses = Attribute[tuple[str, ...]]()
     local = Attribute[aio.LocalNode]()
+    monitor = reads(aio.Network.monitor)
     renew_tickets = reads(aio.Network.renew_tickets)
 
     def start(self) -> None:

@@ -180,6 +180,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
         retain_index: At the leader, the lowest index that a bonded member still needs; 0 if there is none.
             A member that was offered a snapshot needs the entries after the first one offered.
         timeouts: The timeouts in force; None if they are the declared ones.
+        suspect_index: The last index of the suspect tail; 0 if there is none.
     """
 
     term: int
@@ -203,6 +204,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     pruned_index: int = 0
     retain_index: int = 0
     timeouts: Timeouts | None = None
+    suspect_index: int = 0
 
 
 class Effects(msgspec.Struct, kw_only=True):

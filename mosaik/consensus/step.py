@@ -133,6 +133,17 @@ class Consensus:
         """The size of the entries that only memory holds, because their write has not completed."""
         return self._core.log.unstable_bytes
 
+    def match_indices(self) -> dict[bytes, int]:
+        """At the leader, return the match index of each peer that has replied in this term."""
+        core = self._core
+        if not core.is_leader:
+            return {}
+        return {core.me.peer: core.log.stable} | {
+            replica.peer: progress.match_index
+            for replica, progress in core.leader.progress.items()
+            if progress.match_index or progress.replicating or progress.needs_snapshot
+        }
+
     def entries(self, first: int, last: int) -> Entries[Any] | None:
         """Return the entries from index ``first`` to ``last``, inclusive.
 
@@ -190,6 +201,7 @@ def _build_view(core: Core) -> View:
         pruned_index=core.log.stable_pruned,
         retain_index=leader.retain_index(core),
         timeouts=core.timeouts,
+        suspect_index=core.suspect,
     )
 
 

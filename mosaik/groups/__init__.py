@@ -40,9 +40,14 @@ if TYPE_CHECKING:
     from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
     from mosaik.groups.session import Session
     from mosaik.groups.status import (
+        ActivityReport,
+        Counters,
+        EventReport,
         GroupReport,
+        Histogram,
         LogReport,
         MemberReport,
+        Problem,
         SnapshotReport,
         TransferReport,
     )
@@ -50,6 +55,11 @@ if TYPE_CHECKING:
     from mosaik.tickets.validator import TicketValidator
 
 __all__ = [
+    "ActivityReport",
+    "Counters",
+    "EventReport",
+    "Histogram",
+    "Problem",
     "AppliedRange",
     "Bond",
     "BondTermination",
@@ -82,6 +92,7 @@ __all__ = [
 
 #: The names are imported on first use, so that a client does not load consensus and storage.
 _HOMES = {
+    "ActivityReport": "mosaik.groups.status",
     "AppliedRange": "mosaik.groups.results",
     "Bond": "mosaik.groups.bonds.bond",
     "BondTermination": "mosaik.groups.bonds.bond",
@@ -89,11 +100,14 @@ _HOMES = {
     "ConsensusConfig": "mosaik.groups.config",
     "ConsensusConfigBuilder": "mosaik.groups.config",
     "Consistency": "mosaik.groups.results",
+    "Counters": "mosaik.groups.status",
+    "EventReport": "mosaik.groups.status",
     "Group": "mosaik.groups.group",
     "GroupConfig": "mosaik.groups.config",
     "GroupKey": "mosaik.groups.key",
     "GroupReport": "mosaik.groups.status",
     "Groups": "mosaik.groups.manager",
+    "Histogram": "mosaik.groups.status",
     "KeyStage": "mosaik.groups.builder",
     "LeadershipPreference": "mosaik.groups.config",
     "LogReport": "mosaik.groups.status",
@@ -102,6 +116,7 @@ _HOMES = {
     "Normal": "mosaik.groups.config",
     "Observer": "mosaik.groups.config",
     "Pending": "mosaik.groups.results",
+    "Problem": "mosaik.groups.status",
     "Reluctant": "mosaik.groups.config",
     "Session": "mosaik.groups.session",
     "SnapshotPolicy": "mosaik.groups.runtime.snapshots.policy",

@@ -23,7 +23,7 @@ from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.request import VALIDATED_PER_TURN, CommandRequest
 from mosaik.groups.session import Session, SharedSession, open_session, skip_ahead
-from mosaik.groups.status import GroupReport, SnapshotReport, build_report, snapshot_report
+from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.when import When
 from mosaik.machines.calls import Command, Returning
 from mosaik.machines.events import EventPage, EventRequest
@@ -440,13 +440,14 @@ class Group(Generic[C, Q, R]):
     # -- inspection, snapshots and backup -----------------------------------------------------------
 
     async def inspect(self) -> GroupReport:
-        """Return a report of this node's view of the group: leader, members, log and store.
+        """Return a report of this node's view of the group: leader, members, log and problems.
 
-        Raises:
-            StorageUnavailable: The store is not open.
+        It asks the connected members for their status, and waits up to half a second for them. It
+        does not use the store, so it also works while the store is failing and after the group has
+        ended.
         """
         require_loop(self._loop, self)
-        return await build_report(self._running)
+        return await inspect_group(self._running)
 
     async def snapshot(self) -> SnapshotReport:
         """Take a snapshot of this node's state now, and prune the log as the policy allows.

@@ -23,6 +23,7 @@ from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+from mosaik.groups.status.roster import Roster
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest
 from mosaik.tickets.validator import TicketValidator, has_same_keys
@@ -49,6 +50,7 @@ class Groups:
         node: The node that hosts the groups.
         auth: The ticket validators of the node's configuration. They apply to every group.
         clients: The node's limits for clients.
+        roster: Lists the groups for the node's status.
     """
 
     def __init__(
@@ -56,7 +58,9 @@ class Groups:
         node: HostNode,
         auth: Sequence[TicketValidator] = (),
         clients: ClientsSection | None = None,
+        roster: Roster | None = None,
     ) -> None:
+        self._roster = roster or Roster()
         self._node = node
         self._auth = tuple(auth)
         self._active: dict[Digest, RunningGroup] = {}
@@ -128,6 +132,7 @@ class Groups:
                 self._on_poisoned,
             )
             self._active[config.group_id] = _machines[id(machine)] = running
+            self._roster.add(running)
         else:
             _require_same(running, config, machine, storage)
         return Group(running)
@@ -137,6 +142,7 @@ class Groups:
         return [each for running in self._active.values() for each in running.config.auth]
 
     def _on_ended(self, running: RunningGroup) -> None:
+        self._roster.on_ended(running)
         if self._active.get(running.config.group_id) is running:
             del self._active[running.config.group_id]
 

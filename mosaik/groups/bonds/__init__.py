@@ -9,6 +9,7 @@ group requires tickets, hold valid ones. Each pair of members has one bond per g
 * `handshake` proves the group key, and `admission` checks tickets.
 * `comparison` detects peers whose settings differ from this node's.
 * `schemas` detects peers whose commands differ.
+* `statuses` asks the peers for their status, for reports.
 * `bootstrap_guard` keeps a new node from bootstrapping a second cluster.
 * `bond` is an established bond with its heartbeat, and `wire` defines the messages.
 """

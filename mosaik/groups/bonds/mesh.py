@@ -55,12 +55,15 @@ from mosaik.groups.bonds.comparison import Comparisons
 from mosaik.groups.bonds.dialer import IDLE_FACTOR, DialLimit, DialLimits, PeerSearch
 from mosaik.groups.bonds.handshake import Handshake, HandshakeFailed
 from mosaik.groups.bonds.schemas import SchemaCheck
+from mosaik.groups.bonds.statuses import PeerStatuses
 from mosaik.groups.bonds.wire import (
     BondFormed,
     EntryUpdate,
     HandshakeEnd,
     HandshakeStart,
     MachineInfo,
+    StatusReply,
+    StatusRequest,
 )
 from mosaik.groups.config import GroupConfig
 from mosaik.primitives.ids import Digest, PeerId
@@ -133,6 +136,7 @@ class Mesh:
         self._schemas = schemas
         self._handshake = Handshake(config, node.peer, node.network_id)
         self.comparisons: Final = Comparisons(node, config, HANDSHAKE_TIMEOUT)
+        self.statuses: Final = PeerStatuses(bonds)
         #: The entries whose peers answered but did not prove the key.
         self._disproved: dict[PeerId, SignedPeerEntry | None] = {}
         self._redials: dict[PeerId, asyncio.Task[None]] = {}
@@ -516,7 +520,6 @@ class Mesh:
         self.bonds.add(bond)
         self._schemas.forget(bond.remote)
         self._known[bond.remote] = None
-        log.info("%s: bonded with %s", self._config, bond.remote.short)
         self._node.feed(entry)
         self._listener.on_bonded(bond)
         self._schedule_reconcile()
@@ -537,7 +540,7 @@ class Mesh:
     def _remove_bond(self, bond: Bond, termination: BondTermination) -> bool:
         if not self.bonds.remove(bond):
             return False
-        log.info("%s: bond with %s ended: %s", self._config, bond.remote.short, termination.reason)
+        self.statuses.on_unbonded(bond)
         self._listener.on_unbonded(bond, termination)
         return True
 
@@ -548,6 +551,8 @@ class Mesh:
             self._on_entry_update(bond, message.entry)
         elif isinstance(message, BondFormed):
             self._learn_peer(message.entry)
+        elif isinstance(message, StatusRequest | StatusReply):
+            self.statuses.on_message(bond, message)
         else:
             self._listener.on_message(bond, message)
 

@@ -6,7 +6,7 @@ can read each other's range. A frame without a range comes from a node that spea
 
 * Version 1: the first version.
 * Version 2: machine versions, changes of the settings, and state digests.
-* Version 3: run records in AppendEntries.
+* Version 3: run records in AppendEntries, and status requests.
 
 A new message needs a new version, because an unknown message ends the bond. See
 ``docs/reference/compatibility.md``.
@@ -23,6 +23,7 @@ __all__ = [
     "FIRST",
     "RUNS_SINCE",
     "SETTINGS_SINCE",
+    "STATUS_SINCE",
     "SUPPORTED",
     "UPGRADES_SINCE",
     "VersionRange",
@@ -56,3 +57,5 @@ SETTINGS_SINCE: Final = 2
 DIGESTS_SINCE: Final = 2
 #: The version from which AppendEntries may hold runs of several entries.
 RUNS_SINCE: Final = 3
+#: The version that introduced status requests.
+STATUS_SINCE: Final = 3

@@ -18,6 +18,7 @@ __all__ = [
     "MAX_HANDSHAKE",
     "MAX_SNAPSHOT_CHUNK",
     "MAX_SNAPSHOT_WINDOW",
+    "MAX_STATUS_MEMBERS",
     "PROTOCOL",
     "BondFormed",
     "BondMessage",
@@ -47,6 +48,8 @@ __all__ = [
     "SnapshotRequest",
     "UpgradeRequest",
     "StateDigest",
+    "StatusReply",
+    "StatusRequest",
     "bond_codec",
     "comparison_codec",
     "end_codec",
@@ -63,6 +66,8 @@ MAX_HANDSHAKE: Final = 1024 * 1024
 #: The most bytes of a snapshot in one message, and the most that may be requested but not yet sent.
 MAX_SNAPSHOT_CHUNK: Final = 32 * 1024
 MAX_SNAPSHOT_WINDOW: Final = 16 * MAX_SNAPSHOT_CHUNK
+#: The most members whose match index a `StatusReply` carries.
+MAX_STATUS_MEMBERS: Final = 1024
 
 _Id = Annotated[bytes, Meta(min_length=32, max_length=32)]
 _Entry = Annotated[bytes, Meta(max_length=128 * 1024)]
@@ -296,6 +301,22 @@ class StateDigest(_Message, frozen=True, tag=21):
     digest: _Id
 
 
+class StatusRequest(_Message, frozen=True, tag=40):
+    """A request for the receiver's status; see `mosaik.groups.bonds.statuses`."""
+
+
+class StatusReply(_Message, frozen=True, tag=41):
+    """The sender's status. Only a leader has ``match_indices``. ``problems`` holds `Problem` codes."""
+
+    release: _Text
+    term: Count
+    commit_index: Count
+    applied: Count
+    has_quorum: bool
+    problems: Annotated[tuple[_Text, ...], Meta(max_length=16)]
+    match_indices: Annotated[tuple[tuple[_Id, Count], ...], Meta(max_length=MAX_STATUS_MEMBERS)]
+
+
 SnapshotMessage = (
     SnapshotRequest
     | SnapshotCredit
@@ -323,6 +344,8 @@ BondMessage = (
     | SnapshotMessage
     | SnapshotPoint
     | StateDigest
+    | StatusRequest
+    | StatusReply
 )
 
 bond_codec: Codec[BondMessage] = Codec(BondMessage, limit=_MAX_MESSAGE)

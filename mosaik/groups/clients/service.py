@@ -116,9 +116,11 @@ class ClientService:
         link.send(answer_codec.encode(welcome))
         connection = ClientConnection(self._group, link, entry, expires)
         self._connections[connection] = None
+        running.state.clients += 1
 
         def on_close(code: int, reason: str, died: bool) -> None:
             del self._connections[connection]
+            running.state.clients -= 1
             connection.release()
 
         link.on_frame = connection.on_frame

@@ -101,6 +101,7 @@ from mosaik.groups.runtime.snapshots.resume import ResumePoint
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState, StatePublisher
 from mosaik.groups.runtime.versions.manager import VersionManager
+from mosaik.groups.services.activity import Activity
 from mosaik.groups.services.timers import LeaderClock
 from mosaik.groups.services.watchers import Watchers
 from mosaik.machines.state_machine import StateMachine
@@ -159,7 +160,8 @@ class Driver:
         """The consensus parameters in force."""
         #: The recorded settings and the core's timeouts, from which `consensus` was derived.
         self._settings: tuple[GroupSettings | None, Timeouts | None] = (None, None)
-        self._publisher = StatePublisher(self._name, state)
+        self.activity: Final = Activity(config.group_id)
+        self._publisher = StatePublisher(self.activity, state)
         self.repair_fetcher: Final = RepairFetcher(
             bonds,
             lambda: self.view is not None and self.view.last_index > 0,
@@ -177,7 +179,7 @@ class Driver:
             self._name, config.consensus, bonds, self.snapshots, self, on_fatal
         )
         self.codec = CommandCodec(machine)
-        self.pipeline = ProposalPipeline(self, config.consensus.forward_timeout)
+        self.pipeline = ProposalPipeline(self, config.consensus.forward_timeout, self.activity)
         self._loop = asyncio.get_running_loop()
         self.versions: Final = VersionManager(
             machine, bonds, self, auto_upgrade=config.consensus.auto_upgrade
@@ -229,7 +231,7 @@ class Driver:
         self._core = core
         self._gate = BootstrapGate()
         self._log = LogIO(
-            self._name,
+            self.activity,
             async_log,
             self._loop,
             on_persisted=lambda sequence: self._push(Persisted(sequence)),
@@ -345,6 +347,7 @@ class Driver:
         """Tell the core that a peer is connected."""
         if self._settings[1] is not None:
             bond.reconfigure(self.consensus)
+        self._publisher.on_bonded(bond)
         self._push(Bonded(bond.remote))
 
     def on_unbonded(self, bond: Bond, termination: BondTermination) -> None:
@@ -354,6 +357,7 @@ class Driver:
         self.pipeline.on_disconnected(bond.remote)
         self.transfers.on_unbonded(bond)
         self.digests.on_unbonded(bond)
+        self._publisher.on_unbonded(bond, termination)
         self._push(Unbonded(bond.remote, termination.died, termination.is_graceful))
 
     def on_message(self, bond: Bond, message: BondEvent) -> None:
@@ -644,7 +648,7 @@ class Driver:
             self._fetch(log_io, fetch)
         view = self.view = core.view
         self._follow_settings(view)
-        self._publisher.publish(view, writable=not log_io.write_error)
+        self._publisher.publish(view, write_blocker=log_io.blocker)
         self.transfers.after_step(view)
         if effects.download is not None:
             self.transfers.on_offer(effects.download.peer, effects.download.snapshot)
@@ -724,7 +728,7 @@ class Driver:
     def on_restored(self, index: int) -> None:
         """Resolve the commands and queries that were waiting for entries that a snapshot replaced."""
         self.pipeline.on_restored(index)
-        self._publisher.on_applied(index, self.applier.version)
+        self._publisher.on_restored(index, self.applier.version)
         self._set_suspended(is_suspended=False)
         self.reads.on_applied(index)
 
@@ -743,7 +747,7 @@ class Driver:
 
     # -- the log ------------------------------------------------------------------------------------
 
-    def _on_write_blocked(self) -> None:
+    def _on_write_blocked(self, blocker: str) -> None:
         """Go offline and transfer leadership, because the store accepts no writes.
 
         Nothing can be applied until writes succeed again, so the next turn fails new commands
@@ -751,7 +755,7 @@ class Driver:
         """
         self.wake()
         if self.view is not None:
-            self._publisher.publish(self.view, writable=False)
+            self._publisher.publish(self.view, write_blocker=blocker)
         self.resign()
 
     def resign(self) -> None:

@@ -35,7 +35,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
-from mosaik.consensus import LAST_VOTER, Consensus, Done, Leave, Refused, TransferLeadership
+from mosaik.consensus import LAST_VOTER, Consensus, Done, Leave, Refused, TransferLeadership, View
 from mosaik.errors import (
     ApplyError,
     ConfigError,
@@ -149,7 +149,11 @@ class RunningGroup:
         self._loop = asyncio.get_running_loop()
         self._on_ended = on_ended
         self._on_poisoned = on_poisoned
-        self._cause: BaseException | None = None
+        self.cause: BaseException | None = None
+        """The error that ended the group, if any."""
+        self.store_error = ""
+        """The class of the error with which the store last failed, if any."""
+        self._core: Consensus | None = None
         self.has_ended = False
         """True once the group has ended or is about to."""
         self.closing = False
@@ -206,11 +210,12 @@ class RunningGroup:
         except MosaikError as error:
             # Log the traceback only if the application's own code raised.
             cause = error.__cause__ if isinstance(error, ApplyError) else None
-            log.error(ENDED, self.config, error, exc_info=cause)  # noqa: TRY400 - the handles raise it
-            self._cause = error
+            extra = self.driver.activity.log_fields("ended")
+            log.error(ENDED, self.config, error, exc_info=cause, extra=extra)  # noqa: TRY400 - raised later
+            self.cause = error
         except Exception as error:  # Report it through the handles; this task is never awaited.
             log.exception("%s: ended by a bug in mosaik; please report it", self.config)
-            self._cause = error
+            self.cause = error
         finally:
             await self._shut_down()
 
@@ -221,10 +226,10 @@ class RunningGroup:
             try:
                 await self._serve_once()
             except StorageError as error:
-                if self.has_ended and self._cause is not None:
+                if self.has_ended and self.cause is not None:
                     # The group had already ended for another reason. Keep that reason and its
                     # cause.
-                    raise self._cause from self._cause.__cause__
+                    raise self.cause from self.cause.__cause__
                 corruption = error if isinstance(error, CorruptEntry) else None
                 permanent = isinstance(error, _PERMANENT_ERRORS) or error is self._corruption
                 if self._delete_log or permanent or not (self._served or corruption):
@@ -246,8 +251,10 @@ class RunningGroup:
                 await self._back_off(pause, error, count)
 
     async def _back_off(self, seconds: float, error: StorageError, count: str) -> None:
-        message = "%s: the store failed (%s): %s; reopening it in %.1f s"
-        log.error(message, self.config, count, error, seconds)
+        activity, detail = self.driver.activity, f"{error}; reopening it in {seconds:.1f} s"
+        self.store_error = type(error).__name__
+        activity.counters.store_failures += 1
+        activity.record("store_failed", f"the store failed ({count})", logging.ERROR, detail=detail)
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._stop.wait(), seconds)
 
@@ -308,11 +315,12 @@ class RunningGroup:
                 return
             self._interrupt = self._loop.create_future()
             self.driver.snapshots.attach(self._open_archive(opened), opened.checksum_at)
-            self.opened = opened
+            self.opened, self._core = opened, core
             self.driver.attach(core, opened)
             self.driver.repair_fetcher.reader = opened.read_for_repair
             if not self._served:
                 self._served = True
+                self._record_start(opened, core.view)
                 if not core.view.cluster_id:
                     self._guard.begin(volatile=opened.volatile)
             error = await self._wait_for_interrupt(opened)
@@ -325,7 +333,7 @@ class RunningGroup:
                 self._log_deleted = True
                 await self._delete_snapshots()
         finally:
-            self.opened = None
+            self.opened = self._core = None
             if self.has_ended:
                 self.driver.stop(self.terminated)
             else:
@@ -335,6 +343,18 @@ class RunningGroup:
                 await self.driver.snapshots.wait_idle()
             finally:
                 await opened.close()
+
+    def _record_start(self, opened: OpenedLog, view: View) -> None:
+        engine, peer = opened.describe().engine, self.node.peer.short
+        position = f"term {view.term}, index {view.last_index}" if view.last_index else "no log"
+        message = f"started {type(self.machine).__name__} as {peer} on {engine} ({position})"
+        self.driver.activity.record(
+            "started", message, peer=peer, term=view.term, index=view.last_index
+        )
+
+    def match_indices(self) -> dict[bytes, int]:
+        """Return `Consensus.match_indices`, or nothing while the store is not open."""
+        return self._core.match_indices() if self._core and self.driver.view else {}
 
     def _can_keep_machine(self, opened: OpenedLog) -> bool:
         """Return True if the reopened log continues the applied state, directly or with a snapshot."""
@@ -424,7 +444,7 @@ class RunningGroup:
 
     def _on_fatal(self, error: MosaikError) -> None:
         # Fail callers now, not after the store has closed. They would be told to retry meanwhile.
-        self._cause = error
+        self.cause = error
         self.has_ended = True
         self._stop.set()
         self.driver.stop(self.terminated)
@@ -445,6 +465,9 @@ class RunningGroup:
 
     async def _shut_down(self) -> None:
         self.has_ended = True
+        if self.cause is not None:
+            message = f"ended because of {type(self.cause).__name__}"
+            self.driver.activity.remember("ended", message, logging.ERROR)
         self.driver.stop(self.terminated)
         if self._announced:
             self.node.remove_group(self.config.group_id)
@@ -462,12 +485,12 @@ class RunningGroup:
     def terminated(self) -> GroupTerminated:
         """Return a new `GroupTerminated` error whose cause is the error that ended the group, if any."""
         detail = ": the node left it by leave()" if self._delete_log else ""
-        if self._cause is not None:
-            detail = f": {self._cause}"
+        if self.cause is not None:
+            detail = f": {self.cause}"
         error = GroupTerminated(
             f"the group {self.config.group_id.short} has ended on this node{detail}"
         )
-        error.__cause__ = self._cause
+        error.__cause__ = self.cause
         return error
 
     def store_unavailable(self) -> StorageUnavailable:
@@ -626,7 +649,7 @@ class RunningGroup:
             raise StorageUnavailable(
                 "this replica was removed from the group, but its log could not be "
                 f"deleted; run `mosaik log reset {self.storage}`"
-            ) from self._cause
+            ) from self.cause
 
     async def remove(self, peer: bytes) -> None:
         """Remove another peer's replica permanently."""

@@ -62,6 +62,7 @@ from mosaik.groups.runtime.request import (
     Request,
     count_fitting,
 )
+from mosaik.groups.services.activity import Activity
 
 __all__ = ["MAX_DEFERRAL", "Dispatcher", "LeaderTerm", "ProposalPipeline"]
 
@@ -150,9 +151,11 @@ class ProposalPipeline:
     Args:
         dispatcher: Sends batches to the leader.
         timeout: Seconds after which held commands fail and a silent leader makes outcomes unknown.
+        activity: Counts the outcomes.
     """
 
-    def __init__(self, dispatcher: Dispatcher, timeout: float) -> None:
+    def __init__(self, dispatcher: Dispatcher, timeout: float, activity: Activity) -> None:
+        self._counters = activity.counters
         self._dispatcher = dispatcher
         self.timeout = timeout
         self._queue: deque[Request] = deque()
@@ -221,12 +224,14 @@ class ProposalPipeline:
             Offline: The queue is full. A failed future would not stop a caller that never awaits.
         """
         if self._queued >= MAX_QUEUED_COMMANDS or self._queued_bytes >= MAX_QUEUED_BYTES:
+            self._counters.proposals_rejected += len(request.payloads)
             raise Offline(
                 f"not applied: {self._queued} commands of {self._queued_bytes} bytes are already "
                 "waiting on this node. Await earlier calls before making more. Retrying is safe",
                 request.commands,
             )
         if not self._hold.admit(request):
+            self._counters.proposals_rejected += len(request.payloads)
             request.reject(f"too many commands are waiting for a leader ({self._hold.reason})")
             return
         self._queue.append(request)
@@ -558,6 +563,7 @@ class ProposalPipeline:
             if at < 0 or not is_stream_term:
                 self._fail_superseded(0)
                 return
+            self._counters.proposals_applied += min(high - at, batch.count - batch.applied_count)
             spans = batch.spans
             while spans and at < high:
                 request, commands = spans[0]
@@ -618,6 +624,7 @@ class ProposalPipeline:
     def _reject_queued(self, reason: str) -> None:
         for batch in self._sent:
             batch.must_fail = batch.must_fail or self._follows_returned(batch)
+        self._counters.proposals_rejected += self._queued
         for request in self._empty_queue():
             request.reject(reason)
 
@@ -639,12 +646,14 @@ class ProposalPipeline:
         remaining = [span for batch in batches for span in batch.spans]
         for request, count in remaining:
             request.rejected += count
+            self._counters.proposals_rejected += count
         for request, _ in remaining:
             request.reject(reason)
         for batch in batches:
             self._release(batch)
 
     def _mark_unknown(self, batch: _Batch, reason: str) -> None:
+        self._counters.proposals_unknown += batch.count - batch.applied_count
         self._release(batch)
         for request, _ in batch.spans:
             request.mark_unknown(reason)

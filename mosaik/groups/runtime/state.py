@@ -6,17 +6,49 @@
 from __future__ import annotations
 
 import logging
+import time
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
 from mosaik.consensus import Event, EventKind, View
 from mosaik.errors import GroupTerminated
+from mosaik.groups.bonds.bond import Bond, BondTermination
 from mosaik.groups.results import Watch
-from mosaik.primitives.ids import PeerId
+from mosaik.groups.services.activity import Activity, IndexTimer
+from mosaik.primitives.ids import PeerId, short
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor, Index
 
-__all__ = ["GroupState", "StatePublisher"]
+__all__ = ["LAG_SECONDS", "CommitHistory", "GroupState", "StatePublisher"]
+
+#: A member is lagging if it lacks an entry that was committed this many seconds ago.
+LAG_SECONDS: Final = 5
+
+
+class CommitHistory:
+    """The recent values of the commit index, one per second.
+
+    They turn a lag in entries, which is large whenever the throughput is high, into a lag in time.
+    """
+
+    __slots__ = ("_samples",)
+
+    def __init__(self) -> None:
+        #: Each second in which the index rose, and its last value in that second.
+        self._samples: deque[tuple[int, int]] = deque(maxlen=LAG_SECONDS + 2)
+
+    def add(self, index: int) -> None:
+        """Record that the commit index has risen."""
+        second = int(time.monotonic())
+        if self._samples and self._samples[-1][0] == second:
+            self._samples.pop()
+        self._samples.append((second, index))
+
+    def old_index(self) -> int:
+        """Return an index that was committed at least `LAG_SECONDS` ago, or 0."""
+        limit = int(time.monotonic()) - LAG_SECONDS
+        return max((index for second, index in self._samples if second < limit), default=0)
 
 
 class GroupState:
@@ -33,12 +65,19 @@ class GroupState:
         quorum_lost: True if this node cannot reach a quorum of voters.
         draining: True once the group is being closed on this node. Clients then go elsewhere.
         machine_version: The machine version in force after the last applied entry.
+        commit_history: The recent values of `commit_index`.
+        last_view: The core's view after its last step, even while the store is closed.
+        write_blocker: Why the store accepts no writes, as the code of a `Problem`; or empty.
+        clients: The number of connected clients.
     """
 
     __slots__ = (
         "applied",
+        "clients",
+        "commit_history",
         "commit_index",
         "draining",
+        "last_view",
         "leader",
         "log",
         "machine_version",
@@ -46,6 +85,7 @@ class GroupState:
         "quorum_lost",
         "term",
         "voter",
+        "write_blocker",
     )
 
     def __init__(self) -> None:
@@ -59,6 +99,10 @@ class GroupState:
         self.log: Watch[Cursor] = Watch(Cursor())
         self.quorum_lost: Watch[bool] = Watch(value=False)
         self.draining: Watch[bool] = Watch(value=False)
+        self.commit_history = CommitHistory()
+        self.last_view: View | None = None
+        self.write_blocker = ""
+        self.clients = 0
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
         """Fail all waiters, because the group has ended."""
@@ -70,9 +114,6 @@ class GroupState:
         self.machine_version.end(error)
         self.quorum_lost.end(error)
         self.draining.end(error)
-
-
-log = logging.getLogger("mosaik.groups")
 
 
 _LEVELS: Final = {
@@ -90,29 +131,45 @@ _LEVELS: Final = {
 
 
 class StatePublisher:
-    """The writer of a `GroupState`. It also logs the core's events."""
+    """The writer of a `GroupState`. It also records elections, the core's events and latencies."""
 
-    __slots__ = ("_catch_up_index", "_is_suspended", "_leader", "_name", "_state")
+    __slots__ = (
+        "_activity",
+        "_apply_timer",
+        "_campaign_term",
+        "_catch_up_index",
+        "_commit_timer",
+        "_is_suspended",
+        "_leader",
+        "_leadership",
+        "_state",
+    )
 
-    def __init__(self, name: str, state: GroupState) -> None:
-        self._name = name
+    def __init__(self, activity: Activity, state: GroupState) -> None:
+        self._activity = activity
         self._state = state
         self._leader: Replica | None = None
         #: The node is online once it has applied this index. 0 while it has no usable leader.
         self._catch_up_index = 0
         self._is_suspended = False
+        #: The leader and term that were recorded last, and the last term of this node's campaigns.
+        self._leadership: tuple[Replica | None, int] = (None, 0)
+        self._campaign_term = 0
+        self._commit_timer = IndexTimer(activity.commit_latency)
+        self._apply_timer = IndexTimer(activity.apply_latency)
 
-    def publish(self, view: View, *, writable: bool = True) -> None:
-        """Update the state after a step of the core. The node is offline unless its store is ``writable``."""
+    def publish(self, view: View, *, write_blocker: str = "") -> None:
+        """Update the state after a step of the core. The node is offline while writes are blocked."""
         state, leader = self._state, view.leader
         if leader is not self._leader:
             self._leader = leader
             state.leader.set(PeerId.from_bytes(leader.peer) if leader is not None else None)
-        state.term = view.term
+        state.term, state.last_view, state.write_blocker = view.term, view, write_blocker
+        self._record_step(view)
         # A core that was rebuilt from the store relearns the commit index; do not regress meanwhile.
         state.commit_index = max(state.commit_index, view.commit_index)
         state.voter.set(view.is_voter)
-        connected = view.online and view.bootstrapped and writable
+        connected = view.online and view.bootstrapped and not write_blocker
         self._catch_up_index = view.catch_up_index if connected else 0
         self._update_online()
         if connected:
@@ -121,12 +178,61 @@ class StatePublisher:
             state.quorum_lost.set(False)
         state.log.set(Cursor(view.last_term, view.last_index))
 
+    def _record_step(self, view: View) -> None:
+        if view.term != self._campaign_term and (view.is_leader or view.role == "candidate"):
+            self._campaign_term = view.term
+            self._activity.counters.elections += 1
+        if (view.leader, view.term) != self._leadership:
+            self._record_leader(view)
+        if view.is_leader:
+            self._commit_timer.start(view.last_index)
+            self._commit_timer.finish(view.commit_index)
+        if view.commit_index > self._state.commit_index:
+            self._state.commit_history.add(view.commit_index)
+        if view.applicable_index > self._state.applied.value and self._state.online.value:
+            self._apply_timer.start(view.applicable_index)
+
+    def _record_leader(self, view: View) -> None:
+        (previous, previous_term), self._leadership = self._leadership, (view.leader, view.term)
+        self._commit_timer.reset()
+        if view.leader is not None:
+            leader = short(view.leader.peer)
+            name = f"this node ({leader})" if view.is_leader else leader
+            self._activity.counters.leader_changes += 1
+            message = f"{name} is the leader in term {view.term}"
+            self._activity.record("leader_elected", message, leader=leader, term=view.term)
+        elif previous is not None:
+            leader = short(previous.peer)
+            message = f"lost the leader {leader} of term {previous_term}"
+            self._activity.record("leader_lost", message, leader=leader, term=previous_term)
+
+    def on_bonded(self, bond: Bond) -> None:
+        """Record that a peer is connected."""
+        peer = bond.remote.short
+        self._activity.record("member_connected", f"connected to {peer}", peer=peer)
+
+    def on_unbonded(self, bond: Bond, termination: BondTermination) -> None:
+        """Record that a peer is disconnected."""
+        peer, reason = bond.remote.short, termination.reason
+        message = f"{peer} shut down" if termination.is_graceful else f"disconnected from {peer}"
+        self._activity.record("member_disconnected", message, detail=reason, peer=peer)
+
     def on_committed(self, index: int) -> None:
         """Record that ``index`` is committed, although the core has yet to learn that."""
         self._state.commit_index = max(self._state.commit_index, index)
 
     def on_applied(self, index: int, machine_version: int) -> None:
         """Record that the state machine has applied the log up to ``index``."""
+        self._activity.counters.entries_applied += index - self._state.applied.value
+        self._apply_timer.finish(index)
+        self._set_applied(index, machine_version)
+
+    def on_restored(self, index: int, machine_version: int) -> None:
+        """Record that the state machine was set to its state at ``index``."""
+        self._apply_timer.reset()
+        self._set_applied(index, machine_version)
+
+    def _set_applied(self, index: int, machine_version: int) -> None:
         self._state.machine_version.set(machine_version)
         self._state.applied.set(Index(index))
         self._update_online()
@@ -134,7 +240,8 @@ class StatePublisher:
     def on_machine_reset(self) -> None:
         """Reset the indices. The log that is applied next may belong to another cluster."""
         self._state.commit_index = self._catch_up_index = 0
-        self.on_applied(0, 1)
+        self._state.commit_history = CommitHistory()
+        self.on_restored(0, 1)
 
     def set_suspended(self, *, is_suspended: bool) -> None:
         """Report the node as offline while its machine is being restored."""
@@ -154,9 +261,10 @@ class StatePublisher:
         self._update_online()
 
     def on_event(self, event: Event) -> None:
-        """Log an event of the core, and track the loss and return of the quorum."""
+        """Record an event of the core, and track the loss and return of the quorum."""
         kind = event.kind
-        log.log(_LEVELS.get(kind, logging.INFO), "%s: %s: %s", self._name, kind, event.detail)
+        message = f"{kind}: {event.detail}" if event.detail else str(kind)
+        self._activity.record(kind.name.lower(), message, _LEVELS.get(kind, logging.INFO))
         if kind is EventKind.QUORUM_LOST:
             self._state.quorum_lost.set(True)
         elif kind is EventKind.QUORUM_RESTORED:

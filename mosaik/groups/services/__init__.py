@@ -1,3 +1,6 @@
-"""What a member does for its state machine besides applying commands: watches, timers, migrations."""
+"""What a member does for its state machine besides applying commands: watches, timers, migrations.
+
+`activity` records what the group does, for its status.
+"""
 
 __all__: list[str] = []

@@ -83,6 +83,8 @@ class Watchers:
         self._budget: Final = _ScanBudget()
         #: The revision up to which the waiters have been compared with the events.
         self._seen = 0
+        self.waiting = 0
+        """The number of requests that wait for an event."""
         self._is_suspended = False
         self._make_error: Callable[[], GroupTerminated] | None = None
 
@@ -142,11 +144,13 @@ class Watchers:
         by_key = self._index.setdefault(length, {})
         waiters = by_key.setdefault(request.key, {})
         waiters[waiter] = request
+        self.waiting += 1
         timer = loop.call_later(request.wait, self._wake, waiter)
         try:
             return max(revision, await waiter)
         finally:
             timer.cancel()
+            self.waiting -= 1
             del waiters[waiter]
             if not waiters:
                 del by_key[request.key]

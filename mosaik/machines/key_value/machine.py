@@ -79,6 +79,11 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
     def leader_timers(self) -> Timers:
         return self._store.leases.timers
 
+    @property
+    def lease_count(self) -> int:
+        """The number of leases, for monitoring."""
+        return len(self._store.leases.records)
+
     def signature(self) -> Digest:
         history = self._store.history
         return Digest(f"mosaik.machines.KeyValue/{history.max_events}/{history.max_bytes}")

@@ -11,6 +11,8 @@ from typing import Any, Final
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
 from mosaik.groups.runtime.request import CommandRequest
+from mosaik.groups.services.activity import Activity
+from mosaik.primitives.ids import Digest
 
 __all__ = ["A1", "B2", "FakeLeader", "PipelineHarness", "outcome"]
 
@@ -40,7 +42,8 @@ class PipelineHarness:
 
     def __init__(self, kind: type[ProposalPipeline] = ProposalPipeline) -> None:
         self.leader = FakeLeader()
-        self.pipeline = kind(self.leader, timeout=2.0)
+        self.activity = Activity(Digest("group"))
+        self.pipeline = kind(self.leader, 2.0, self.activity)
 
     def submit(self, *names: str, many: bool = False, feed: bool = False) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())

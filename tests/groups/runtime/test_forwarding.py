@@ -17,6 +17,8 @@ from mosaik.groups.runtime import forwarding
 from mosaik.groups.runtime.forwarding import ForwardQueue
 from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
 from mosaik.groups.runtime.request import CommandRequest
+from mosaik.groups.services.activity import Activity
+from mosaik.primitives.ids import Digest
 
 H = b"h" * 32
 LEADER_TERM = LeaderTerm(b"leader", 1, H)
@@ -99,7 +101,7 @@ class Follower:
     def __init__(self, queue: ForwardQueue) -> None:
         self.queue = queue
         self.bond = FakeBond()
-        self.pipeline = ProposalPipeline(self, timeout=2.0)
+        self.pipeline = ProposalPipeline(self, 2.0, Activity(Digest("group")))
         self.appended = 0
 
     def dispatch(self, leadership: LeaderTerm, token: int, payloads: Sequence[bytes]) -> bool:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from mosaik.consensus import Persist
 from mosaik.errors import StorageError, StorageFull
+from mosaik.groups.services.activity import Activity
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 
 __all__ = ["WRITE_STALL_TIMEOUT", "AsyncLog", "LogIO", "WriteOutcome"]
-
-log = logging.getLogger("mosaik.groups")
 
 WriteOutcome = StorageError | None
 
@@ -45,31 +45,31 @@ class LogIO:
     """The I/O of one consensus core on one open log. Completions after `detach` are ignored.
 
     Args:
-        name: The group's name, for log messages.
+        activity: The group's recorder.
         async_log: The open log.
         loop: The event loop.
         on_persisted: Called with a write's sequence number when the write is durable.
         on_refused: Called with a write's sequence number when it is time to retry after a full disk.
         free_space: Called when a write finds the disk full. It returns True if space is being freed.
             The write then counts as slow, and blocks the node only after `WRITE_STALL_TIMEOUT`.
-        on_blocked: Called each time a write finds the disk full otherwise, and periodically while
-            one is stalled; see `write_error`.
+        on_blocked: Called with `blocker` each time a write finds the disk full otherwise, and
+            periodically while one is stalled.
         on_error: Called when the log fails.
     """
 
     def __init__(
         self,
-        name: str,
+        activity: Activity,
         async_log: AsyncLog,
         loop: asyncio.AbstractEventLoop,
         *,
         on_persisted: Callable[[int], None],
         on_refused: Callable[[int], None],
         free_space: Callable[[], bool],
-        on_blocked: Callable[[], None],
+        on_blocked: Callable[[str], None],
         on_error: Callable[[StorageError], None],
     ) -> None:
-        self._name = name
+        self._activity = activity
         self._log = async_log
         self._loop = loop
         self._on_persisted = on_persisted
@@ -85,6 +85,8 @@ class LogIO:
         self._full_since: float | None = None
         #: Why the store currently accepts no writes. Empty while it does.
         self.write_error = ""
+        #: The same as the code of a `Problem`: ``disk_full`` or ``store_stalled``.
+        self.blocker = ""
 
     def detach(self) -> None:
         """Ignore all further completions and writes."""
@@ -98,11 +100,14 @@ class LogIO:
         # One timer is enough, because the core has at most one write in progress.
         self._stall_timer = self._loop.call_later(WRITE_STALL_TIMEOUT, self._on_stall)
 
+        started_at = time.monotonic()
+
         def done(error: WriteOutcome) -> None:
             self._stall_timer.cancel()
             if self._detached:
                 return
             if error is None:
+                self._activity.sync_latency.observe(time.monotonic() - started_at)
                 self._pause, self._full_since = _MIN_BACKOFF, None
                 self._clear_blocked()
                 self._on_persisted(write.sequence)
@@ -123,7 +128,7 @@ class LogIO:
         # A store that refuses even a compaction cannot be helped by another one.
         may_help = bool(batch.entries) or batch.snapshot is None
         if not (may_help and self._free_space()) or is_overdue or self.write_error:
-            self._set_blocked(str(error))
+            self._set_blocked("disk_full", str(error))
 
     def retry(self) -> None:
         """End the pause after a refused write, if there is one."""
@@ -134,19 +139,25 @@ class LogIO:
 
     def _on_stall(self) -> None:
         if not self._detached:
-            self._set_blocked(f"a write has not returned for {WRITE_STALL_TIMEOUT:g} s")
+            self._set_blocked(
+                "store_stalled", f"a write has not returned for {WRITE_STALL_TIMEOUT:g} s"
+            )
             self._stall_timer = self._loop.call_later(WRITE_STALL_TIMEOUT, self._on_stall)
 
-    def _set_blocked(self, reason: str) -> None:
+    def _set_blocked(self, blocker: str, reason: str) -> None:
         if not self.write_error:
-            log.error("%s: %s; waiting until the store accepts writes again", self._name, reason)
+            detail = f"{reason}; waiting until the store accepts writes again"
+            self._activity.record(blocker, "writes are blocked", logging.ERROR, detail=detail)
+        self.blocker = blocker
         self.write_error = f"this node's store cannot be written: {reason}"
-        self._on_blocked()
+        self._on_blocked(blocker)
 
     def _clear_blocked(self) -> None:
         if self.write_error:
-            self.write_error = ""
-            log.warning("%s: the store accepts writes again", self._name)
+            self.write_error = self.blocker = ""
+            self._activity.record(
+                "store_writable", "the store accepts writes again", logging.WARNING
+            )
 
     def read(
         self, first: int, last: int, limit: int, on_entries: Callable[[list[Entry[Any]]], None]

@@ -155,8 +155,6 @@ class Download:
             raise
         finally:
             self._end_request()
-        message = "%s: downloaded the snapshot at index %d (%d bytes) in %.2f s"
-        log.info(message, self._name, index, size, self._clock() - self._started_at)
 
     def on_message(self, bond: Bond, message: SnapshotChunk | SnapshotRefused) -> None:
         """Take a peer's reply. Raise `ProtocolViolation` for bytes that were not requested."""

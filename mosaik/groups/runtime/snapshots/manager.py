@@ -44,6 +44,7 @@ from mosaik.groups.runtime.snapshots.digests import StateDigests
 from mosaik.groups.runtime.snapshots.inventory import Inventory, index_of
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.store_choice import NO_STORE
+from mosaik.groups.services.activity import Activity
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots import SnapshotArchive
@@ -65,6 +66,11 @@ class SnapshotHost(Protocol):
     """The manager's access to the driver."""
 
     view: View | None
+
+    @property
+    def activity(self) -> Activity:
+        """The group's recorder."""
+        ...
 
     def submit(self, item: Compact | SnapshotReceived) -> None:
         """Pass an input to the core."""
@@ -151,6 +157,8 @@ class SnapshotManager:
         #: False once it is known that this node cannot take snapshots.
         self._can_take = True
         self._has_warned_of_results = False
+        self.last_error = ""
+        """The class of the error with which the last snapshot failed. Empty if it succeeded."""
 
     # -- opening and closing ------------------------------------------------------------------------
 
@@ -421,11 +429,13 @@ class SnapshotManager:
             self._serving, self._requests = self._requests, []
             outcome = await self._write_and_record(inventory)
         except Exception as error:  # noqa: BLE001 - a failed snapshot must not end the group
+            self.last_error = type(error).__name__
+            self._host.activity.counters.snapshot_failures += 1
             self._pause_after("the snapshot failed, so the log was not pruned", error)
             self._serving, self._requests = [*self._serving, *self._requests], []
             outcome = error
         else:
-            self._backoff = _MIN_BACKOFF
+            self._backoff, self.last_error = _MIN_BACKOFF, ""
         # Also after a failure: the next attempt precedes any cleanup, and may need the space.
         if inventory.can_delete:
             await self._clean(inventory)
@@ -470,12 +480,18 @@ class SnapshotManager:
             raise SnapshotUnavailable(
                 f"the log did not record the snapshot within {_RECORD_TIMEOUT:g} s; check its disk"
             )
-        message = "%s: took a snapshot at index %d (%d bytes) in %.2f s; the log starts at index %d"
-        seconds = self._loop.time() - started_at
-        log.info(
-            message, self._name, last.index, snapshot.size, seconds, inventory.pruned_index + 1
-        )
+        self._host.activity.counters.snapshots_taken += 1
+        extent = f"; the log starts at index {inventory.pruned_index + 1}"
+        self.record("snapshot_taken", "took a", snapshot, started_at, extent)
         return snapshot
+
+    def record(
+        self, kind: str, verb: str, snapshot: SnapshotRef, started_at: float, suffix: str = ""
+    ) -> None:
+        """Record a finished job on a snapshot as an event."""
+        index, size, seconds = index_of(snapshot), snapshot.size, self._loop.time() - started_at
+        message = f"{verb} snapshot at index {index} ({size} bytes) in {seconds:.2f} s{suffix}"
+        self._host.activity.record(kind, message, index=index, size=size, seconds=round(seconds, 3))
 
     def _warn_of_results(self, class_name: str) -> None:
         if class_name and not self._has_warned_of_results:
@@ -604,9 +620,8 @@ class SnapshotManager:
         self._applier.resume(snapshot.last_included, snapshot.metadata, restored.sessions)
         self._last_index, self._last_bytes = index_of(snapshot), self._applier.applied_bytes
         self._last_size = restored.size
-        message = "%s: restored the snapshot at index %d (%d bytes) in %.2f s"
-        seconds = self._loop.time() - started_at
-        log.info(message, self._name, index_of(snapshot), snapshot.size, seconds)
+        self._host.activity.counters.snapshots_restored += 1
+        self.record("snapshot_restored", "restored the", snapshot, started_at)
         self.is_restoring = False
         self._host.on_restored(index_of(snapshot))
         return None

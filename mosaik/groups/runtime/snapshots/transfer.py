@@ -43,6 +43,7 @@ from mosaik.groups.runtime.snapshots.download import Download
 from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.upload import Uploader
+from mosaik.groups.services.activity import Activity
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import short
 
@@ -60,6 +61,11 @@ class TransferHost(Protocol):
     """The transfers' access to the driver."""
 
     view: View | None
+
+    @property
+    def activity(self) -> Activity:
+        """The group's recorder."""
+        ...
 
     def resign(self) -> None:
         """Hand leadership to another voter, if this node is the leader."""
@@ -98,7 +104,10 @@ class SnapshotTransfers:
         self._host = host
         self._on_fatal = on_fatal
         self._loop = asyncio.get_running_loop()
-        self.uploader: Final = Uploader(name, manager.policy.rate, manager.report_invalid)
+        self._counters = host.activity.counters
+        self.uploader: Final = Uploader(
+            name, manager.policy.rate, manager.report_invalid, self._counters
+        )
         self.download: Download | None = None
         self._task: asyncio.Task[None] | None = None
         self._tokens = itertools.count(1)
@@ -151,6 +160,8 @@ class SnapshotTransfers:
             case SnapshotCredit() | SnapshotEnd():
                 self.uploader.on_message(bond, message)
             case SnapshotChunk() | SnapshotRefused():
+                if isinstance(message, SnapshotChunk):
+                    self._counters.snapshot_bytes_received += len(message.data)
                 if self.download is not None:
                     self.download.on_message(bond, message)
             case SnapshotQuery():
@@ -178,11 +189,13 @@ class SnapshotTransfers:
     # -- downloading --------------------------------------------------------------------------------
 
     async def _run(self, download: Download) -> None:
+        started_at = self._loop.time()
         try:
             await download.run(partial(self._manager.receive, download.snapshot))
         except ConfigError as error:
             self._on_fatal(ConfigError(f"this node needs a snapshot to catch up, but {error}"))
         except Exception as error:
+            self._counters.snapshot_failures += 1
             pause, self._backoff = self._backoff, min(2 * self._backoff, _MAX_BACKOFF)
             self._paused_until = self._loop.time() + pause
             log.warning(
@@ -195,6 +208,9 @@ class SnapshotTransfers:
                 exc_info=not isinstance(error, MosaikError),
             )
         else:
+            self._manager.record(
+                "snapshot_downloaded", "downloaded the", download.snapshot, started_at
+            )
             # The leader offers its newest snapshot until it learns that entries now suffice.
             self._paused_until = self._loop.time() + self.config.election_timeout
             self._backoff = self.config.heartbeat_interval

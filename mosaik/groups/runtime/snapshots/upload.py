@@ -32,6 +32,7 @@ from mosaik.groups.bonds.wire import (
     SnapshotRefused,
     SnapshotRequest,
 )
+from mosaik.groups.services.activity import Counters
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
 from mosaik.storage.snapshots import SnapshotArchive
@@ -108,14 +109,20 @@ class Uploader:
         name: The group's name, for log messages.
         rate: The most bytes per second for all uploads together.
         on_invalid: Called with a local snapshot that is corrupt or missing.
+        counters: The group's counters.
 
     Attributes:
         uploads: The current upload of each peer.
     """
 
     def __init__(
-        self, name: str, rate: int, on_invalid: Callable[[SnapshotRef, StorageError], None]
+        self,
+        name: str,
+        rate: int,
+        on_invalid: Callable[[SnapshotRef, StorageError], None],
+        counters: Counters,
     ) -> None:
+        self._counters = counters
         self._name = name
         self._rate = rate
         self._chunk_size = max(1, min(MAX_SNAPSHOT_CHUNK, rate // _CHUNKS_PER_SECOND))
@@ -246,6 +253,7 @@ class Uploader:
             await self._pace(len(data))
             upload.bond.send(SnapshotChunk(upload.token, upload.offset, data))
             upload.offset += len(data)
+            self._counters.snapshot_bytes_sent += len(data)
             start += len(data)
             idle.reschedule(self._loop.time() + IDLE_TIMEOUT)
 

@@ -27,6 +27,7 @@ from mosaik.groups.bonds.wire import (
 from mosaik.groups.runtime.snapshots import download, upload
 from mosaik.groups.runtime.snapshots.download import Download, Window
 from mosaik.groups.runtime.snapshots.upload import MAX_UPLOADS, Uploader
+from mosaik.groups.status import Counters
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.ids import PeerId
 from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotArchive
@@ -56,7 +57,7 @@ class Sender:
     def __init__(self, archive: SnapshotArchive, snapshot: SnapshotRef) -> None:
         self.archive, self.snapshot, self.valid = archive, snapshot, [snapshot]
         self.pins = 0
-        self.uploader = Uploader("test", 2**40, lambda each, _: self.valid.remove(each))
+        self.uploader = Uploader("test", 2**40, lambda each, _: self.valid.remove(each), Counters())
 
     @contextmanager
     def pin(self, snapshot: SnapshotRef) -> Generator[None]:
@@ -116,7 +117,7 @@ async def test_uploads_are_limited_in_number_and_to_one_per_peer(sender: Sender)
 
 
 async def test_uploads_share_the_rate(sender: Sender) -> None:
-    sender.uploader = Uploader("test", 200_000, lambda _snapshot, _error: None)
+    sender.uploader = Uploader("test", 200_000, lambda _snapshot, _error: None, Counters())
     peers, clock = [Peer(), Peer()], asyncio.get_running_loop().time
     started_at = clock()
     for peer in peers:

@@ -7,20 +7,34 @@ from typing import Literal
 
 import msgspec
 
-from mosaik.groups.config import ConsensusConfig
-from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.primitives.membership import Timeouts
+from mosaik.groups.services.activity import ActivityReport, EventReport
 
 __all__ = [
     "GroupReport",
     "LogReport",
     "MemberReport",
+    "Problem",
     "SnapshotReport",
     "TransferReport",
-    "build_report",
-    "snapshot_report",
 ]
+
+
+class Problem(msgspec.Struct, frozen=True, kw_only=True):
+    """Something that is wrong, and what to do about it.
+
+    Attributes:
+        code: A stable name, such as ``"no_quorum"``. Later releases may add names.
+        severity: ``"critical"`` if this node cannot serve correctly, otherwise ``"warning"``.
+        message: One sentence that says what is wrong.
+        remedy: What the operator should do.
+        peer: The member concerned, in hex, or None.
+    """
+
+    code: str
+    severity: str
+    message: str
+    remedy: str
+    peer: str | None = None
 
 
 class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -33,9 +47,14 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
             replica.
         role: ``"voter"`` or ``"learner"``.
         volatile: True if the member loses its log when its process ends.
-        bonded: True if the member is this node or is connected to it.
+        bonded: True if the member is this node, or is connected to it and not silent.
         is_leader: True if this node considers the member the leader.
         machine_version: The version of its code, or None if it is not connected.
+        addresses: Its last known addresses.
+        version: Its version of mosaik, or None if it has not said.
+        match_index: The highest index that the leader knows to be durable on it, or None if unknown.
+        lag: The number of committed entries that it lacks, or None if unknown.
+        applied: The index of the last entry that it has applied, or None if it has not said.
     """
 
     peer: str
@@ -46,6 +65,11 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     bonded: bool
     is_leader: bool
     machine_version: int | None = None
+    addresses: tuple[str, ...] = ()
+    version: str | None = None
+    match_index: int | None = None
+    lag: int | None = None
+    applied: int | None = None
 
 
 class LogReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -114,6 +138,9 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         group: The group id, in hex.
+        peer: This node's id, in hex.
+        machine: The name of the state machine's class.
+        time: When the report was built, in seconds since 1970.
         components: The inputs of the group id other than the key; see `GroupConfig`.
         settings: The values in force of the parameters that `Group.reconfigure` changes. Durations
             are in seconds.
@@ -121,6 +148,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
             this node belongs to one.
         bootstrapped: True once the cluster's bootstrap is complete, so that it accepts commands.
         online: True if a leader is known and this node has caught up; see `When.online`.
+        has_quorum: True if a leader is known, and is connected to a majority of the voters.
+        ended: True if the group has ended on this node.
         cluster_lost: True if a majority of a volatile group lost the log. Writes are then refused.
         quarantined: True if this node's store was rolled back. The node then takes no part in the
             group.
@@ -143,14 +172,26 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         transfers: The snapshots that this node is receiving or sending.
         diverged: The members whose state differed from this node's when the two were last compared:
             the log index of that comparison, by peer id in hex. See `StateMachine.state_digest`.
+        pending: The number of commands submitted through this node that have no outcome yet.
+        clients: The number of clients that are connected to this node.
+        watchers: The number of watch requests that wait on this node.
+        leases: The number of leases, or None unless the machine is a `KeyValue`.
+        events: The newest events, oldest first.
+        activity: Cumulative counters and latencies.
+        problems: What is wrong, the critical problems first. Empty if the group is healthy.
     """
 
     group: str
+    peer: str = ""
+    machine: str = ""
+    time: float = 0.0
     components: Mapping[str, str]
     settings: Mapping[str, int | float] = {}
     cluster_id: str
     bootstrapped: bool
     online: bool
+    has_quorum: bool = False
+    ended: bool = False
     cluster_lost: bool
     quarantined: bool
     role: str
@@ -169,108 +210,10 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     restoring: bool = False
     transfers: tuple[TransferReport, ...] = ()
     diverged: Mapping[str, int] = {}
-
-
-def snapshot_report(snapshot: SnapshotRef, url: str) -> SnapshotReport:
-    """Return the report of a snapshot in the store at ``url``."""
-    term, index, _ = snapshot.last_included
-    return SnapshotReport(index=index, term=term, size=snapshot.size, name=snapshot.name, url=url)
-
-
-async def build_report(running: RunningGroup) -> GroupReport:
-    """Build the report of a running group. Raise `StorageUnavailable` if its store is not open."""
-    log = await _log_report(running)
-    view = running.driver.view
-    if view is None:
-        raise running.store_unavailable()
-    peers = {bond.remote for bond in running.bonds}
-    versions = {bytes(bond.remote): bond.machine.version for bond in running.bonds}
-    versions[running.node.peer] = running.driver.applier.code.version
-    members = tuple(
-        MemberReport(
-            peer=member.replica.peer.hex(),
-            store=member.replica.store.hex(),
-            incarnation=member.replica.incarnation,
-            role=member.role.name.lower(),
-            volatile=member.volatile,
-            bonded=member.replica.peer in peers or member.replica.peer == running.node.peer,
-            is_leader=member.replica == view.leader,
-            machine_version=versions.get(member.replica.peer),
-        )
-        for member in view.configuration.members
-    )
-    inventory = running.driver.snapshots.inventory
-    snapshot_url = inventory.archive.store.url if inventory is not None else ""
-    return GroupReport(
-        group=running.config.group_id.hex(),
-        components=running.config.components,
-        settings=_settings_report(running.driver.consensus),
-        cluster_id=view.cluster_id.hex(),
-        bootstrapped=view.bootstrapped,
-        online=running.state.online.value,
-        cluster_lost=view.lost,
-        quarantined=view.quarantined,
-        role=view.role,
-        leader=view.leader.peer.hex() if view.leader else None,
-        term=view.term,
-        commit_index=running.state.commit_index,
-        applied=running.driver.applier.applied,
-        last_index=view.last_index,
-        machine_version=running.driver.applier.version,
-        kind=("durable" if view.configuration.durable else "volatile") if members else None,
-        members=members,
-        bonds=tuple(sorted(peer.hex() for peer in peers)),
-        refused=dict(running.bonds.refused),
-        log=log,
-        snapshot=snapshot_report(view.snapshot, snapshot_url) if view.snapshot else None,
-        restoring=running.driver.applier.is_suspended,
-        transfers=_transfer_reports(running),
-        diverged={
-            peer.hex(): index
-            for peer, index in running.driver.digests.diverged.items()
-            if view.configuration.of_peer(peer) is not None
-        },
-    )
-
-
-def _settings_report(consensus: ConsensusConfig) -> dict[str, int | float]:
-    return {name: getattr(consensus, name) for name in (*Timeouts.__struct_fields__, "max_voters")}
-
-
-def _transfer_reports(running: RunningGroup) -> tuple[TransferReport, ...]:
-    transfers = running.driver.transfers
-    download = transfers.download
-    return tuple(
-        TransferReport(
-            direction="download" if each is download else "upload",
-            peer=each.peer.hex(),
-            index=each.snapshot.last_included.index,
-            size=each.snapshot.size,
-            transferred=each.offset,
-        )
-        for each in (download, *transfers.uploader.uploads.values())
-        if each is not None
-    )
-
-
-async def _log_report(running: RunningGroup) -> LogReport:
-    opened = running.opened
-    if opened is None:
-        raise running.store_unavailable()
-    described = opened.describe()
-    log = opened.storage
-
-    def read() -> LogReport:
-        suspect = log.suspect
-        return LogReport(
-            url=described.url,
-            engine=described.engine,
-            sync=described.sync,
-            capabilities=tuple(sorted(described.capabilities)),
-            settings=described.settings,
-            pruned_index=log.last_pruned.index,
-            last_index=log.last_id.index,
-            suspect=(suspect.start, suspect.end) if suspect else None,
-        )
-
-    return await opened.call(read)
+    pending: int = 0
+    clients: int = 0
+    watchers: int = 0
+    leases: int | None = None
+    events: tuple[EventReport, ...] = ()
+    activity: ActivityReport = ActivityReport()
+    problems: tuple[Problem, ...] = ()

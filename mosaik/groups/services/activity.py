@@ -1,0 +1,254 @@
+"""What a group has done on this node: counters, latency histograms and a timeline of events.
+
+The runtime records here once per batch, never per command, so recording is always on. Everything runs
+on the event loop. Other threads see only the immutable copies that `Activity.report` returns.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import astuple, replace
+
+from mosaik.primitives.ids import Digest
+
+__all__ = [
+    "LATENCY_BOUNDS",
+    "MAX_EVENTS",
+    "Activity",
+    "ActivityReport",
+    "Counters",
+    "EventReport",
+    "Histogram",
+    "IndexTimer",
+    "Latencies",
+    "total_activity",
+]
+
+log = logging.getLogger("mosaik.groups")
+
+#: The upper bounds of the buckets in seconds: from a sync of a fast disk to a stalled one.
+LATENCY_BOUNDS: Final = (
+    *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025),
+    *(0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0),
+)
+#: The length of a group's timeline.
+MAX_EVENTS: Final = 64
+#: The most batches that one `IndexTimer` times at once. Further ones are not measured.
+_MAX_TIMED: Final = 1024
+
+
+class Histogram(msgspec.Struct, frozen=True, kw_only=True):
+    """A distribution of durations.
+
+    Attributes:
+        bounds: The upper bound of each bucket, in seconds.
+        counts: The number of durations in each bucket. They are not cumulative. The last one counts
+            those above the highest bound.
+        sum: The sum of all durations, in seconds.
+    """
+
+    bounds: tuple[float, ...] = LATENCY_BOUNDS
+    counts: tuple[int, ...] = (0,) * (len(LATENCY_BOUNDS) + 1)
+    sum: float = 0.0
+
+
+class Counters(msgspec.Struct):
+    """Totals since the group started on this node.
+
+    Attributes:
+        entries_applied: Log entries applied by this node, including those replayed at its start.
+        proposals_applied: Commands that were submitted through this node and applied.
+        proposals_rejected: Such commands that were certainly not applied; see `Offline`.
+        proposals_unknown: Such commands with an unknown outcome; see `OutcomeUnknown`.
+        elections: Terms in which this node was a candidate. Pre-votes do not count.
+        leader_changes: Times that this node has learned of a leader.
+        store_failures: Failures after which the store was reopened.
+        snapshots_taken: Snapshots that this node took.
+        snapshots_restored: Snapshots from which its state machine was restored.
+        snapshot_failures: Failed attempts to take or download a snapshot.
+        snapshot_bytes_sent: Bytes of snapshots sent to other members.
+        snapshot_bytes_received: Bytes of snapshots received from other members.
+    """
+
+    entries_applied: int = 0
+    proposals_applied: int = 0
+    proposals_rejected: int = 0
+    proposals_unknown: int = 0
+    elections: int = 0
+    leader_changes: int = 0
+    store_failures: int = 0
+    snapshots_taken: int = 0
+    snapshots_restored: int = 0
+    snapshot_failures: int = 0
+    snapshot_bytes_sent: int = 0
+    snapshot_bytes_received: int = 0
+
+
+class ActivityReport(msgspec.Struct, frozen=True, kw_only=True):
+    """Cumulative counters and latencies. Each histogram has one duration per batch of entries.
+
+    Attributes:
+        counters: The counters.
+        commit_latency: From appending a batch to committing it. Only the leader measures it.
+        sync_latency: From submitting a write to the store until it is durable.
+        apply_latency: From a batch being committed and durable here until it is applied.
+    """
+
+    counters: Counters = msgspec.field(default_factory=Counters)
+    commit_latency: Histogram = Histogram()
+    sync_latency: Histogram = Histogram()
+    apply_latency: Histogram = Histogram()
+
+
+class EventReport(msgspec.Struct, frozen=True, kw_only=True):
+    """One event in a group's timeline. Each is also logged.
+
+    Attributes:
+        sequence: The event's number. It rises by one with each event of this group on this node.
+        time: When it happened, in seconds since 1970.
+        kind: Its name, such as ``"leader_elected"``. Later releases may add names.
+        level: ``"info"``, ``"warning"`` or ``"error"``.
+        message: A description for humans.
+    """
+
+    sequence: int
+    time: float
+    kind: str
+    level: str
+    message: str
+
+
+class Latencies:
+    """The mutable form of a `Histogram`."""
+
+    __slots__ = ("_counts", "_sum")
+
+    def __init__(self) -> None:
+        self._counts = [0] * (len(LATENCY_BOUNDS) + 1)
+        self._sum = 0.0
+
+    def observe(self, seconds: float) -> None:
+        """Count one duration."""
+        self._counts[bisect_left(LATENCY_BOUNDS, seconds)] += 1
+        self._sum += seconds
+
+    def report(self) -> Histogram:
+        """Return a copy of the current counts."""
+        return Histogram(counts=tuple(self._counts), sum=self._sum)
+
+
+class IndexTimer:
+    """Measures how long one log index, such as the commit index, takes to reach another."""
+
+    __slots__ = ("_latencies", "_started", "_target")
+
+    def __init__(self, latencies: Latencies) -> None:
+        self._latencies = latencies
+        self._started: deque[tuple[int, float]] = deque()
+        self._target = 0
+
+    def start(self, index: int) -> None:
+        """Start timing the entries up to ``index``, unless they are timed already."""
+        if index > self._target and len(self._started) < _MAX_TIMED:
+            self._target = index
+            self._started.append((index, time.monotonic()))
+
+    def finish(self, index: int) -> None:
+        """Record the duration of each batch that ends at or before ``index``."""
+        started = self._started
+        while started and started[0][0] <= index:
+            self._latencies.observe(time.monotonic() - started.popleft()[1])
+
+    def reset(self) -> None:
+        """Forget the batches being timed, because their indices may be reused."""
+        self._started.clear()
+        self._target = 0
+
+
+class Activity:
+    """The recorder of one group on this node.
+
+    Attributes:
+        counters: The counters, which the runtime increments directly.
+        events: The newest events, oldest first.
+    """
+
+    def __init__(self, group: Digest) -> None:
+        self._group = group
+        self.counters: Final = Counters()
+        self.commit_latency: Final = Latencies()
+        self.sync_latency: Final = Latencies()
+        self.apply_latency: Final = Latencies()
+        self.events: Final[deque[EventReport]] = deque(maxlen=MAX_EVENTS)
+
+    def record(
+        self,
+        kind: str,
+        message: str,
+        level: int = logging.INFO,
+        *,
+        detail: str = "",
+        **fields: object,
+    ) -> None:
+        """Add an event to the timeline and log it.
+
+        Args:
+            kind: The event's name. It becomes the log record's ``event`` attribute.
+            message: Its description.
+            level: The log level.
+            detail: Text for the log only. The text of an error belongs here, because it may contain
+                application data.
+            fields: Further attributes of the log record.
+        """
+        self.remember(kind, message, level)
+        text = f"{message}: {detail}" if detail else message
+        log.log(
+            level, "group %s: %s", self._group.short, text, extra=self.log_fields(kind, **fields)
+        )
+
+    def remember(self, kind: str, message: str, level: int = logging.INFO) -> None:
+        """Add an event to the timeline only. The caller logs it, with the text of its error."""
+        sequence = self.events[-1].sequence + 1 if self.events else 1
+        name = logging.getLevelName(min(level, logging.ERROR)).lower()
+        self.events.append(
+            EventReport(sequence=sequence, time=time.time(), kind=kind, level=name, message=message)
+        )
+
+    def log_fields(self, kind: str, **fields: object) -> dict[str, object]:
+        """Return the structured fields of an event's log record."""
+        return {"event": kind, "group": self._group.short, **fields}
+
+    def report(self) -> ActivityReport:
+        """Return a copy of the counters and histograms."""
+        return ActivityReport(
+            counters=replace(self.counters),
+            commit_latency=self.commit_latency.report(),
+            sync_latency=self.sync_latency.report(),
+            apply_latency=self.apply_latency.report(),
+        )
+
+
+def total_activity(reports: Sequence[ActivityReport]) -> ActivityReport:
+    """Return the sum of one or more reports."""
+    return ActivityReport(
+        counters=Counters(*_column_sums([astuple(each.counters) for each in reports])),
+        commit_latency=_total([each.commit_latency for each in reports]),
+        sync_latency=_total([each.sync_latency for each in reports]),
+        apply_latency=_total([each.apply_latency for each in reports]),
+    )
+
+
+def _total(histograms: Sequence[Histogram]) -> Histogram:
+    counts = _column_sums([each.counts for each in histograms])
+    return Histogram(counts=counts, sum=sum(each.sum for each in histograms))
+
+
+def _column_sums(rows: Sequence[tuple[int, ...]]) -> tuple[int, ...]:
+    return tuple(map(sum, zip(*rows, strict=True)))

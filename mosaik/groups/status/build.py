@@ -1,0 +1,234 @@
+"""Building a `GroupReport` from a running group and from what its peers have said."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from mosaik._version import __version__
+from mosaik.consensus import View
+from mosaik.groups.bonds.wire import MAX_STATUS_MEMBERS, StatusReply
+from mosaik.groups.config import ConsensusConfig
+from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.status.problems import find_problems, own_problems
+from mosaik.groups.status.reports import (
+    GroupReport,
+    LogReport,
+    MemberReport,
+    SnapshotReport,
+    TransferReport,
+)
+from mosaik.machines.key_value import KeyValue
+from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.membership import Configuration, Timeouts
+
+__all__ = ["build_report", "describe_to_peer", "inspect_group", "snapshot_report"]
+
+#: The view of a node that has not opened its store yet.
+_NO_VIEW: Final = View(
+    term=0,
+    leader=None,
+    is_leader=False,
+    commit_index=0,
+    applicable_index=0,
+    last_index=0,
+    cluster_id=b"",
+    bootstrapped=False,
+    online=False,
+    configuration=Configuration(),
+    role="follower",
+)
+
+
+async def inspect_group(running: RunningGroup) -> GroupReport:
+    """Ask the connected members for their status, wait briefly for the replies, and build the report."""
+    await running.mesh.statuses.refresh()
+    return build_report(running)
+
+
+def build_report(running: RunningGroup) -> GroupReport:
+    """Build the report of a group from memory. It uses the members' replies only if they are recent."""
+    driver, view, machine = running.driver, _current_view(running), running.machine
+    members = _member_reports(running, view)
+    inventory = driver.snapshots.inventory
+    snapshot_url = inventory.archive.store.url if inventory is not None else ""
+    report = GroupReport(
+        group=running.config.group_id.hex(),
+        peer=running.node.peer.hex(),
+        machine=type(machine).__name__,
+        time=time.time(),
+        components=running.config.components,
+        settings=_settings_report(driver.consensus),
+        cluster_id=view.cluster_id.hex(),
+        bootstrapped=view.bootstrapped,
+        online=running.state.online.value,
+        has_quorum=_has_quorum(running, view),
+        ended=running.has_ended,
+        cluster_lost=view.lost,
+        quarantined=view.quarantined,
+        role=view.role,
+        leader=view.leader.peer.hex() if view.leader else None,
+        term=view.term,
+        commit_index=running.state.commit_index,
+        applied=driver.applier.applied,
+        last_index=view.last_index,
+        machine_version=driver.applier.version,
+        kind=("durable" if view.configuration.durable else "volatile") if members else None,
+        members=members,
+        bonds=tuple(bond.remote.hex() for bond in running.bonds),
+        refused=dict(running.bonds.refused),
+        log=_log_report(running),
+        snapshot=snapshot_report(view.snapshot, snapshot_url) if view.snapshot else None,
+        restoring=driver.applier.is_suspended,
+        transfers=_transfer_reports(running),
+        diverged={
+            peer.hex(): index
+            for peer, index in driver.digests.diverged.items()
+            if view.configuration.of_peer(peer) is not None
+        },
+        pending=len(driver.pipeline),
+        clients=running.state.clients,
+        watchers=driver.watchers.waiting,
+        leases=machine.lease_count if isinstance(machine, KeyValue) else None,
+        events=tuple(driver.activity.events),
+        activity=driver.activity.report(),
+    )
+    return replace(report, problems=find_problems(running, view, report))
+
+
+def describe_to_peer(running: RunningGroup) -> StatusReply:
+    """Return this node's reply to a peer's request for its status."""
+    view = _current_view(running)
+    matches = list(running.match_indices().items())
+    return StatusReply(
+        release=__version__,
+        term=view.term,
+        commit_index=running.state.commit_index,
+        applied=running.driver.applier.applied,
+        has_quorum=_has_quorum(running, view),
+        problems=tuple(problem.code for problem in own_problems(running, view)),
+        match_indices=tuple(matches[:MAX_STATUS_MEMBERS]),
+    )
+
+
+def snapshot_report(snapshot: SnapshotRef, url: str) -> SnapshotReport:
+    """Return the report of a snapshot in the store at ``url``."""
+    term, index, _ = snapshot.last_included
+    return SnapshotReport(index=index, term=term, size=snapshot.size, name=snapshot.name, url=url)
+
+
+def _current_view(running: RunningGroup) -> View:
+    """Return the core's view. While the store is closed, return the last one, without a leader."""
+    if running.driver.view is not None:
+        return running.driver.view
+    last = running.state.last_view or _NO_VIEW
+    return replace(last, leader=None, is_leader=False, online=False, role="follower")
+
+
+def _leader_reply(running: RunningGroup, view: View) -> StatusReply | None:
+    reply = running.mesh.statuses.recent(view.leader.peer) if view.leader else None
+    return reply if reply is not None and reply.term == view.term else None
+
+
+def _is_connected(running: RunningGroup, peer: bytes) -> bool:
+    if peer == running.node.peer:
+        return True
+    return running.bonds.contains_peer(peer) and not running.mesh.statuses.is_silent(peer)
+
+
+def _has_quorum(running: RunningGroup, view: View) -> bool:
+    if view.leader is None or not view.bootstrapped or view.lost:
+        return False
+    if view.is_leader:
+        voters = view.configuration.voters
+        return sum(_is_connected(running, voter.peer) for voter in voters) > len(voters) // 2
+    reply = _leader_reply(running, view)
+    return _is_connected(running, view.leader.peer) and (reply is None or reply.has_quorum)
+
+
+def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ...]:
+    statuses, applier = running.mesh.statuses, running.driver.applier
+    matches: Mapping[bytes, int] = running.match_indices()
+    commit_index = running.state.commit_index
+    if (from_leader := _leader_reply(running, view)) is not None:
+        matches, commit_index = dict(from_leader.match_indices), from_leader.commit_index
+    reports: list[MemberReport] = []
+    for member in view.configuration.members:
+        peer = member.replica.peer
+        is_self, bond, reply = (
+            peer == running.node.peer,
+            running.bonds.get(peer),
+            statuses.recent(peer),
+        )
+        match_index = matches.get(peer)
+        reports.append(
+            MemberReport(
+                peer=peer.hex(),
+                store=member.replica.store.hex(),
+                incarnation=member.replica.incarnation,
+                role=member.role.name.lower(),
+                volatile=member.volatile,
+                bonded=_is_connected(running, peer),
+                is_leader=member.replica == view.leader,
+                machine_version=(
+                    applier.code.version if is_self else bond.machine.version if bond else None
+                ),
+                addresses=_addresses(running, peer),
+                version=__version__ if is_self else statuses.release(peer),
+                match_index=match_index,
+                lag=None if match_index is None else max(0, commit_index - match_index),
+                applied=applier.applied if is_self else reply.applied if reply else None,
+            )
+        )
+    return tuple(reports)
+
+
+def _addresses(running: RunningGroup, peer: bytes) -> tuple[str, ...]:
+    node = running.node
+    if peer == node.peer:
+        return node.entry().entry.addresses
+    if addresses := running.mesh.statuses.addresses(peer):
+        return addresses
+    known = node.entry_of(PeerId.from_bytes(peer))
+    return known.entry.addresses if known is not None else ()
+
+
+def _settings_report(consensus: ConsensusConfig) -> dict[str, int | float]:
+    return {name: getattr(consensus, name) for name in (*Timeouts.__struct_fields__, "max_voters")}
+
+
+def _transfer_reports(running: RunningGroup) -> tuple[TransferReport, ...]:
+    transfers = running.driver.transfers
+    download = transfers.download
+    return tuple(
+        TransferReport(
+            direction="download" if each is download else "upload",
+            peer=each.peer.hex(),
+            index=each.snapshot.last_included.index,
+            size=each.snapshot.size,
+            transferred=each.offset,
+        )
+        for each in (download, *transfers.uploader.uploads.values())
+        if each is not None
+    )
+
+
+def _log_report(running: RunningGroup) -> LogReport | None:
+    opened, view = running.opened, running.driver.view
+    if opened is None or view is None:
+        return None
+    described = opened.describe()
+    return LogReport(
+        url=described.url,
+        engine=described.engine,
+        sync=described.sync,
+        capabilities=tuple(sorted(described.capabilities)),
+        settings=described.settings,
+        pruned_index=view.pruned_index,
+        last_index=view.last_index,
+        suspect=(view.last_index + 1, view.suspect_index) if view.suspect_index else None,
+    )

@@ -1,0 +1,228 @@
+"""The diagnosis of a group: what is wrong, in a sentence, and what the operator should do.
+
+A cause hides its consequences. A node whose store is closed knows no leader, for example, and only
+the store is reported. No message quotes an error, because its text may contain application data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from mosaik.consensus import View
+from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.state import LAG_SECONDS
+from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
+from mosaik.primitives.ids import short
+
+__all__ = ["CATALOG", "find_problems", "own_problems", "problem"]
+
+_RESET: Final = "Stop the node, run `mosaik log reset`, and start it again as a new member."
+
+#: The severity, message and remedy of each problem, by its code.
+CATALOG: Final = {
+    "ended": (
+        "critical",
+        "The group has ended on this node because of {error}.",
+        "The node's log has the details. Remove the cause and restart the node.",
+    ),
+    "store_unavailable": (
+        "critical",
+        "The store is not open{cause}, so this node takes no part in the group.",
+        "The node keeps trying to open it. If that lasts, check the disk or the database server; "
+        "the node's log has the error.",
+    ),
+    "disk_full": (
+        "critical",
+        "The disk is full, so this node accepts no writes.",
+        "Free some space or enlarge the volume. The node continues by itself.",
+    ),
+    "store_stalled": (
+        "critical",
+        "A write to the store has not returned, so this node accepts no writes.",
+        "Check the disk or the database server. The node continues when the write returns.",
+    ),
+    "quarantined": (
+        "critical",
+        "This node's store was rolled back to an earlier state, so the node is quarantined.",
+        _RESET,
+    ),
+    "cluster_lost": (
+        "critical",
+        "A majority of the in-memory voters restarted and lost the log, so writes are disabled.",
+        "Save what you need from this node, then restart it to discard its copy.",
+    ),
+    "diverged": (
+        "critical",
+        "The state of {member} differs from this node's at index {index}.",
+        "Find out why the state machine is not deterministic. Then replace the members that "
+        "differ from the majority.",
+    ),
+    "not_bootstrapped": (
+        "critical",
+        "This node is waiting to bootstrap or join the group{progress}.",
+        "Start the other nodes. Check that they have the same key, state machine and settings, and "
+        "that the bootstrap addresses are reachable.",
+    ),
+    "no_quorum": (
+        "critical",
+        "The group has no quorum: {connected} of {voters} voters reachable, {needed} needed.",
+        "Start the missing voters or repair the network. If they are permanently lost, "
+        "see `mosaik recover`.",
+    ),
+    "no_leader": (
+        "critical",
+        "No leader with a quorum is known, although a majority of the voters is reachable.",
+        "An election should end within seconds. If it does not, check the other members' status "
+        "and the network between them.",
+    ),
+    "suspect_tail": (
+        "warning",
+        "The end of this node's log is unreadable, so the node does not count towards the quorum.",
+        "A leader sends the entries again. If that recurs, check the disk.",
+    ),
+    "snapshot_failed": (
+        "warning",
+        "The last attempt to take a snapshot failed with {error}, so the log keeps growing.",
+        "The node retries. Check the snapshot store; the node's log has the error.",
+    ),
+    "catching_up": (
+        "warning",
+        "This node is catching up: {progress}.",
+        "Wait. It serves requests once it has caught up.",
+    ),
+    "quorum_at_risk": (
+        "warning",
+        "One more failure loses the quorum: {connected} of {voters} voters available.",
+        "Restore or replace the missing voters before you stop another node.",
+    ),
+    "member_unreachable": (
+        "warning",
+        "The {role} {member} is unreachable from this node.",
+        "Start it or repair the network. If it is permanently lost, "
+        "run `mosaik member remove {short}`.",
+    ),
+    "member_unhealthy": (
+        "warning",
+        "The {role} {member} reports a problem: {problems}.",
+        "See that member's own status and log.",
+    ),
+    "member_lagging": (
+        "warning",
+        "The {role} {member} is {lag:,} entries and more than {seconds:g} s behind.",
+        "That is normal shortly after it has joined or restarted. Otherwise check its disk, its "
+        "CPU and the network.",
+    ),
+    "loop_stalled": (
+        "critical",
+        "The node's event loop has not answered for {seconds:.1f} s, so this status is out of date.",
+        "Look for blocking code in the application, such as a slow `apply`, and for a lack of CPU.",
+    ),
+    "node_closed": ("critical", "The node is closed.", "Start it again."),
+}
+
+#: A member that reports one of these does not help the quorum.
+_DISABLING: Final = frozenset(
+    {"ended", "store_unavailable", "disk_full", "store_stalled", "quarantined", "suspect_tail"}
+)
+
+
+def problem(code: str, peer: str | None = None, **values: object) -> Problem:
+    """Return the problem with this code, with ``values`` filled into its texts."""
+    severity, message, remedy = CATALOG[code]
+    message, remedy = message.format_map(values), remedy.format_map(values)
+    return Problem(code=code, severity=severity, message=message, remedy=remedy, peer=peer)
+
+
+def find_problems(running: RunningGroup, view: View, report: GroupReport) -> tuple[Problem, ...]:
+    """Return the problems of a group, the critical ones first."""
+    found = list(own_problems(running, view))
+    if report.log is not None and not (report.ended or view.quarantined or view.lost):
+        codes = {each.code for each in found}
+        found += _group_problems(running, view, report, is_disabled=bool(codes & _DISABLING))
+    return tuple(sorted(found, key=lambda each: each.severity != "critical"))
+
+
+def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
+    """Yield the problems of this node itself, which its peers cannot see."""
+    driver = running.driver
+    if running.cause is not None:
+        yield problem("ended", error=type(running.cause).__name__)
+    if running.has_ended:
+        return
+    if driver.view is None:
+        error = running.store_error
+        yield problem("store_unavailable", cause=f" after {error}" if error else " yet")
+        return
+    if blocker := running.state.write_blocker:
+        yield problem(blocker)
+    if view.quarantined:
+        yield problem("quarantined")
+    if view.lost:
+        yield problem("cluster_lost")
+    if view.suspect_index:
+        yield problem("suspect_tail")
+    if driver.snapshots.last_error:
+        yield problem("snapshot_failed", error=driver.snapshots.last_error)
+
+
+def _group_problems(
+    running: RunningGroup, view: View, report: GroupReport, *, is_disabled: bool
+) -> Iterator[Problem]:
+    if not report.members or (view.leader is not None and not view.bootstrapped):
+        waiting, progress = view.bootstrap_progress, ""
+        if waiting is not None and waiting.candidates < waiting.expected:
+            progress = f": {waiting.candidates} of the {waiting.expected} expected nodes have met"
+        yield problem("not_bootstrapped", progress=progress)
+        return
+    voters = [member for member in report.members if member.role == "voter"]
+    available = [
+        voter
+        for voter in voters
+        if voter.bonded
+        and not (is_disabled and voter.peer == report.peer)
+        and _DISABLING.isdisjoint(_reported_codes(running, voter))
+    ]
+    needed = len(voters) // 2 + 1
+    counts = {"connected": len(available), "voters": len(voters), "needed": needed}
+    if not report.has_quorum:
+        yield problem("no_quorum" if len(available) < needed else "no_leader", None, **counts)
+    else:
+        if not (report.online or is_disabled):
+            yield problem("catching_up", progress=_catch_up_progress(report))
+        if len(available) == needed < len(voters):
+            yield problem("quorum_at_risk", None, **counts)
+    for member in report.members:
+        yield from _member_problems(running, member, report)
+
+
+def _member_problems(
+    running: RunningGroup, member: MemberReport, report: GroupReport
+) -> Iterator[Problem]:
+    peer = member.peer
+    brief = short(bytes.fromhex(peer))
+    name = f"{brief} at {member.addresses[0]}" if member.addresses else brief
+    if peer in report.diverged:
+        yield problem("diverged", peer, member=name, index=report.diverged[peer])
+    if not member.bonded:
+        yield problem("member_unreachable", peer, role=member.role, member=name, short=brief)
+    elif codes := _reported_codes(running, member):
+        problems = ", ".join(codes).replace("_", " ")
+        yield problem("member_unhealthy", peer, role=member.role, member=name, problems=problems)
+    elif member.lag and (member.match_index or 0) < running.state.commit_history.old_index():
+        values = {"role": member.role, "member": name, "lag": member.lag, "seconds": LAG_SECONDS}
+        yield problem("member_lagging", peer, **values)
+
+
+def _reported_codes(running: RunningGroup, member: MemberReport) -> tuple[str, ...]:
+    reply = running.mesh.statuses.recent(bytes.fromhex(member.peer))
+    return reply.problems if reply is not None else ()
+
+
+def _catch_up_progress(report: GroupReport) -> str:
+    for each in report.transfers:
+        if each.direction == "download":
+            return f"it has downloaded {each.transferred:,} of a snapshot's {each.size:,} bytes"
+    if report.restoring:
+        return "it is restoring a snapshot"
+    return f"it has applied the log up to index {report.applied:,}"

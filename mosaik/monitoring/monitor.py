@@ -1,0 +1,217 @@
+"""`Monitor`: the status of a whole node, for any thread.
+
+Theory of operation
+-------------------
+Groups belong to the event loop, so their reports are built there, in slices, and only on request.
+Another thread schedules a build and waits for its immutable result. Threads that ask at the same
+time share one build, so no number of them can keep the loop busy with more than one.
+
+A loop that is stalled cannot report that. The waiting thread then gives up, and returns the previous
+status with a problem that says so. A timer that measures its own lateness records shorter stalls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from mosaik._version import __version__
+from mosaik.discovery import Discovery
+from mosaik.groups.bonds.statuses import PeerStatuses
+from mosaik.groups.runtime.apply import SLICE
+from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.services.activity import Latencies
+from mosaik.groups.status import ActivityReport, GroupReport, Histogram, Problem, build_report
+from mosaik.groups.status.problems import problem
+from mosaik.groups.status.roster import Roster
+
+__all__ = ["Monitor", "NodeStatus"]
+
+#: Seconds between two measurements of the event loop's delay.
+_PROBE_INTERVAL: Final = 0.1
+
+
+class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """A node and its groups at one moment.
+
+    Attributes:
+        peer: The node's id, in hex.
+        network: The name of its network.
+        version: Its version of mosaik.
+        addresses: The addresses at which it accepts connections.
+        time: When the status was built, in seconds since 1970.
+        started_at: When the node started, in seconds since 1970.
+        known_peers: The number of other nodes that it has discovered.
+        groups: Its groups, in the order of joining. A group that an error has ended is included
+            until its handles are closed.
+        problems: The problems of the node as a whole. Each group lists its own.
+        activity: The sum over all groups that have run on the node.
+        refused: The sum of `GroupReport.refused` over those groups.
+        loop_delay: How late the event loop ran a timer that is due ten times per second.
+    """
+
+    peer: str
+    network: str
+    version: str
+    addresses: tuple[str, ...]
+    time: float
+    started_at: float
+    known_peers: int = 0
+    groups: tuple[GroupReport, ...] = ()
+    problems: tuple[Problem, ...] = ()
+    activity: ActivityReport = ActivityReport()
+    refused: Mapping[str, int] = {}
+    loop_delay: Histogram = Histogram()
+
+
+class Monitor:
+    """The source of a node's status. Get it from `Network.monitor`."""
+
+    def __init__(self, network: str, discovery: Discovery, roster: Roster) -> None:
+        self._discovery = discovery
+        self._roster = roster
+        self._loop = asyncio.get_running_loop()
+        self._thread = threading.get_ident()
+        self._delays = Latencies()
+        self._probe_due = time.monotonic() + _PROBE_INTERVAL
+        self._timer = self._loop.call_later(_PROBE_INTERVAL, self._probe)
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._lock = threading.Lock()
+        #: The newest build that a thread has requested, with and without asking the members.
+        self._builds: dict[bool, Future[NodeStatus]] = {}
+        self._is_closed = False
+        own = discovery.catalog().local().entry
+        self._last = NodeStatus(
+            peer=own.peer.hex(),
+            network=network,
+            version=__version__,
+            addresses=own.addresses,
+            time=time.time(),
+            started_at=own.version.start_ms / 1000,
+        )
+
+    @property
+    def is_closed(self) -> bool:
+        """True once the node is closed. Any thread may read it."""
+        return self._is_closed
+
+    @property
+    def stalled_for(self) -> float:
+        """The seconds for which the node's event loop is overdue, or 0. Any thread may read it."""
+        return 0.0 if self._is_closed else max(0.0, time.monotonic() - self._probe_due)
+
+    async def inspect(self, *, ask_members: bool = True) -> NodeStatus:
+        """Return the node's status. Call it on the node's event loop.
+
+        Args:
+            ask_members: Ask the other members for their status first, as `Group.inspect` does.
+                Without that, only a leader reports match indices, and nothing is sent.
+        """
+        groups = self._roster.groups()
+        if ask_members:
+            replies: list[asyncio.Future[None]] = []
+            await _in_slices(groups, lambda each: replies.extend(each.mesh.statuses.ask()))
+            await PeerStatuses.wait(replies)
+        reports: list[GroupReport] = []
+        await _in_slices(groups, lambda each: reports.append(build_report(each)))
+        return self._complete(reports)
+
+    def status(self, timeout: float = 1.0, *, ask_members: bool = True) -> NodeStatus:
+        """Return the node's status to any thread.
+
+        On the node's own event loop it cannot wait. It then builds all reports at once and does not
+        ask the members.
+
+        Args:
+            timeout: The most seconds to wait for the event loop. After that, the result is the
+                previous status with the problem ``loop_stalled``.
+            ask_members: As for `inspect`.
+        """
+        if self._is_closed or threading.get_ident() == self._thread:
+            return self._status_now()
+        try:
+            return self._request(ask_members=ask_members).result(timeout)
+        except TimeoutError:
+            stalled = problem("loop_stalled", seconds=max(timeout, self.stalled_for))
+            return replace(self._last, problems=(stalled,))
+
+    async def close(self) -> None:
+        """Stop measuring, and release the waiting threads. `Network` calls this when it closes."""
+        self._timer.cancel()
+        self._complete([])
+        with self._lock:
+            self._is_closed = True
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        for build in self._builds.values():
+            if not build.done():
+                build.set_result(self._status_now())
+
+    def _status_now(self) -> NodeStatus:
+        if self._is_closed:
+            return replace(self._last, groups=(), problems=(problem("node_closed"),))
+        return self._complete([build_report(each) for each in self._roster.groups()])
+
+    def _request(self, *, ask_members: bool) -> Future[NodeStatus]:
+        with self._lock:
+            build = self._builds.get(ask_members)
+            if build is not None and not build.done():
+                return build
+            build = Future[NodeStatus]()
+            if self._is_closed:
+                build.set_result(self._status_now())
+                return build
+            self._builds[ask_members] = build
+        with suppress(RuntimeError):  # The loop was closed before the node. That counts as a stall.
+            self._loop.call_soon_threadsafe(self._start_build, build, ask_members)
+        return build
+
+    def _start_build(self, build: Future[NodeStatus], ask_members: bool) -> None:
+        async def run() -> None:
+            try:
+                build.set_result(await self.inspect(ask_members=ask_members))
+            except Exception as error:  # noqa: BLE001 - the waiting thread raises it
+                build.set_exception(error)
+
+        if not self._is_closed:
+            task = self._loop.create_task(run(), name="mosaik status")
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+    def _complete(self, reports: list[GroupReport]) -> NodeStatus:
+        catalog = self._discovery.catalog()
+        self._last = replace(
+            self._last,
+            addresses=catalog.local().entry.addresses,
+            time=time.time(),
+            known_peers=sum(1 for _ in catalog.signed_peers()),
+            groups=tuple(reports),
+            activity=self._roster.activity(),
+            refused=self._roster.refusals(),
+            loop_delay=self._delays.report(),
+        )
+        return self._last
+
+    def _probe(self) -> None:
+        self._delays.observe(self.stalled_for)
+        self._probe_due = time.monotonic() + _PROBE_INTERVAL
+        self._timer = self._loop.call_later(_PROBE_INTERVAL, self._probe)
+
+
+async def _in_slices(groups: list[RunningGroup], visit: Callable[[RunningGroup], None]) -> None:
+    """Visit each group, and yield to the event loop regularly. A node may have a thousand."""
+    until = time.monotonic() + SLICE
+    for running in groups:
+        if time.monotonic() > until:
+            await asyncio.sleep(0)
+            until = time.monotonic() + SLICE
+        visit(running)
