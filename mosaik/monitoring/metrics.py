@@ -1,0 +1,286 @@
+"""The Prometheus metrics of a node. This module needs the ``metrics`` extra.
+
+The metrics are a rendering of `NodeStatus`, computed when they are collected. A scrape sends nothing
+to other members.
+
+A node may run a thousand groups, so the number of series is bounded. Counters and histograms are sums
+over all groups. Gauges have a ``group`` label, and are exported for a limited number of groups.
+``mosaik_problems`` covers all groups, so an alert on it misses none.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate
+from typing import Final
+
+from mosaik.errors import ConfigError
+from mosaik.groups.status import GroupReport, Histogram, MemberReport
+from mosaik.groups.status.problems import CATALOG
+from mosaik.monitoring.monitor import Monitor, NodeStatus
+from mosaik.primitives.ids import short
+
+try:
+    from prometheus_client.core import (
+        CounterMetricFamily,
+        GaugeMetricFamily,
+        HistogramMetricFamily,
+        Metric,
+    )
+    from prometheus_client.registry import Collector
+    from prometheus_client.utils import floatToGoString
+except ImportError as error:
+    raise ConfigError(
+        "metrics need prometheus_client; install it with: pip install 'mosaik-raft[metrics]'"
+    ) from error
+
+__all__ = ["MetricsCollector"]
+
+#: Seconds for which a collection waits for the node's event loop.
+_TIMEOUT: Final = 2.0
+#: The most members of one group that get series of their own. Voters come first.
+_MAX_MEMBERS: Final = 32
+_ROLES: Final = ("follower", "pre-candidate", "candidate", "leader")
+
+#: The value of a metric for each combination of its labels.
+_Samples = Iterable[tuple[Sequence[str], float]]
+
+#: The gauges with only a ``group`` label: their help and their value. None omits the series.
+_GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | None]]]] = {
+    "has_leader": ("1 if this node knows a leader.", lambda group: group.leader is not None),
+    "has_quorum": (
+        "1 if a leader is known and is connected to a majority of the voters.",
+        lambda group: group.has_quorum,
+    ),
+    "online": ("1 if this node has a leader and has caught up.", lambda group: group.online),
+    "term": ("The current term.", lambda group: group.term),
+    "last_index": ("The index of the last entry in the log.", lambda group: group.last_index),
+    "commit_index": ("The highest index known to be committed.", lambda group: group.commit_index),
+    "applied_index": ("The index of the last applied entry.", lambda group: group.applied),
+    "machine_version": ("The machine version in force.", lambda group: group.machine_version),
+    "log_entries": (
+        "Entries in the log that are not pruned.",
+        lambda group: group.log.last_index - group.log.pruned_index if group.log else None,
+    ),
+    "snapshot_index": (
+        "The last index of the newest snapshot, or 0.",
+        lambda group: group.snapshot.index if group.snapshot else 0,
+    ),
+    "snapshot_size_bytes": (
+        "The stored size of the newest snapshot, or 0.",
+        lambda group: group.snapshot.size if group.snapshot else 0,
+    ),
+    "proposals_pending": (
+        "Commands submitted through this node that have no outcome yet.",
+        lambda group: group.pending,
+    ),
+    "bonds": ("Connections to other members.", lambda group: len(group.bonds)),
+    "clients": ("Clients connected to this node.", lambda group: group.clients),
+    "watchers": ("Watch requests waiting on this node.", lambda group: group.watchers),
+    "leases": ("Leases of a KeyValue machine.", lambda group: group.leases),
+}
+
+
+class MetricsCollector(Collector):
+    """A node's metrics, for a ``prometheus_client`` registry. Any thread may collect them.
+
+    Register it with ``REGISTRY.register(MetricsCollector(network.monitor()))``.
+
+    Args:
+        monitor: The node's monitor.
+        max_groups: The most groups that get series with a ``group`` label, in the order of joining.
+
+    Raises:
+        ConfigError: ``max_groups`` is negative.
+    """
+
+    def __init__(self, monitor: Monitor, *, max_groups: int = 100) -> None:
+        if max_groups < 0:
+            raise ConfigError(f"max_groups is {max_groups}; it must be 0 or more")
+        self._monitor = monitor
+        self._max_groups = max_groups
+
+    def describe(self) -> list[Metric]:
+        """Return the metric families, so that registering does not wait for the node."""
+        empty = NodeStatus(peer="", network="", version="", addresses=(), time=0, started_at=0)
+        return self._render(empty)
+
+    def collect(self) -> list[Metric]:
+        """Return the current metrics, or the previous ones if the node stalls for two seconds."""
+        return self._render(self._monitor.status(_TIMEOUT, ask_members=False))
+
+    def _render(self, status: NodeStatus) -> list[Metric]:
+        labelled = [(_short(each.group), each) for each in status.groups[: self._max_groups]]
+        return [
+            *_node_gauges(status, omitted=len(status.groups) - len(labelled)),
+            *_counters(status),
+            *_histograms(status),
+            *_group_gauges(labelled),
+            *_member_gauges(labelled),
+        ]
+
+
+def _node_gauges(status: NodeStatus, omitted: int) -> Iterator[Metric]:
+    identity = (_short(status.peer), status.network, status.version)
+    labels = ("peer", "network", "version")
+    yield _gauge("node_info", "Always 1. The labels identify the node.", labels, [(identity, 1)])
+    yield _gauge("groups", "Groups on this node.", (), [((), len(status.groups))])
+    yield _gauge("groups_omitted", "Groups without series of their own.", (), [((), omitted)])
+    yield _gauge("discovery_peers", "Other nodes discovered.", (), [((), status.known_peers)])
+    found = Counter(each.code for each in status.problems)
+    for group in status.groups:
+        found.update({each.code for each in group.problems})
+    yield _gauge(
+        "problems",
+        "Groups that have this problem; 1 for a problem of the node itself.",
+        ("code", "severity"),
+        [((code, severity), found[code]) for code, (severity, _, _) in CATALOG.items()],
+    )
+
+
+def _counters(status: NodeStatus) -> Iterator[Metric]:
+    counters = status.activity.counters
+    for name, help_text, value in (
+        ("entries_applied", "Log entries applied.", counters.entries_applied),
+        ("elections", "Terms in which this node was a candidate.", counters.elections),
+        ("leader_changes", "Times that this node learned of a leader.", counters.leader_changes),
+        ("store_failures", "Failures after which a store was reopened.", counters.store_failures),
+        ("snapshots_taken", "Snapshots taken.", counters.snapshots_taken),
+        ("snapshots_restored", "Snapshots restored.", counters.snapshots_restored),
+        (
+            "snapshot_failures",
+            "Failed attempts to take or download a snapshot.",
+            counters.snapshot_failures,
+        ),
+    ):
+        yield CounterMetricFamily(f"mosaik_{name}_total", help_text, value=value)
+    yield _counter(
+        "proposals",
+        "Commands submitted through this node, by outcome.",
+        "outcome",
+        {
+            "applied": counters.proposals_applied,
+            "rejected": counters.proposals_rejected,
+            "unknown": counters.proposals_unknown,
+        },
+    )
+    yield _counter(
+        "snapshot_transfer_bytes",
+        "Bytes of snapshots exchanged with other members.",
+        "direction",
+        {"download": counters.snapshot_bytes_received, "upload": counters.snapshot_bytes_sent},
+    )
+    yield _counter(
+        "bonds_refused", "Bonds refused or ended, by close code.", "reason", status.refused
+    )
+
+
+def _histograms(status: NodeStatus) -> Iterator[Metric]:
+    activity = status.activity
+    yield _histogram(
+        "commit_duration",
+        "Time from appending a batch to committing it, on the leader.",
+        activity.commit_latency,
+    )
+    yield _histogram(
+        "sync_duration",
+        "Time from submitting a write to the store until it is durable.",
+        activity.sync_latency,
+    )
+    yield _histogram(
+        "apply_duration",
+        "Time from a batch being committed and durable until it is applied.",
+        activity.apply_latency,
+    )
+    yield _histogram(
+        "event_loop_delay",
+        "Lateness of a timer that is due ten times per second.",
+        status.loop_delay,
+    )
+
+
+def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
+    yield _gauge(
+        "group_info",
+        "Always 1. The labels describe the group.",
+        ("group", "machine", "engine"),
+        [((name, each.machine, each.log.engine if each.log else ""), 1) for name, each in groups],
+    )
+    yield _gauge(
+        "group_role",
+        "1 for this node's role in the current term, 0 for the others.",
+        ("group", "role"),
+        [((name, role), each.role == role) for name, each in groups for role in _ROLES],
+    )
+    for metric, (help_text, read) in _GROUP_GAUGES.items():
+        values = [((name,), value) for name, each in groups if (value := read(each)) is not None]
+        yield _gauge(f"group_{metric}", help_text, ("group",), values)
+    yield _gauge(
+        "group_members",
+        "Members of the latest configuration.",
+        ("group", "role"),
+        [
+            ((name, role), sum(member.role == role for member in each.members))
+            for name, each in groups
+            for role in ("voter", "learner")
+        ],
+    )
+    yield _gauge(
+        "group_snapshot_transfers",
+        "Snapshot transfers in progress.",
+        ("group", "direction"),
+        [
+            ((name, direction), sum(transfer.direction == direction for transfer in each.transfers))
+            for name, each in groups
+            for direction in ("download", "upload")
+        ],
+    )
+
+
+def _member_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
+    """Yield the leader's view of each member. If all nodes exported theirs, the series would be squared."""
+    members: list[tuple[Sequence[str], MemberReport]] = [
+        ((name, _short(member.peer)), member)
+        for name, group in groups
+        if group.role == "leader"
+        for member in sorted(group.members, key=lambda each: each.role != "voter")[:_MAX_MEMBERS]
+    ]
+    labels = ("group", "member")
+    yield _gauge(
+        "member_connected",
+        "1 if the member is connected to the leader.",
+        labels,
+        [(names, member.bonded) for names, member in members],
+    )
+    yield _gauge(
+        "member_lag_entries",
+        "Committed entries that the member lacks.",
+        labels,
+        [(names, member.lag) for names, member in members if member.lag is not None],
+    )
+
+
+def _gauge(name: str, help_text: str, labels: Sequence[str], samples: _Samples) -> Metric:
+    family = GaugeMetricFamily(f"mosaik_{name}", help_text, labels=labels)
+    for values, value in samples:
+        family.add_metric(values, float(value))
+    return family
+
+
+def _counter(name: str, help_text: str, label: str, samples: Mapping[str, int]) -> Metric:
+    family = CounterMetricFamily(f"mosaik_{name}_total", help_text, labels=[label])
+    for value, count in samples.items():
+        family.add_metric([value], count)
+    return family
+
+
+def _histogram(name: str, help_text: str, histogram: Histogram) -> Metric:
+    bounds = [*map(floatToGoString, histogram.bounds), "+Inf"]
+    buckets = list(zip(bounds, accumulate(histogram.counts), strict=True))
+    return HistogramMetricFamily(f"mosaik_{name}_seconds", help_text, buckets, histogram.sum)
+
+
+def _short(identifier: str) -> str:
+    """Shorten an id in hex as log lines do."""
+    return short(bytes.fromhex(identifier))
