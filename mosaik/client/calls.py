@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from collections import deque
+from collections.abc import Container
 from typing import Any
 
 import msgspec
@@ -10,7 +12,7 @@ import msgspec
 from mosaik.groups.clients.wire import Kind
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.session_table import MAX_RESULTS
-from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap, wrap_command
+from mosaik.primitives.session_header import SessionHeader, SessionOp, command_header, wrap
 
 __all__ = ["Call", "ClientSession"]
 
@@ -50,38 +52,32 @@ class ClientSession:
 
     def __init__(self) -> None:
         self._id = int.from_bytes(os.urandom(8)) >> 1
-        self._next_sequence = 1
-        self._unanswered: set[int] = set()
+        self._header = command_header(self._id)
         self._first_unanswered = 1
+        #: The id of the call with each sequence number, from `_first_unanswered` on.
+        self._calls: deque[int] = deque()
 
     def entry(self, op: SessionOp) -> bytes:
         """Return the payload of the entry that opens or closes the session."""
         return wrap(SessionHeader(op, self._id))
 
-    def add(self, call: Call) -> bool:
-        """Give a command the next sequence number.
-
-        Returns:
-            False, without a change, if the command could push a result that is still needed out of
-            the replicas' cache.
-        """
-        sequence = self._next_sequence
-        if sequence - self._first_unanswered >= MAX_RESULTS:
-            return False
-        call.session, call.sequence = self, sequence
-        self._unanswered.add(sequence)
-        self._next_sequence = sequence + 1
-        return True
-
-    def remove(self, call: Call) -> None:
-        """Record that a command will not be sent in this session again."""
-        self._unanswered.remove(call.sequence)
-        call.session = None
-        first = self._first_unanswered
-        while first not in self._unanswered and first < self._next_sequence:
-            first += 1
-        self._first_unanswered = first
+    def acknowledge(self, unfinished: Container[int]) -> None:
+        """Let the replicas discard the results below the first command whose id is in ``unfinished``."""
+        calls, before = self._calls, len(self._calls)
+        while calls and calls[0] not in unfinished:
+            calls.popleft()
+        self._first_unanswered += before - len(calls)
 
     def wrap(self, call: Call) -> bytes:
-        """Return a command's payload with its session header."""
-        return wrap_command(self._id, call.sequence, self._first_unanswered, call.payload)
+        """Return a command's payload with its header. The first attempt takes the next sequence number.
+
+        Returns:
+            No bytes if a new command could push a result that is still needed out of the replicas'
+            cache.
+        """
+        if call.session is None:
+            if len(self._calls) >= MAX_RESULTS:
+                return b""
+            call.session, call.sequence = self, self._first_unanswered + len(self._calls)
+            self._calls.append(call.id)
+        return self._header(call.sequence, self._first_unanswered) + call.payload

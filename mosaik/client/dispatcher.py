@@ -176,14 +176,13 @@ class Dispatcher:
         if self._calls.pop(call.id, None) is None:
             return
         self._call_bytes -= len(call.payload)
-        if call.session is not None:
-            call.session.remove(call)
-        if call.pending.done():
+        pending = call.pending
+        if pending.done():
             return
         if isinstance(outcome, BaseException):
-            call.pending.set_exception(outcome)
+            pending.set_exception(outcome)
         else:
-            call.pending.set_result(outcome)
+            pending.set_result(outcome)
 
     def _cancel_poll(self, call: Call, _: object) -> None:
         self._finish(call, None)
@@ -277,20 +276,24 @@ class Dispatcher:
     def _take_commands(self, connection: Connection) -> Iterator[Request]:
         """Remove the queued commands that can be sent now one by one, and yield their requests."""
         queue, calls, session = self._commands, self._calls, self._session
-        if connection.status.problem:
+        if not queue or connection.status.problem:
             return
+        if session is not None:
+            session.acknowledge(calls)
         while queue:
             call = calls.get(queue[0])
             if call is None:
                 queue.popleft()
                 continue
-            if self._exactly_once and call.session is None and call.value is not _CLOSE_SESSION:
-                if session is None and self._opening is None:
+            if not self._exactly_once or call.value is _CLOSE_SESSION:
+                payload = call.payload
+            elif (own := call.session or session) is None:
+                if self._opening is None:
                     id_, opened = self._opening = next(self._ids), ClientSession()
                     yield Request(id_, _COMMAND, opened.entry(SessionOp.OPEN))
-                if session is None or not session.add(call):
-                    return
-            payload = call.payload if call.session is None else call.session.wrap(call)
+                return
+            elif not (payload := own.wrap(call)):
+                return
             yield Request(queue.popleft(), _COMMAND, payload, call.version)
 
     # -- receiving ----------------------------------------------------------------------------------
@@ -374,8 +377,7 @@ class Dispatcher:
         if call.is_in_doubt:
             self._finish(call, self._failure(call, "the group has discarded the client's session"))
             return
-        if call.session is not None:
-            call.session.remove(call)
+        call.session = None
         self._enqueue(call)
 
     def _retry(self, call: Call, *, is_unknown: bool) -> None:

@@ -71,7 +71,6 @@ _SCALARS: Final[dict[type, tuple[Callable[[Any], Any], Callable[[Any], Any]]]] =
     Index: (int, Index),
     Term: (int, Term),
 }
-_Head = tuple[str, str, str, tuple[str, ...]]
 _BY_TAG: Final[dict[str, Any]] = {cls.__name__: cls for cls in (*_SEQUENCES, *_MAPPINGS, *_SCALARS)}
 
 _pack: Final = msgspec.msgpack.Encoder().encode
@@ -102,10 +101,10 @@ class ResultCodec:
         self._fields: dict[type, tuple[str, ...]] = {}
         self._classes: dict[frozenset[str], list[type]] = {}
         self._rejections: set[type[Rejected]] = set()
-        #: What precedes the values in the encoding of each struct that keeps its arguments.
-        self._heads: dict[type, _Head] = {}
-        #: The reverse, for those that have been decoded and take positional arguments.
-        self._structs: dict[_Head, type] = {}
+        #: The bytes that precede the values in the encoding of each struct that keeps its arguments.
+        self._heads: dict[type, bytes] = {}
+        #: The head and the class of the struct that was last decoded. The next is usually the same.
+        self._recent: tuple[bytes, Any] | None = None
         self._declare((*declared, Cursor))
 
     def _declare(self, types: Iterable[Any]) -> None:
@@ -113,11 +112,12 @@ class ResultCodec:
             cls: Any = getattr(part, "cls", None)
             cls = original_of(get_origin(cls) or cls)
             if cls and cls not in self._fields and (names := _field_names(cls)) is not None:
-                self._structs.clear()  # The new class may make a head ambiguous.
+                self._recent = None  # The new class may make its head ambiguous.
                 self._fields[cls] = names
                 self._classes.setdefault(frozenset(names), []).append(cls)
                 if _keeps_its_arguments(cls):
-                    self._heads[cls] = (_RECORD, cls.__module__, cls.__qualname__, names)
+                    record = (_RECORD, cls.__module__, cls.__qualname__, names, None)
+                    self._heads[cls] = _pack(record).removesuffix(_pack(None))
 
     def _declare_rejection(self, cls: type[Rejected]) -> None:
         if cls not in self._rejections:
@@ -134,7 +134,7 @@ class ResultCodec:
             if (head := self._heads.get(cls)) is not None:
                 values = astuple(result)
                 if _PLAIN_OR_INT.issuperset(map(type, values)):
-                    encoded = _pack((*head, values))
+                    encoded = head + _pack(values)
                     return encoded if len(encoded) <= _MAX_RESULT else b""
         except Exception:  # noqa: BLE001, S110 - such as a large integer; the walk decides
             pass
@@ -155,6 +155,12 @@ class ResultCodec:
     def decode(self, encoded: bytes) -> Any:
         """Return the result, or an `UnavailableResult` if this node cannot rebuild it."""
         try:
+            if (recent := self._recent) is not None and encoded.startswith(recent[0]):
+                head, cls = recent
+                values = _unpack(encoded[len(head) :])
+                is_complete = type(values) is list and len(values) == len(cls.__match_args__)
+                if is_complete and list not in map(type, values):
+                    return cls(*values)
             node = _unpack(encoded)
             return self._build(node) if node.__class__ is list else node
         except Exception:  # noqa: BLE001 - as in `encode`
@@ -241,16 +247,18 @@ class ResultCodec:
 
     def _build_record(self, node: list[Any]) -> Any:
         _, module, name, names, values = node
-        if list in map(type, values):
-            values = [*map(self._build, values)]
-        head = (_RECORD, module, name, tuple(names))
-        if (cls := self._structs.get(head)) is not None and len(values) == len(names):
-            return cls(*values)
+        values = [*map(self._build, values)]
         if self._across_versions and frozenset(names) not in self._classes:
             return self._convert(name, names, values)
-        cls = self._find(module, name, names)
-        if self._heads.get(cls) == head and getattr(cls, "__match_args__", None) == head[3]:
-            self._structs[head] = cls
+        cls: Any = self._find(module, name, names)
+        is_exact = (module, name, tuple(names)) == (
+            cls.__module__,
+            cls.__qualname__,
+            self._fields[cls],
+        )
+        # `__match_args__` lists the fields that are not keyword-only.
+        if is_exact and cls in self._heads and cls.__match_args__ == self._fields[cls]:
+            self._recent = self._heads[cls], cls
         return _construct(cls, names, values)
 
     def _convert(self, name: str, names: list[str], values: list[Any]) -> Any:

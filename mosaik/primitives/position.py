@@ -70,7 +70,7 @@ class Applied(Index, Generic[R]):
     result: R
 
     def __new__(cls, index: int, result: R) -> Self:
-        self = super().__new__(cls, index)
+        self = int.__new__(cls, index)
         self.result = result
         return self
 

@@ -21,8 +21,9 @@ command: it stops with an `ApplyError`.
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import IntEnum
+from functools import partial
 from itertools import groupby
 from typing import Final, NamedTuple
 
@@ -34,13 +35,13 @@ __all__ = [
     "SessionCommands",
     "SessionHeader",
     "SessionOp",
+    "command_header",
     "command_of",
     "group_by_session",
     "has_session",
     "unwrap",
     "unwrap_commands",
     "wrap",
-    "wrap_command",
 ]
 
 #: The first byte of a session's payload.
@@ -97,10 +98,12 @@ def wrap(header: SessionHeader, command: bytes = b"") -> bytes:
     return _HEAD.pack(SESSION_MARK, _VERSION, *header) + command
 
 
-def wrap_command(session: int, sequence: int, first_unanswered: int, command: bytes) -> bytes:
-    """Do what `wrap` does for a ``COMMAND``, without the cost of a `SessionHeader`."""
-    head = _HEAD.pack(SESSION_MARK, _VERSION, _COMMAND, session, sequence, first_unanswered)
-    return head + command
+def command_header(session: int) -> Callable[[int, int], bytes]:
+    """Return a function that encodes a command's header from ``sequence`` and ``first_unanswered``.
+
+    It is much faster than `wrap`.
+    """
+    return partial(_HEAD.pack, SESSION_MARK, _VERSION, _COMMAND, session)
 
 
 def has_session(payload: bytes) -> bool:

@@ -86,10 +86,6 @@ _MAX_BACKLOG: Final = 1024 * 1024
 _BACKLOG_POLL: Final = 0.005
 #: The most frames without a request between two calls of `ClientConnection.supervise`.
 _MAX_EMPTY_FRAMES: Final = 1000
-#: The results of the applier that are not the state machine's.
-_SPECIAL_RESULTS: Final = frozenset(
-    (CachedResult, ResultDiscarded, SequenceReused, UnknownSession, VersionNotInForce)
-)
 # Python 3.11 is slow to look up the member of an enum.
 _CANCEL: Final = Kind.CANCEL
 _RESULT: Final = Outcome.RESULT
@@ -159,8 +155,8 @@ class ClientConnection:
             self._on_ping()
             return
         version = self._group.running.machine.version
-        # Requests of one kind are consecutive, so they are admitted and queued together.
         after_barrier: list[Request] = []
+        # Consecutive requests of one kind are admitted and queued together.
         for kind, group in groupby(requests.items, _kind):
             items = list(group)
             if kind is _CANCEL:
@@ -273,9 +269,7 @@ class ClientConnection:
         elif error is not None:
             self._queue(self._fail, ids, repeat(error))
         else:
-            is_usual = _SPECIAL_RESULTS.isdisjoint(map(type, outcomes.results))
-            step = self._succeed if is_usual else self._finish_command
-            self._queue(step, ids, outcomes.results, count(outcomes.first))
+            self._queue(self._finish_command, ids, outcomes.results, count(outcomes.first))
         self._group.schedule(self)
 
     def _finish_command(self, id_: int, result: Any, index: int) -> None:
@@ -283,7 +277,7 @@ class ClientConnection:
             self._succeed(id_, result.result, result.applied_at)
         elif isinstance(result, UnknownSession):
             self._reply(id_, Outcome.NO_SESSION)
-        elif isinstance(result, ResultDiscarded | SequenceReused):
+        elif isinstance(result, (ResultDiscarded, SequenceReused)):
             self._reply(id_, Outcome.UNKNOWN, b"the session has no result for the command")
         elif isinstance(result, VersionNotInForce):
             self._fail(id_, result)
