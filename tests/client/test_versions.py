@@ -10,6 +10,7 @@ import pytest
 from mosaik import Machine, Since, command, query
 from mosaik.errors import SchemaMismatch, VersionNotInForce
 from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.machines import Counter
 from tests.client.processes import with_clients
 
 
@@ -86,3 +87,10 @@ def test_result_class_may_differ_in_fields_with_defaults() -> None:
     old, new = codec(older), codec(Receipt)
     assert new.decode_result(old.encode_result(older(3))) == Receipt(3)
     assert old.decode_result(new.encode_result(Receipt(3, "gift"))) == older(3)
+
+
+def test_small_results_have_their_usual_encoding_or_none() -> None:
+    codec, small = OutcomeCodec(Counter()), [None, True, -(2**63), 2**64 - 1, 0.5]
+    assert codec.encode_small(small) == [codec.encode_result(each) for each in small]
+    assert codec.encode_small([1, 2**64]) is None
+    assert codec.encode_small([1, (2,)]) is None

@@ -22,7 +22,7 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import count, groupby, repeat
 from operator import attrgetter
@@ -92,6 +92,7 @@ _RESULT: Final = Outcome.RESULT
 _PONG: Final = replies_codec.encode(Replies(b"", []))
 
 _id, _kind, _payload, _version = map(attrgetter, ("id", "kind", "payload", "version"))
+_result, _applied_at = attrgetter("result"), attrgetter("applied_at")
 
 
 class ServedGroup(NamedTuple):
@@ -269,8 +270,20 @@ class ClientConnection:
         elif error is not None:
             self._queue(self._fail, ids, repeat(error))
         else:
-            self._queue(self._finish_command, ids, outcomes.results, count(outcomes.first))
+            self._steps.append((self._finish_commands, (ids, outcomes.results, outcomes.first)))
         self._group.schedule(self)
+
+    def _finish_commands(self, ids: list[int], results: Sequence[Any], first: int) -> None:
+        """Reply to all commands in this step if their results are small, and otherwise one by one."""
+        values: Sequence[Any] = results
+        indices: Iterable[int] = count(first)
+        if {*map(type, results)} == {CachedResult}:
+            values, indices = list(map(_result, results)), map(_applied_at, results)
+        if (encoded := self._group.outcomes.encode_small(values)) is None:
+            self._queue(self._finish_command, ids, results, count(first))
+            return
+        self._unanswered_bytes -= sum(map(self._unanswered.pop, ids))
+        self._replies += map(Reply, ids, repeat(_RESULT), encoded, indices)
 
     def _finish_command(self, id_: int, result: Any, index: int) -> None:
         if isinstance(result, CachedResult):

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
+
+import msgspec
 
 from mosaik import errors
 from mosaik.errors import CodecError, FrameTooLarge, MosaikError, QueryError
@@ -14,6 +17,7 @@ from mosaik.primitives.encoding.codec import Codec
 __all__ = ["OutcomeCodec"]
 
 _MAX_MESSAGE: Final = 4096
+_SMALL: Final = frozenset((type(None), bool, int, float))
 _REMEDY: Final = "declare its classes in the machine's result_type"
 
 _error_codec: Final[Codec[tuple[str, str]]] = Codec(tuple[str, str])
@@ -43,6 +47,15 @@ class OutcomeCodec:
                 f"the result takes {len(data)} bytes; the limit is {MAX_PAYLOAD}. Read it in parts"
             )
         return data
+
+    def encode_small(self, results: Sequence[Any]) -> list[bytes] | None:
+        """Encode results quickly if all are None, booleans or 64-bit numbers. Otherwise return None."""
+        if not _SMALL.issuperset(map(type, results)):
+            return None
+        try:
+            return list(map(msgspec.msgpack.encode, results))
+        except OverflowError:
+            return None
 
     def decode_result(self, data: bytes) -> Any:
         """Decode a result.

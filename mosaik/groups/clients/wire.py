@@ -60,7 +60,8 @@ __all__ = [
 ]
 
 PROTOCOL: Final = "mosaik/clients/1"
-#: A frame ends with the request or reply that takes it to this many bytes, or this many items.
+#: A frame ends with the request or reply that takes it to this many bytes, or this many items. Small
+#: results of commands that were applied together stay together, so a `Replies` may have more.
 BATCH_BYTES: Final = 256 * 1024
 MAX_BATCH: Final = 512
 #: The largest query or result, in bytes.
