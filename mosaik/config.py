@@ -38,6 +38,7 @@ from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError
 
 __all__ = [
+    "AdminSection",
     "ClientsSection",
     "Config",
     "ConsensusSection",
@@ -201,6 +202,17 @@ class ClientsSection(msgspec.Struct, frozen=True, kw_only=True):
     identity_file: str | None = None
 
 
+class AdminSection(msgspec.Struct, frozen=True, kw_only=True):
+    """The `[admin]` section: the read-only HTTP endpoint with metrics, probes and the dashboard.
+
+    Attributes:
+        listen: The `host:port` to listen on. Port 0 selects a free port. With None, the endpoint is
+            off.
+    """
+
+    listen: str | None = None
+
+
 class Config(msgspec.Struct, frozen=True, kw_only=True):
     """All settings of a node.
 
@@ -211,6 +223,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         group: The `[group]` section.
         consensus: The `[consensus]` section.
         clients: The `[clients]` section.
+        admin: The `[admin]` section.
     """
 
     network: NetworkSection = NetworkSection()
@@ -219,6 +232,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     group: GroupSection = GroupSection()
     consensus: ConsensusSection = ConsensusSection()
     clients: ClientsSection = ClientsSection()
+    admin: AdminSection = AdminSection()
 
     @classmethod
     def load(
@@ -261,6 +275,7 @@ _SECTIONS: Final[Mapping[str, type[msgspec.Struct]]] = {
     "group": GroupSection,
     "consensus": ConsensusSection,
     "clients": ClientsSection,
+    "admin": AdminSection,
 }
 _TYPES: Final = {
     (section, field.name): field.type

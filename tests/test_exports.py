@@ -21,6 +21,8 @@ HEAVY = (
     "google_crc32c",
     "obstore",
     "uvloop",
+    "starlette",
+    "uvicorn",
     "pytest",
     "hypothesis",
 )

@@ -1,4 +1,4 @@
-"""Monitoring of a running node: its status for other threads, and its Prometheus metrics."""
+"""Monitoring of a running node: its status, its Prometheus metrics and its HTTP endpoint."""
 
 from mosaik.monitoring.monitor import Monitor, NodeStatus
 

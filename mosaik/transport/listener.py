@@ -8,19 +8,55 @@ each socket is either still in the kernel's queue or already passed to its owner
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 from collections.abc import Callable
 from typing import Final
 
-from mosaik._util.descriptors import track_loop, track_socket, tracking
+from mosaik._util.descriptors import new_socket, track_loop, track_socket, tracking
+from mosaik.errors import BindError
+from mosaik.transport.address import HostPort
 
-__all__ = ["Listener"]
+__all__ = ["Listener", "listening_socket"]
 
 #: Seconds to wait after a failed accept, for example when out of file descriptors. No event signals
 #: that one is available again.
 _RETRY_DELAY: Final = 0.1
 #: Maximum connections accepted in one iteration of the event loop.
 _ACCEPT_BATCH: Final = 16
+
+
+async def listening_socket(address: HostPort, setting: str) -> socket.socket:
+    """Return a non-blocking TCP socket that listens on an address.
+
+    Args:
+        address: The address. Port 0 selects a free port.
+        setting: The setting that chooses the address, for the error message.
+
+    Raises:
+        BindError: The address is in use or does not belong to this machine.
+    """
+    loop = asyncio.get_running_loop()
+    listener: socket.socket | None = None
+    try:
+        results = await loop.getaddrinfo(
+            address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+        )
+        family, _, _, _, sockaddr = results[0]
+        listener = new_socket(family, protocol=socket.IPPROTO_TCP)
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind(sockaddr)
+        listener.listen(1024)
+    except OSError as error:
+        if listener is not None:
+            with contextlib.suppress(OSError):
+                listener.close()
+        raise BindError(
+            f"cannot listen on {address}: {error.strerror}; stop the process that uses "
+            f"it, choose another address with {setting}, or let the system "
+            "choose a port with port 0"
+        ) from error
+    return listener
 
 
 class Listener:

@@ -22,7 +22,6 @@ Established links are limited too, in total and per peer.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import random
 import socket
@@ -35,7 +34,6 @@ from typing import Final
 from mosaik._util.descriptors import new_socket
 from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import (
-    BindError,
     ConfigError,
     DialCause,
     DialError,
@@ -57,7 +55,7 @@ from mosaik.transport.dial_errors import (
 )
 from mosaik.transport.frames import DATA, Hello, compute_binding
 from mosaik.transport.link import BaseLink
-from mosaik.transport.listener import Listener
+from mosaik.transport.listener import Listener, listening_socket
 from mosaik.transport.resolver import Resolver
 
 __all__ = ["TlsLink", "TlsTransport"]
@@ -243,7 +241,7 @@ class TlsTransport:
         if self._source is not None:
             # Fail early. Otherwise every dial would fail and the node would stay isolated.
             check_local_address(self._source[0])
-        listener = await _listening_socket(self._listen)
+        listener = await listening_socket(self._listen, "listen='HOST:PORT'")
         bound, port = listener.getsockname()[:2]
         if not self._addresses:
             if ip_address(bound).is_unspecified:
@@ -502,27 +500,3 @@ async def _connected_socket(host: HostPort, source: tuple[str, int] | None) -> s
         sock.close()
         raise
     return sock
-
-
-async def _listening_socket(address: HostPort) -> socket.socket:
-    loop = asyncio.get_running_loop()
-    listener: socket.socket | None = None
-    try:
-        results = await loop.getaddrinfo(
-            address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-        )
-        family, _, _, _, sockaddr = results[0]
-        listener = new_socket(family, protocol=socket.IPPROTO_TCP)
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind(sockaddr)
-        listener.listen(1024)
-    except OSError as error:
-        if listener is not None:
-            with contextlib.suppress(OSError):
-                listener.close()
-        raise BindError(
-            f"cannot listen on {address}: {error.strerror}; stop the process that uses "
-            "it, choose another address with listen='HOST:PORT', or let the system "
-            "choose a port with port 0"
-        ) from error
-    return listener

@@ -80,6 +80,8 @@ class Cluster:
             `containers` instead.
         hosts: One host per node, from `NetworkNamespaces` or `containers`. By default all nodes run
             directly on this machine.
+        admin: Give each node an admin endpoint on a free port of 127.0.0.1; see
+            `ClusterNode.admin_url`. It needs the extra `admin`.
 
     Attributes:
         nodes: The nodes, named `node-1`, `node-2` and so on.
@@ -87,7 +89,7 @@ class Cluster:
 
     Raises:
         ConfigError: The number of machines or `hosts` differs from `nodes`, or `hosts` is combined
-            with `instrumented`, or containers are combined with `path`.
+            with `instrumented` or `admin`, or containers are combined with `path`.
     """
 
     def __init__(
@@ -105,11 +107,12 @@ class Cluster:
         instrumented: bool = False,
         path: Sequence[str | os.PathLike[str]] = (),
         hosts: Sequence[NetworkNamespace | Container] | None = None,
+        admin: bool = False,
     ) -> None:
-        if hosts is not None and (instrumented or len(hosts) != nodes):
+        if hosts is not None and (instrumented or admin or len(hosts) != nodes):
             raise ConfigError(
                 f"{nodes} nodes need {nodes} hosts, and hosts= cannot be combined with "
-                "instrumented=True"
+                "instrumented=True or admin=True"
             )
         if path and any(isinstance(host, Container) for host in hosts or ()):
             raise ConfigError(
@@ -127,14 +130,13 @@ class Cluster:
         self.key: Final = self._load_or_create_key()
         self._result_type: Final = result_type
         self.instrumented: Final = instrumented
-        addresses = [
-            f"127.0.0.1:{port}" for port in free_ports(2 * nodes if instrumented else nodes)
-        ]
-        if hosts is not None:
-            addresses = [host.address for host in hosts]
-        self.addresses: Final[Sequence[str]] = addresses[:nodes]
+        free = [f"127.0.0.1:{port}" for port in free_ports(3 * nodes)]
+        self.addresses: Final[Sequence[str]] = (
+            free[:nodes] if hosts is None else [host.address for host in hosts]
+        )
         """The addresses at which the nodes can be reached, for use as bootstrap addresses."""
-        self._listen_addresses: Final = addresses[nodes:]
+        self._listen_addresses: Final = free[nodes : 2 * nodes]
+        self._admin_addresses: Final = free[2 * nodes :] if admin else []
         shared: dict[str, Any] = {
             "consensus": self.settings,
             **({"snapshots": dict(snapshots)} if snapshots else {}),
@@ -187,6 +189,8 @@ class Cluster:
             }
         group = {"key_file": "group.key", "machine": machine or "mosaik.machines:string_map"}
         settings = {"network": network, "storage": {"url": url}, "group": group, **shared}
+        if self._admin_addresses:
+            settings["admin"] = {"listen": self._admin_addresses[number - 1]}
         python = [*wrapper, sys.executable] if host is None else host.python_command(wrapper)
         kill = os.kill if host is None else host.kill
         return ClusterNode(

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from mosaik.errors import ConfigError
 from mosaik.primitives.encoding.codec import convert_json, to_json
 from mosaik.primitives.ids import PeerId
 from mosaik.testing.processes.process import Process, ProcessEvent, SignalSender
@@ -65,6 +66,17 @@ class ClusterNode:
         """The node's peer id. It is available after the first `start`."""
         assert self._peer is not None, f"{self.name} was never started"
         return self._peer
+
+    @property
+    def admin_url(self) -> str:
+        """The URL of the node's admin endpoint, such as `http://127.0.0.1:20001`. Restarts keep it.
+
+        Raises:
+            ConfigError: The cluster was created without `admin=True`.
+        """
+        if "admin" not in self.settings:
+            raise ConfigError(f"{self.name} has no admin endpoint; use Cluster(..., admin=True)")
+        return f"http://{self.settings['admin']['listen']}"
 
     @property
     def event_count(self) -> int:

@@ -1,0 +1,29 @@
+"""Starts the system's Chromium, for the dashboard's benchmark, screenshot and tests."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+
+from playwright.async_api import Browser, async_playwright
+
+__all__ = ["chromium", "find_chromium"]
+
+
+def find_chromium() -> str | None:
+    """Return the path of Chromium or Chrome, or None if neither is on the PATH."""
+    names = ("chromium", "chromium-browser", "google-chrome")
+    return next(filter(None, map(shutil.which, names)), None)
+
+
+@asynccontextmanager
+async def chromium() -> AsyncGenerator[Browser]:
+    """Yield a headless browser. Check `find_chromium` first."""
+    async with (
+        async_playwright() as playwright,
+        await playwright.chromium.launch(
+            executable_path=find_chromium(), args=["--disable-gpu", "--disable-quic"]
+        ) as browser,
+    ):
+        yield browser

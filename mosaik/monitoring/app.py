@@ -1,0 +1,225 @@
+"""The read-only ASGI application: metrics, health probes, the status and the dashboard.
+
+Requests are answered from cached reports. However many arrive, the node's event loop builds each report at
+a limited rate, and the loop that runs this application never waits for the node's loop.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from functools import cached_property, partial
+from importlib.resources import files
+from pathlib import PurePath
+from typing import Final
+
+import msgspec
+from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+from starlette.types import Receive, Scope, Send
+
+from mosaik.groups.status import GroupReport
+from mosaik.monitoring.cache import Cache
+from mosaik.monitoring.metrics import MetricsCollector
+from mosaik.monitoring.monitor import Monitor, NodeStatus
+
+__all__ = ["AdminApp"]
+
+#: Seconds without a turn of the node's event loop after which ``/healthz`` fails. A restart does not
+#: help a node that is merely busy, for example with restoring a snapshot.
+MAX_STALL: Final = 60.0
+#: Seconds that a report waits for the node's event loop. The dashboard's own timeout is longer.
+_LOOP_TIMEOUT: Final = 3.0
+#: Seconds for which a report is reused: a minimum, and more for each group that it covers.
+_MIN_AGE: Final = 0.25
+_AGE_PER_GROUP: Final = 0.005
+#: The metrics are reused for a multiple of the time that collecting them took, up to a maximum.
+_AGE_PER_SECOND: Final = 10
+_MAX_METRICS_AGE: Final = 5.0
+
+_JSON: Final = "application/json"
+_METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
+_MEDIA_TYPES: Final = {
+    ".css": "text/css",
+    ".html": "text/html",
+    ".js": "text/javascript",
+    ".svg": "image/svg+xml",
+}
+_HEADERS: Final = {
+    "cache-control": "no-store",
+    "content-security-policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
+        "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'self'"
+    ),
+    "referrer-policy": "no-referrer",
+    "x-content-type-options": "nosniff",
+}
+#: The files of the dashboard by name. No request reaches the file system.
+_FILES: Final[Mapping[str, bytes]] = {
+    file.name: file.read_bytes()
+    for file in files("mosaik.monitoring").joinpath("dashboard").iterdir()
+    if PurePath(file.name).suffix in _MEDIA_TYPES
+}
+
+
+class AdminApp:
+    """The admin endpoint of a node, as an ASGI application. `Network.admin_app` returns it."""
+
+    def __init__(self) -> None:
+        self._reports: _Reports | None = None
+        self._app = Starlette(
+            routes=[
+                Route("/", _serve_file),
+                Route("/healthz", self._require_node(_serve_health)),
+                Route("/readyz", self._require_node(_serve_readiness)),
+                Route("/status", self._require_node(_serve_status)),
+                Route("/metrics", self._require_node(_serve_metrics)),
+                Route("/dashboard/data", self._require_node(_serve_dashboard_data)),
+                Route("/dashboard/{name}", _serve_file),
+            ]
+        )
+
+    def attach(self, monitor: Monitor) -> None:
+        """Start to report on a node. `Network` calls this."""
+        self._reports = _Reports(monitor)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await self._app(scope, receive, send)
+
+    def _require_node(
+        self, handler: Callable[[Request, _Reports], Awaitable[Response]]
+    ) -> Callable[[Request], Awaitable[Response]]:
+        async def serve(request: Request) -> Response:
+            if self._reports is None or self._reports.monitor.is_closed:
+                return _text("the node is not running", 503)
+            return await handler(request, self._reports)
+
+        return serve
+
+
+class _GroupSummary(msgspec.Struct, frozen=True):
+    """One row of the dashboard's list of groups."""
+
+    group: str
+    machine: str
+    role: str
+    commit_index: int
+    severity: str | None
+
+
+class _Status:
+    """The node's status at one moment, and the forms in which it is served."""
+
+    def __init__(self, node: NodeStatus) -> None:
+        self.node: Final = node
+
+    @cached_property
+    def json(self) -> bytes:
+        return msgspec.json.encode(self.node)
+
+    @cached_property
+    def summaries(self) -> list[_GroupSummary]:
+        return [
+            _GroupSummary(
+                each.group,
+                each.machine,
+                each.role,
+                each.commit_index,
+                each.problems[0].severity if each.problems else None,
+            )
+            for each in self.node.groups
+        ]
+
+    def select(self, prefix: str) -> tuple[GroupReport, ...]:
+        return tuple(each for each in self.node.groups if each.group.startswith(prefix))
+
+
+class _Reports:
+    """The cached reports of a running node."""
+
+    def __init__(self, monitor: Monitor) -> None:
+        self.monitor: Final = monitor
+        self.status: Final = Cache(partial(_read_status, monitor, ask_members=True))
+        #: For the readiness probe, which must not wait for a silent member.
+        self.local_status: Final = Cache(partial(_read_status, monitor, ask_members=False))
+        registry = CollectorRegistry()
+        registry.register(MetricsCollector(monitor))
+        ProcessCollector(registry=registry)
+        self.metrics: Final = Cache(partial(_render_metrics, registry))
+
+
+def _read_status(monitor: Monitor, *, ask_members: bool) -> tuple[_Status, float]:
+    node = monitor.status(_LOOP_TIMEOUT, ask_members=ask_members)
+    return _Status(node), _MIN_AGE + _AGE_PER_GROUP * len(node.groups)
+
+
+def _render_metrics(registry: CollectorRegistry) -> tuple[bytes, float]:
+    started_at = time.monotonic()
+    text = generate_latest(registry)
+    elapsed = time.monotonic() - started_at
+    return text, min(_MIN_AGE + _AGE_PER_SECOND * elapsed, _MAX_METRICS_AGE)
+
+
+async def _serve_health(_: Request, reports: _Reports) -> Response:
+    stall = reports.monitor.stalled_for
+    if stall > MAX_STALL:
+        return _text(f"the node's event loop has been blocked for {stall:.0f} s", 503)
+    return _text("ok")
+
+
+async def _serve_readiness(request: Request, reports: _Reports) -> Response:
+    status = await reports.local_status.get()
+    groups = status.select(request.query_params.get("group", ""))
+    offline = [each for each in groups if not each.online]
+    if status.node.problems:
+        return _text(f"not ready: {status.node.problems[0].message}", 503)
+    if not groups:
+        which = "no such group" if status.node.groups else "no group"
+        return _text(f"not ready: the node has joined {which}", 503)
+    if offline:
+        first = offline[0]
+        reason = f" {first.problems[0].message}" if first.problems else ""
+        others = f" and {len(offline) - 1} more are" if len(offline) > 1 else " is"
+        return _text(f"not ready: the group {first.group[:10]}{others} offline.{reason}", 503)
+    return _text("ok")
+
+
+async def _serve_status(request: Request, reports: _Reports) -> Response:
+    status = await reports.status.get()
+    prefix = request.query_params.get("group")
+    if not prefix:
+        return _respond(status.json, _JSON)
+    groups = status.select(prefix)
+    if not groups:
+        return _text("the node has joined no such group; /status lists its groups", 404)
+    return _respond(msgspec.json.encode(msgspec.structs.replace(status.node, groups=groups)), _JSON)
+
+
+async def _serve_metrics(_: Request, reports: _Reports) -> Response:
+    return _respond(await reports.metrics.get(), _METRICS)
+
+
+async def _serve_dashboard_data(request: Request, reports: _Reports) -> Response:
+    """Serve one group in full and a summary of all. The format is private to the dashboard."""
+    status = await reports.status.get()
+    shown = status.select(request.query_params.get("group", ""))[:1] or status.node.groups[:1]
+    data = {"node": msgspec.structs.replace(status.node, groups=shown), "groups": status.summaries}
+    return _respond(msgspec.json.encode(data), _JSON)
+
+
+async def _serve_file(request: Request) -> Response:
+    name: str = request.path_params.get("name", "index.html")
+    if name not in _FILES:
+        return _text("Not Found", 404)
+    return _respond(_FILES[name], _MEDIA_TYPES[PurePath(name).suffix])
+
+
+def _text(line: str, status: int = 200) -> Response:
+    return _respond(f"{line}\n".encode(), "text/plain", status)
+
+
+def _respond(body: bytes, media_type: str, status: int = 200) -> Response:
+    return Response(body, status, _HEADERS, media_type)

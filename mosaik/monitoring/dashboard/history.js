@@ -1,0 +1,65 @@
+// The node reports only cumulative counters. The page derives rates and percentiles from their differences.
+
+/** The seconds of history that are kept. */
+export const MAX_SPAN = 300;
+/** The least seconds between two points. */
+const STEP = 0.9;
+
+export class History {
+  /** Oldest first. A value is null where it is unknown, which leaves a gap in the chart. */
+  points = [];
+  #previous = null;
+
+  /** Record a report of the group. Return true if it added a point. */
+  add(report) {
+    const previous = this.#previous;
+    if (previous && previous.group !== report.group) this.points = [];
+    if (!previous || previous.group !== report.group || hasRestarted(previous, report)) {
+      this.interrupt();
+      this.#previous = report;
+      return false;
+    }
+    if (report.time - previous.time < STEP) return false;
+    this.points = this.points.filter((point) => point.time >= report.time - MAX_SPAN && point.time < report.time);
+    this.points.push(pointBetween(previous, report));
+    this.#previous = report;
+    return true;
+  }
+
+  /** Leave a gap, because the node did not answer. */
+  interrupt() {
+    if (this.#previous && this.points.length) this.points.push({ time: this.#previous.time });
+    this.#previous = null;
+  }
+}
+
+function hasRestarted(previous, report) {
+  const applied = (each) => each.activity.counters.entries_applied;
+  return report.time < previous.time || applied(report) < applied(previous);
+}
+
+function pointBetween(previous, report) {
+  const [before, after] = [previous.activity, report.activity];
+  const rate = (name) => (after.counters[name] - before.counters[name]) / (report.time - previous.time);
+  return {
+    time: report.time,
+    applied: rate("entries_applied"),
+    failed: rate("proposals_rejected") + rate("proposals_unknown"),
+    commit: percentile(before.commit_latency, after.commit_latency, 0.99),
+    sync: percentile(before.sync_latency, after.sync_latency, 0.99),
+    apply: percentile(before.apply_latency, after.apply_latency, 0.99),
+  };
+}
+
+/** Estimate a percentile of the observations between two states of a histogram, as Prometheus does. */
+function percentile(before, after, fraction) {
+  const counts = after.counts.map((value, bucket) => value - before.counts[bucket]);
+  let rank = fraction * counts.reduce((sum, value) => sum + value, 0);
+  if (rank <= 0) return null;
+  for (const [bucket, upper] of after.bounds.entries()) {
+    const lower = after.bounds[bucket - 1] ?? 0;
+    if (rank <= counts[bucket]) return lower + ((upper - lower) * rank) / counts[bucket];
+    rank -= counts[bucket];
+  }
+  return after.bounds.at(-1);
+}

@@ -1,0 +1,121 @@
+// Polls the node and updates the page. The fragment of the URL selects the group.
+
+import { Chart } from "./chart.js";
+import { update } from "./dom.js";
+import { compact, count, counted, duration, shortId } from "./format.js";
+import { noticeView, noticesOf, silentNotice } from "./health.js";
+import { History } from "./history.js";
+import * as views from "./views.js";
+
+/** Milliseconds between polls, while the page is visible and while it is not. */
+const POLL_INTERVAL = 500;
+const HIDDEN_POLL_INTERVAL = 5000;
+/** Milliseconds after which the node counts as not answering. */
+const POLL_TIMEOUT = 4000;
+/** The most groups that are listed. The filter finds the others. */
+const MAX_LISTED = 12;
+
+const element = (id) => document.getElementById(id);
+const activity = new History();
+const charts = [
+  new Chart(element("throughput"), {
+    series: [
+      { key: "applied", label: "Applied", tone: "accent", filled: true },
+      { key: "failed", label: "Failed", tone: "amber" },
+    ],
+    formatValue: count,
+    formatTick: compact,
+    minTop: 4,
+  }),
+  new Chart(element("latency"), {
+    series: [
+      { key: "commit", label: "Commit", tone: "accent" },
+      { key: "sync", label: "Sync", tone: "teal" },
+      { key: "apply", label: "Apply", tone: "amber" },
+    ],
+    formatValue: duration,
+    formatTick: duration,
+    minTop: 0.002,
+  }),
+];
+
+/** The node's latest answer, or null. */
+let data = null;
+/** Identifies what the page shows, apart from numbers that change all the time. */
+let shownState = null;
+/** Ends the pause between two polls. */
+let pollNow = () => {};
+
+async function fetchData() {
+  const query = new URLSearchParams({ group: location.hash.slice(1) });
+  try {
+    const response = await fetch(`dashboard/data?${query}`, { signal: AbortSignal.timeout(POLL_TIMEOUT) });
+    return response.ok ? await response.json() : null;
+  } catch {
+    return null;
+  }
+}
+
+async function poll() {
+  const answer = await fetchData();
+  document.body.classList.toggle("stale", !answer);
+  if (!answer) {
+    activity.interrupt();
+    shownState = null;
+    showNotices([silentNotice(data)]);
+    return;
+  }
+  data = answer;
+  const [group] = data.node.groups;
+  const hasNewPoint = !group || activity.add(group);
+  const notices = noticesOf(data);
+  const state = JSON.stringify([group?.group, group?.events.at(-1), notices.map((each) => each.code ?? each.message)]);
+  // Painting costs more than polling. So a change of state is shown at once, and numbers once a second.
+  if (!hasNewPoint && state === shownState) return;
+  shownState = state;
+  showNotices(notices);
+  update(element("node"), views.nodeView(data.node));
+  showGroupList();
+  element("group").hidden = !group;
+  if (group) showGroup(group);
+}
+
+function showNotices(notices) {
+  update(element("health"), notices.map(noticeView));
+  const prefix = { critical: "Critical · ", warning: "Warning · " }[notices[0].severity] ?? "";
+  const title = `${prefix}${data ? `${data.node.network} · ` : ""}mosaik`;
+  if (document.title !== title) document.title = title;
+}
+
+function showGroupList() {
+  element("groups").hidden = data.groups.length < 2;
+  const matching = views.matchingGroups(data.groups, element("groups-filter").value);
+  const listed = matching.slice(0, MAX_LISTED);
+  const total = counted(data.groups.length, "group");
+  update(element("groups-count"), listed.length < data.groups.length ? `${listed.length} of ${total}` : total);
+  update(element("groups-list"), listed.map((each) => views.groupLinkView(each, data.node.groups[0].group)));
+}
+
+function showGroup(group) {
+  update(element("figures"), views.figuresView(group));
+  update(element("members-note"), `of the ${group.machine} group ${shortId(group.group)}`);
+  update(element("members"), views.membersView(group));
+  update(element("log"), views.logView(group));
+  update(element("timeline"), views.timelineView(group));
+  const elections = group.events
+    .filter(({ kind }) => kind === "leader_elected")
+    .map(({ time }) => ({ time, label: "new leader" }));
+  for (const chart of charts) chart.show(activity.points, elections, group.time);
+}
+
+element("groups-filter").addEventListener("input", showGroupList);
+window.addEventListener("hashchange", () => pollNow());
+document.addEventListener("visibilitychange", () => pollNow());
+
+for (;;) {
+  await poll().catch(reportError);
+  await new Promise((resolve) => {
+    pollNow = resolve;
+    setTimeout(resolve, document.hidden ? HIDDEN_POLL_INTERVAL : POLL_INTERVAL);
+  });
+}

@@ -1,0 +1,150 @@
+// The parts of the page. Each function takes part of the node's status and returns elements.
+
+import { html, svg } from "./dom.js";
+import { age, bytes, capitalized, count, counted, moment, shortId } from "./format.js";
+
+const SEVERITY_ORDER = ["critical", "warning", null];
+const EVENT_TONES = { warning: "warning", error: "critical" };
+const GOOD_EVENTS = new Set(["quorum_restored", "member_connected", "joined", "bootstrapped"]);
+
+export function nodeView(node) {
+  const item = (name, value, attributes = {}) => html("span", {}, `${name} `, html("b", attributes, value));
+  return [
+    item("network", node.network),
+    item("node", shortId(node.peer), { class: "id", title: node.peer }),
+    item("version", node.version),
+    item("up", age(node.time - node.started_at)),
+  ];
+}
+
+/** Return the groups that match the filter, those with a problem first. */
+export function matchingGroups(groups, filter) {
+  const text = filter.trim().toLowerCase();
+  return groups
+    .filter(({ group, machine }) => group.startsWith(text) || machine.toLowerCase().includes(text))
+    .sort((one, other) => SEVERITY_ORDER.indexOf(one.severity) - SEVERITY_ORDER.indexOf(other.severity));
+}
+
+export function groupLinkView({ group, machine, role, severity }, selected) {
+  return html(
+    "li",
+    {},
+    html(
+      "a",
+      { href: `#${group}`, "aria-current": group === selected && "true" },
+      html("span", { class: `id dot ${severity ?? "ok"}` }, shortId(group)),
+      html("span", { class: "machine" }, machine),
+      html("span", { class: "muted" }, severity ?? role),
+    ),
+  );
+}
+
+export function figuresView(group) {
+  const voters = group.members.filter((member) => member.role === "voter");
+  const connected = voters.filter((member) => member.bonded).length;
+  const quorum = Math.floor(voters.length / 2) + 1;
+  const votersTone = connected < quorum ? "critical" : connected < voters.length && "warning";
+  const leader = group.leader && html("span", { class: "id", title: group.leader }, shortId(group.leader));
+  const leases = group.leases === null ? "" : `, ${counted(group.leases, "lease")}`;
+  return [
+    figure("Leader", leader ?? "None", `this node is ${group.role === "leader" ? "the" : "a"} ${group.role}`, !leader && "critical"),
+    figure("Voters connected", `${connected} of ${voters.length}`, voters.length ? `the quorum is ${quorum}` : "not a member yet", votersTone),
+    figure("Term", count(group.term), counted(group.activity.counters.leader_changes, "leader change")),
+    figure("Commit index", count(group.commit_index), `${count(Math.max(group.commit_index - group.applied, 0))} not yet applied`),
+    figure("Pending commands", count(group.pending), "through this node"),
+    figure("Clients", count(group.clients), counted(group.watchers, "watcher") + leases),
+  ];
+}
+
+function figure(name, value, detail, tone = false) {
+  return html(
+    "div",
+    { class: tone },
+    html("dt", {}, name),
+    html("dd", { class: "value" }, value),
+    html("dd", { class: "detail" }, detail),
+  );
+}
+
+export function membersView(group) {
+  if (!group.members.length) {
+    return html("tr", {}, html("td", { colspan: 7, class: "muted" }, "This node knows no members yet."));
+  }
+  return group.members.map((member) => {
+    const [state, stateTone] = stateOf(member, group);
+    const role = member.is_leader ? "Leader" : capitalized(member.role);
+    const machine = member.machine_version && html("span", { class: "muted" }, ` machine v${member.machine_version}`);
+    return html(
+      "tr",
+      {},
+      html(
+        "th",
+        { scope: "row" },
+        html("span", { class: "id", title: member.peer }, shortId(member.peer)),
+        member.peer === group.peer && html("span", { class: "muted" }, " this node"),
+      ),
+      html("td", {}, html("span", { class: `badge ${member.is_leader ? "accent" : "neutral"}` }, role)),
+      html("td", { "data-label": "State" }, html("span", { class: `dot ${stateTone}` }, state)),
+      html("td", { "data-label": "Address", title: member.addresses.join(", ") }, member.addresses[0] ?? "–"),
+      html("td", { "data-label": "Version" }, member.version ?? "–", machine),
+      html("td", { "data-label": "Match index", class: "number" }, count(member.match_index)),
+      html("td", { "data-label": "Lag", class: "number" }, count(member.lag)),
+    );
+  });
+}
+
+function stateOf(member, group) {
+  if (!member.bonded) return ["Unreachable", "critical"];
+  const problem = group.problems.find((each) => each.peer === member.peer);
+  if (!problem) return ["Connected", "ok"];
+  const names = { member_lagging: "Lagging", member_unreachable: "Unreachable", diverged: "Diverged" };
+  return [names[problem.code] ?? "Unhealthy", problem.severity];
+}
+
+export function logView(group) {
+  const { log, snapshot, last_index: last, commit_index: committed } = group;
+  const pruned = log?.pruned_index ?? 0;
+  const end = Math.max(last, snapshot?.index ?? 0, 1);
+  const percent = (entries) => `${((100 * Math.max(entries, 0)) / end).toFixed(1)}%`;
+  const span = (from, to, tone) => svg("rect", { class: tone, x: percent(from), width: percent(to - from), height: 12 });
+  const bar = (name, ...spans) => [html("span", { class: "muted" }, name), svg("svg", {}, spans)];
+  const entries = last > pruned ? `${count(pruned + 1)} to ${count(last)} (${counted(last - pruned, "entry", "entries")})` : "empty";
+  return [
+    // The list below states the same in words.
+    html(
+      "div",
+      { class: "extent", "aria-hidden": "true" },
+      bar("Snapshot", snapshot && span(0, snapshot.index, "teal")),
+      bar("Log", log && [span(pruned, committed, "accent"), span(Math.max(committed, pruned), last, "amber")]),
+      html("div", { class: "axis muted" }, html("span", {}, "index 0"), html("span", {}, count(end))),
+    ),
+    html(
+      "dl",
+      { class: "facts" },
+      fact("Log", log ? entries : "the store is not open"),
+      fact("Snapshot", snapshot ? `up to ${count(snapshot.index)} (${bytes(snapshot.size)})` : "none yet"),
+      fact("Applied index", count(group.applied), group.restoring && " (restoring a snapshot)"),
+      log && fact("Store", html("span", { title: log.url }, `${log.engine}, sync: ${log.sync}`)),
+      group.transfers.map(({ direction, peer, transferred, size }) =>
+        fact(`Snapshot ${direction === "upload" ? "to" : "from"} ${shortId(peer)}`, `${bytes(transferred)} of ${bytes(size)}`),
+      ),
+    ),
+  ];
+}
+
+function fact(name, ...value) {
+  return html("div", {}, html("dt", {}, name), html("dd", {}, value));
+}
+
+export function timelineView(group) {
+  return group.events.toReversed().map(({ time, kind, level, message }) => {
+    const usual = kind === "leader_elected" ? "accent" : GOOD_EVENTS.has(kind) ? "ok" : "neutral";
+    return html(
+      "li",
+      {},
+      html("time", { datetime: new Date(time * 1000).toISOString() }, moment(time, group.time)),
+      html("span", { class: `rail dot ${EVENT_TONES[level] ?? usual}` }),
+      html("p", {}, capitalized(message)),
+    );
+  });
+}

@@ -1,0 +1,197 @@
+"""The HTTP server behind ``Network(admin=...)``.
+
+Theory of operation
+-------------------
+The port is not authenticated, so no request may cost the node much. The server has a thread and an event
+loop of its own, and uvicorn parses the requests. This module adds the limits that uvicorn lacks:
+
+* **CPU.** A busy thread slows the node down through the interpreter lock. So the thread pauses after each
+  iteration of its loop, in proportion to the CPU time that the iteration took.
+* **Connections.** At the limit, a new connection replaces the one that has gone longest without a response.
+  Idle connections therefore cannot lock out a health probe.
+* **Time and size.** A connection is dropped if it completes no request in time, or sends too much.
+
+`uvicorn.Server` is not used. It has no hook for these limits, and forked children would keep its sockets.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import selectors
+import socket
+import threading
+import time
+from concurrent.futures import Future
+from functools import partial
+from typing import Final, Self
+
+import uvicorn
+from starlette.types import ASGIApp
+from uvicorn.protocols.http.h11_impl import H11Protocol
+from uvicorn.server import ServerState
+
+from mosaik._util.logging import RateLimitedLog
+from mosaik._util.threads import run_to_completion
+from mosaik.transport.address import HostPort
+from mosaik.transport.listener import Listener, listening_socket
+
+__all__ = ["AdminServer"]
+
+log = logging.getLogger("mosaik.monitoring")
+#: Replaces uvicorn's logger, which belongs to the application. uvicorn warns about each malformed request,
+#: which would let any host fill the node's log.
+_http_log = logging.getLogger("mosaik.monitoring.http")
+_http_log.addFilter(lambda record: record.levelno >= logging.ERROR)
+
+#: The most open connections.
+MAX_CONNECTIONS: Final = 64
+#: The most bytes that a connection may send between two responses.
+MAX_REQUEST_BYTES: Final = 32 * 1024
+#: Seconds in which a connection must read the previous response and complete its next request.
+REQUEST_TIMEOUT: Final = 15.0
+#: The pause after an iteration, as a multiple of its CPU time. The thread uses at most a tenth of a core.
+_PAUSE_RATIO: Final = 9
+#: The longest pause in seconds, so that probes are answered after a large report was rendered.
+_MAX_PAUSE: Final = 0.25
+
+
+class AdminServer:
+    """Serves an ASGI application on a thread of its own. Create it with `start`.
+
+    Attributes:
+        address: The ``host:port`` on which the server listens.
+    """
+
+    def __init__(self, app: ASGIApp, listening: socket.socket, address: str) -> None:
+        self.address: Final = address
+        self._config = _Config(app, http="h11", ws="none", lifespan="off", proxy_headers=False)
+        self._listening = listening
+        self._state = ServerState()
+        #: The open connections. The one that has gone longest without a response is first.
+        self._connections: dict[_Connection, None] = {}
+        self._stop: Future[None] = Future()
+        self._stopped: Future[None] = Future()
+        self._log = RateLimitedLog(log, interval=60.0)
+
+    @classmethod
+    async def start(cls, app: ASGIApp, address: HostPort) -> Self:
+        """Listen on an address and start the server's thread.
+
+        Raises:
+            BindError: The address is in use or does not belong to this machine.
+        """
+        listening = await listening_socket(address, "admin='HOST:PORT' or [admin] listen")
+        server = cls(app, listening, str(HostPort(address.host, listening.getsockname()[1])))
+        threading.Thread(target=server._run, name="mosaik admin", daemon=True).start()
+        log.info("the admin endpoint is at http://%s/", server.address)
+        return server
+
+    async def close(self) -> None:
+        """Drop all connections, and wait until the port is free."""
+        self._stop.set_result(None)
+        await run_to_completion(asyncio.wrap_future(self._stopped))
+
+    def _run(self) -> None:
+        try:
+            new_loop = partial(asyncio.SelectorEventLoop, _PacedSelector())
+            with self._listening, asyncio.Runner(loop_factory=new_loop) as runner:
+                runner.run(self._serve())
+        finally:
+            self._stopped.set_result(None)
+
+    async def _serve(self) -> None:
+        loop = asyncio.get_running_loop()
+        new_connection = partial(_Connection, self._config, self._state, self._connections)
+
+        async def connect(accepted: socket.socket) -> None:
+            try:
+                await loop.connect_accepted_socket(new_connection, accepted)
+            except OSError:  # The client has already reset the connection.
+                accepted.close()
+
+        async with asyncio.TaskGroup() as connecting:
+
+            def accept(accepted: socket.socket) -> None:
+                connecting.create_task(connect(accepted))
+
+            listener = Listener(self._listening, accept, self._on_accept_error)
+            await asyncio.wrap_future(self._stop)
+            listener.close()
+        for connection in list(self._connections):
+            connection.drop()
+
+    def _on_accept_error(self, error: OSError) -> None:
+        self._log.warning("the admin endpoint cannot accept a connection: %s", error)
+
+
+class _Config(uvicorn.Config):
+    def configure_logging(self) -> None:
+        """Leave logging as the application has configured it."""
+
+
+class _Connection(H11Protocol):
+    """uvicorn's HTTP/1.1 connection, with limits on the number, the time and the size."""
+
+    def __init__(
+        self, config: uvicorn.Config, state: ServerState, connections: dict[_Connection, None]
+    ) -> None:
+        super().__init__(config, state, {})
+        self.logger = _http_log
+        self.access_log = False
+        self._open = connections
+        self._received = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as in uvicorn
+        super().connection_made(transport)
+        if len(self._open) >= MAX_CONNECTIONS:
+            next(iter(self._open)).drop()
+        self._renew_limits()
+
+    def data_received(self, data: bytes) -> None:
+        self._received += len(data)
+        if self._received > MAX_REQUEST_BYTES:
+            self.drop()
+        else:
+            super().data_received(data)
+
+    def on_response_complete(self) -> None:
+        if self in self._open:
+            self._renew_limits()
+        super().on_response_complete()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._unregister()
+        super().connection_lost(exc)
+
+    def drop(self) -> None:
+        """Close the connection without waiting for the client to read."""
+        self._unregister()
+        self.transport.abort()
+
+    def _renew_limits(self) -> None:
+        self._unregister()
+        self._open[self] = None
+        self._received = 0
+        self._timer = self.loop.call_later(REQUEST_TIMEOUT, self.drop)
+
+    def _unregister(self) -> None:
+        self._open.pop(self, None)
+        if self._timer is not None:
+            self._timer.cancel()
+
+
+class _PacedSelector(selectors.DefaultSelector):
+    """A selector that limits the share of CPU time of the thread that created it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._resumed_at = time.thread_time()
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        busy = time.thread_time() - self._resumed_at
+        time.sleep(min(busy * _PAUSE_RATIO, _MAX_PAUSE))  # the pause is the purpose
+        ready = super().select(timeout)
+        self._resumed_at = time.thread_time()
+        return ready

@@ -1,0 +1,50 @@
+"""Helpers for the tests of the admin endpoint."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import httpx
+
+from mosaik import ConsensusConfig, Group, GroupKey, Network
+from mosaik.machines import StateMachine, string_map
+
+ALONE = ConsensusConfig(bootstrap_delay=0.01, election_timeout=0.4, heartbeat_interval=0.1)
+#: A group that waits for two more nodes, and so never has a leader.
+WAITING = ConsensusConfig(bootstrap_expect=3)
+
+
+def join(
+    network: Network,
+    consensus: ConsensusConfig = ALONE,
+    key: GroupKey | None = None,
+    machine: StateMachine[Any, Any, Any] | None = None,
+) -> Group[Any, Any, Any]:
+    builder = network.groups().with_key(key or GroupKey.generate()).with_consensus_config(consensus)
+    return builder.with_state_machine(string_map() if machine is None else machine).join()
+
+
+def http_client(url: str, **options: Any) -> httpx.AsyncClient:
+    # Without verify=False, each client spends 20 ms on loading certificates.
+    return httpx.AsyncClient(base_url=url, trust_env=False, verify=False, timeout=30, **options)
+
+
+@asynccontextmanager
+async def served_node(**options: Any) -> AsyncGenerator[tuple[Network, httpx.AsyncClient]]:
+    """Yield a node with an admin endpoint, and a client of that endpoint."""
+    async with (
+        Network("test", admin="127.0.0.1:0", **options) as network,
+        http_client(f"http://{network.admin_address}") as http,
+    ):
+        yield network, http
+
+
+async def get_until(http: httpx.AsyncClient, path: str, status: int, text: str = "") -> str:
+    """Repeat a request until its response has a status and contains a text. Reports are cached."""
+    async with asyncio.timeout(30):
+        while (response := await http.get(path)).status_code != status or text not in response.text:
+            await asyncio.sleep(0.05)
+    return response.text

@@ -1,0 +1,225 @@
+"""The routes of the admin endpoint, on its own port and mounted in an application."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import re
+import sys
+import threading
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+from fastapi import FastAPI
+
+from mosaik import GroupKey, Machine, Network, blocking, command
+from mosaik.config import Config
+from mosaik.errors import ConfigError, GroupError
+from mosaik.monitoring import app
+from mosaik.monitoring.monitor import Monitor, NodeStatus
+from mosaik.primitives.peer import SecretKey
+from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
+from tests.monitoring.endpoint import WAITING, get_until, http_client, join, served_node
+
+REPORTS = ("/healthz", "/readyz", "/status", "/metrics", "/dashboard/data")
+
+
+async def test_endpoint_is_off_by_default() -> None:
+    async with Network("test") as network:
+        assert network.admin_address is None
+        assert "mosaik admin" not in [thread.name for thread in threading.enumerate()]
+
+
+async def test_environment_turns_the_endpoint_on() -> None:
+    config = Config.load(environ={"MOSAIK_ADMIN__LISTEN": "127.0.0.1:0"})
+    async with (
+        Network("test", config=config) as network,
+        http_client(f"http://{network.admin_address}") as http,
+    ):
+        assert (await http.get("/healthz")).text == "ok\n"
+
+
+def test_blocking_network_serves_the_endpoint() -> None:
+    with blocking.Network("test", admin="127.0.0.1:0") as network:
+        url = f"http://{network.admin_address}/status"
+        assert httpx.get(url, trust_env=False).json()["peer"] == network.peer.hex()
+
+
+def test_malformed_admin_address_raises_config_error() -> None:
+    with pytest.raises(ConfigError, match="write HOST:PORT"):
+        Network("test", admin="9100")
+
+
+async def test_missing_extra_raises_config_error_with_the_remedy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setitem(sys.modules, "uvicorn", None)
+    monkeypatch.delitem(sys.modules, "mosaik.monitoring.server", raising=False)
+    with pytest.raises(ConfigError, match=r"needs uvicorn; .* 'mosaik-raft\[admin\]'"):
+        await Network("test", admin="127.0.0.1:0").start()
+
+
+async def test_node_without_groups_is_alive_but_not_ready() -> None:
+    async with served_node() as (_, http):
+        assert (await http.get("/healthz")).status_code == 200
+        await get_until(http, "/readyz", 503, "has joined no group")
+        assert (await http.get("/status")).json()["groups"] == []
+        assert (await http.get("/dashboard/data")).json()["groups"] == []
+        assert (await http.get("/metrics")).status_code == 200
+
+
+async def test_online_group_appears_in_status_and_metrics() -> None:
+    async with served_node() as (network, http), join(network) as group:
+        await group.when().online()
+        assert (await http.get("/readyz")).text == "ok\n"
+        (report,) = (await http.get("/status")).json()["groups"]
+        assert (report["role"], report["leader"]) == ("leader", network.peer.hex())
+        metrics = await http.get("/metrics")
+        assert metrics.headers["content-type"].startswith("text/plain; version=0.0.4")
+        assert re.search(r"^mosaik_\w*term\{.*\} 1", metrics.text, re.MULTILINE)
+
+
+async def test_group_without_a_leader_fails_readiness_but_not_liveness() -> None:
+    async with (
+        served_node() as (network, http),
+        join(network) as online,
+        join(network, WAITING) as waiting,
+    ):
+        await online.when().online()
+        assert (await http.get("/healthz")).status_code == 200
+        await get_until(http, "/readyz", 503, f"the group {waiting.id.short} is offline")
+        await get_until(http, f"/readyz?group={online.id.short}", 200)
+        await get_until(http, "/readyz?group=none", 503, "no such group")
+        selected = await http.get("/status", params={"group": waiting.id.short})
+        assert [each["group"] for each in selected.json()["groups"]] == [waiting.id.hex()]
+        assert (await http.get("/status?group=none")).status_code == 404
+
+
+async def test_blocked_event_loop_fails_liveness_only_after_the_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(app, "_LOOP_TIMEOUT", 0.2)
+    async with served_node() as (network, _):
+        # This client blocks the node's loop while it waits.
+        with httpx.Client(base_url=f"http://{network.admin_address}", trust_env=False) as http:
+            assert http.get("/readyz").status_code == 503
+            assert http.get("/status").json()["problems"][0]["code"] == "loop_stalled"
+            assert http.get("/healthz").status_code == 200
+            monkeypatch.setattr(app, "MAX_STALL", 0.1)
+            failed = http.get("/healthz")
+    assert failed.status_code == 503
+    assert "event loop has been blocked" in failed.text
+
+
+async def test_many_requests_share_one_report(monkeypatch: pytest.MonkeyPatch) -> None:
+    calls: list[None] = []
+    status = Monitor.status
+
+    def counted(monitor: Monitor, *args: Any, **options: Any) -> NodeStatus:
+        calls.append(None)
+        return status(monitor, *args, **options)
+
+    monkeypatch.setattr(Monitor, "status", counted)
+    monkeypatch.setattr(app, "_MIN_AGE", 60)
+    async with served_node() as (_, http):
+        for path in ("/status", "/dashboard/data"):
+            responses = await asyncio.gather(*(http.get(path) for _ in range(10)))
+            assert {each.status_code for each in responses} == {200}
+    assert len(calls) == 1
+
+
+@pytest.mark.parametrize("method", ["POST", "PUT", "DELETE"])
+async def test_writing_method_is_refused(method: str) -> None:
+    async with served_node() as (_, http):
+        for path in ("/", *REPORTS):
+            assert (await http.request(method, path)).status_code == 405
+
+
+async def test_only_the_files_of_the_dashboard_are_served() -> None:
+    async with served_node() as (_, http):
+        page = await http.get("/")
+        assert page.headers["content-security-policy"].startswith("default-src 'none'")
+        for path in re.findall(r'(?:href|src)="([^"]*)"', page.text):
+            assert re.fullmatch(r"\w[\w/.]*", path), "the URL must be relative"
+            assert (await http.get(path)).status_code == 200
+        for path in ("/dashboard/app.py", "/dashboard/..%2Fapp.py", "/app.py"):
+            assert (await http.get(path)).status_code == 404
+
+
+async def test_app_mounted_under_a_prefix_follows_the_life_of_the_node() -> None:
+    network = Network("test")
+    api = FastAPI()
+    api.mount("/raft", network.admin_app())
+    transport = httpx.ASGITransport(api)
+    async with http_client("http://app", transport=transport, follow_redirects=True) as http:
+        assert (await http.get("/raft/healthz")).status_code == 503
+        async with network, join(network) as group:
+            await group.when().online()
+            for path in (*REPORTS, "/dashboard/main.js"):
+                assert (await http.get(f"/raft{path}")).status_code == 200
+            assert (await http.get("/raft")).url.path == "/raft/"
+        for path in REPORTS:
+            assert (await http.get(f"/raft{path}")).text == "the node is not running\n"
+
+
+class Leaky(Machine, name="leaky"):
+    """Puts its data into the state, into results and into errors."""
+
+    text: str = ""
+
+    @command
+    def store(self, text: str) -> str:
+        self.text = text
+        return text
+
+    @command
+    def fail(self) -> None:
+        raise ValueError(self.text)
+
+
+async def test_no_response_contains_a_key_a_ticket_a_password_or_data(tmp_path: Path) -> None:
+    identity, key, issuer = SecretKey.generate(), GroupKey.generate(), Es256SigningKey.random()
+    ticket = JwtTicketBuilder(issuer).expires_in(600).build(identity.peer).data
+    issuer.verifying_key().write_file(tmp_path / "issuer.pub")
+    (tmp_path / "ticket").touch(mode=0o600)
+    (tmp_path / "ticket").write_bytes(ticket)
+    (tmp_path / "mosaik.toml").write_text(
+        '[group]\nissuer_keys = ["issuer.pub"]\nticket_file = "ticket"\n'
+    )
+    config = Config.load(tmp_path / "mosaik.toml")
+    password, data = "correct-horse", "a-customer-name"
+    served = served_node(identity=identity, config=config, data_dir=tmp_path / "node")
+    async with served as (network, http), join(network, key=key, machine=Leaky()) as group:
+        await group.when().online()
+        await group.execute(Leaky.store(data))
+        responses = [(await http.get(path)).content for path in REPORTS]
+        # Errors take other paths into a report: a machine that raises, and a store that cannot open.
+        with pytest.raises(GroupError):
+            await group.execute(Leaky.fail())
+        builder = network.groups().with_key(GroupKey.generate()).with_state_machine(Leaky())
+        async with builder.with_log_storage(f"mariadb://app:{password}@127.0.0.1:1/db").join():
+            await get_until(http, "/status", 200, "StorageUnavailable")
+            await get_until(http, "/readyz", 503, "has ended")
+            responses += [(await http.get(path)).content for path in REPORTS]
+    secrets = [bytes.fromhex(key.reveal()), identity.reveal(), *ticket.split(b".")[1:]]
+    secrets += [password.encode(), data.encode()]
+    for secret in secrets:
+        for form in (secret, secret.hex().encode(), base64.b64encode(secret)[:-4]):
+            assert not [body for body in responses if form in body]
+
+
+@pytest.mark.slow
+async def test_thousand_groups_are_reported_and_the_dashboard_gets_summaries() -> None:
+    async with served_node() as (network, http):
+        groups = [join(network, WAITING) for _ in range(1000)]
+        await get_until(http, "/readyz", 503, "and 999 more are offline")
+        assert len((await http.get("/status")).json()["groups"]) == 1000
+        response = await http.get("/dashboard/data", params={"group": groups[-1].id.hex()})
+        data = response.json()
+        assert [each["group"] for each in data["node"]["groups"]] == [groups[-1].id.hex()]
+        assert len(data["groups"]) == 1000
+        assert len(response.content) < 200_000
+        assert "\nmosaik_groups 1000" in (await http.get("/metrics")).text
+        await asyncio.gather(*(each.close() for each in groups))
