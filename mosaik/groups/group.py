@@ -21,7 +21,7 @@ from mosaik.groups.reconfigure import reconfigure
 from mosaik.groups.results import AppliedRange, Consistency, Pending
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.request import VALIDATED_PER_TURN, CommandRequest
+from mosaik.groups.runtime.request import VALIDATED_PER_TURN, CommandRequest, ExecuteCalls
 from mosaik.groups.session import Session, SharedSession, open_session, skip_ahead
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.when import When
@@ -185,7 +185,8 @@ class Group(Generic[C, Q, R]):
                 rolled back.
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
-        return self._propose([command], many=False, feed=False)
+        self._require_writable()
+        return self._execute(command, self._codec.encode_checked(command))
 
     @overload
     def execute_many(self, commands: Sequence[Returning[C, T]]) -> Pending[AppliedRange[T]]: ...
@@ -247,13 +248,21 @@ class Group(Generic[C, Q, R]):
         commands = list(commands)
         if not commands:
             raise NoCommands("the batch is empty; pass at least one command")
-        return self._enqueue(commands, self._encode(commands), many=many, feed=feed)
-
-    def _encode(self, commands: Sequence[C]) -> list[bytes]:
-        """Encode the commands and validate the first ones. `CommandRequest` validates the rest later."""
         payloads = self._codec.encode(commands)
+        # `CommandRequest` validates the other commands in later turns.
         self._codec.validate(commands[:VALIDATED_PER_TURN], payloads[:VALIDATED_PER_TURN])
-        return payloads
+        validate = self._codec.validate if len(commands) > VALIDATED_PER_TURN else None
+        pending: Pending[Any] = Pending(loop=self._loop)
+        self._driver.propose(
+            CommandRequest(commands, payloads, pending, many=many, feed=feed, validate=validate)
+        )
+        return pending
+
+    def _execute(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
+        pending: Pending[Any] = Pending(loop=self._loop)
+        if not self._driver.pipeline.join_last(command, payload, pending):
+            self._driver.propose(ExecuteCalls(command, payload, pending))
+        return pending
 
     def _require_writable(self) -> None:
         self._require_open()
@@ -281,17 +290,6 @@ class Group(Generic[C, Q, R]):
                 f"this handle of the group {self.id.short} is closed; use a handle that "
                 "is still open, or join again"
             )
-
-    def _enqueue(
-        self, commands: Sequence[Any], payloads: Sequence[bytes], *, many: bool, feed: bool
-    ) -> Pending[Any]:
-        pending: Pending[Any] = Pending(loop=self._loop)
-        validate = self._codec.validate if len(commands) > VALIDATED_PER_TURN else None
-        request = CommandRequest(
-            commands, payloads, pending, many=many, feed=feed, validate=validate
-        )
-        self._driver.propose(request)
-        return pending
 
     async def session(
         self, id: int | None = None, *, next_sequence: int | None = None
@@ -350,15 +348,13 @@ class Group(Generic[C, Q, R]):
 
     async def _open_shared_session(self) -> Session[C, Q, R]:
         # No other process retries its commands, so their dicts can keep their order.
-        def encode(command: C) -> bytes:
-            return self._encode([command])[0]
-
+        encode = self._codec.encode_checked
         return await open_session(_SessionProposer(encode, self._propose_payload, self.when))
 
     def _propose_payload(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
         """Replicate an encoded payload unchanged, with the outcomes of `execute`."""
         self._require_writable()
-        return self._enqueue([command], [payload], many=False, feed=False)
+        return self._execute(command, payload)
 
     def _encode_canonical(self, command: C) -> bytes:
         """Validate a command and return an encoding that is equal in every process.
@@ -366,7 +362,7 @@ class Group(Generic[C, Q, R]):
         A session recognizes a retry by its bytes, and the retry may come from a restarted process.
         """
         require_loop(self._loop, self)
-        _ = self._encode([command])
+        _ = self._codec.encode_checked(command)
         return self._codec.encode_canonical(command)
 
     @overload
@@ -400,7 +396,8 @@ class Group(Generic[C, Q, R]):
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         try:
-            level = Consistency(consistency)
+            # Calling an enum is slow.
+            level = consistency if type(consistency) is Consistency else Consistency(consistency)
         except ValueError as error:
             raise ConfigError(
                 f"unknown consistency {consistency!r}; use Consistency.STRONG or Consistency.WEAK"

@@ -37,6 +37,7 @@ __all__ = [
     "SessionOp",
     "command_header",
     "command_of",
+    "commands_of",
     "group_by_session",
     "has_session",
     "unwrap",
@@ -142,6 +143,12 @@ def command_of(payload: bytes) -> bytes | None:
         return payload[SESSION_OVERHEAD:]
     header, command = unwrap(payload)
     return command if header is None else None
+
+
+def commands_of(payloads: Sequence[bytes]) -> list[bytes]:
+    """Return the encoded commands in payloads. The errors are those of `command_of`."""
+    commands = [command_of(each) if each and each[0] == SESSION_MARK else each for each in payloads]
+    return [each for each in commands if each is not None]
 
 
 def group_by_session(payloads: Sequence[bytes]) -> list[tuple[bool, int]]:

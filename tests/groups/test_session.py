@@ -19,7 +19,7 @@ from mosaik.errors import (
     SessionExpired,
 )
 from mosaik.groups import Group, Session
-from mosaik.groups.runtime.request import CommandRequest
+from mosaik.groups.runtime.request import ExecuteCalls
 from mosaik.groups.runtime.session_table import (
     MAX_RESULTS,
     CachedResult,
@@ -45,17 +45,18 @@ class ResultLoss:
     def __init__(self, patch: pytest.MonkeyPatch, times: int) -> None:
         self.left = times
         self.lost = 0
-        on_applied = CommandRequest.on_applied
+        on_applied = ExecuteCalls.on_applied
 
-        def applied(call: CommandRequest, index: int, results: list[Any]) -> None:
-            if self.left and isinstance(results[0], CachedResult):
-                self.left -= 1
-                self.lost += 1
-                call.mark_unknown("the result was lost")
-            else:
-                on_applied(call, index, results)
+        def applied(calls: ExecuteCalls, index: int, results: list[Any]) -> None:
+            for pending, result in zip(calls.futures[calls._next :], results, strict=False):
+                if self.left and isinstance(result, CachedResult):
+                    self.left -= 1
+                    self.lost += 1
+                    if not pending.done():
+                        pending.set_exception(OutcomeUnknown("the result was lost"))
+            on_applied(calls, index, results)
 
-        patch.setattr(CommandRequest, "on_applied", applied)
+        patch.setattr(ExecuteCalls, "on_applied", applied)
 
 
 # -- groups -----------------------------------------------------------------------------------------

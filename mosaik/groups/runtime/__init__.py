@@ -4,8 +4,8 @@ The write path
 --------------
 A command passes through these files on its way from ``Group.execute`` to its result:
 
-1. ``groups/group.py`` encodes and validates the command (`command_codec`), wraps it in a
-   `CommandRequest` (`request`), and returns the request's future to the caller.
+1. ``groups/group.py`` encodes and validates the command (`command_codec`), adds it to a
+   `request`, and returns a future to the caller. Consecutive calls share one request.
 2. `proposals` queues the request. On the next turn of the event loop it packs the queued commands
    into a batch for the leader. While no leader accepts them, they are held and retried (`hold`).
 3. `driver` dispatches the batch. On the leader, it becomes an input of the core. On a follower, it

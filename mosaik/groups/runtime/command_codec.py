@@ -14,7 +14,7 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.primitives.encoding.type_info import has_bounded_depth
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
-from mosaik.primitives.session_header import SESSION_OVERHEAD, command_of
+from mosaik.primitives.session_header import SESSION_OVERHEAD, command_of, commands_of
 
 __all__ = ["CommandCodec", "preview"]
 
@@ -112,6 +112,18 @@ class CommandCodec:
         if self._has_methods:
             reason = describe_misuse(command, Command) or reason
         return CodecError(f"{preview(command)} is not a command of {self._machine}: {reason}")
+
+    def check_all(self, payloads: Sequence[bytes]) -> None:
+        """Do `check` for each payload, at a lower cost. It raises the first error."""
+        try:
+            commands = commands_of(payloads)
+            self._codec.decode_all(commands)
+            if self._is_bounded or not any(map(is_too_deep, commands)):
+                return
+        except CodecError:
+            pass  # The loop below describes the error.
+        for payload in payloads:
+            self.check(payload)
 
     def check(self, payload: bytes) -> Any:
         """Return the command in a forwarded payload, or None if it opens or closes a session.

@@ -93,7 +93,7 @@ from mosaik.groups.runtime.log.io import AsyncLog, LogIO
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
 from mosaik.groups.runtime.reads import ReadQueue
-from mosaik.groups.runtime.request import CommandRequest, Outcomes, Request
+from mosaik.groups.runtime.request import ExecuteCalls, Outcomes, Request
 from mosaik.groups.runtime.snapshots.digests import StateDigests
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
@@ -201,7 +201,7 @@ class Driver:
         self._core_due = float("inf")
         self._reply_handlers: dict[int, Callable[[_Reply], None]] = {}
         self._next_token = 1
-        self._forwarded = ForwardQueue(self.codec.check, self.versions.check_forwarded)
+        self._forwarded = ForwardQueue(self.codec.check_all, self.versions.check_forwarded)
         #: Pending transfers and removals. Their outcome is unknown if the core is detached.
         self._pending_changes: set[Pending[Done | Refused]] = set()
         #: The cluster id of the core that was detached last.
@@ -420,7 +420,7 @@ class Driver:
     def pending_results(self) -> list[Pending[Any]]:
         """Return the futures of this node's unfinished commands and strong queries."""
         waiting = [
-            *(request.pending for request in self.pipeline.requests()),
+            *(each for request in self.pipeline.requests() for each in request.futures),
             *self.reads.pending_results(),
         ]
         return [pending for pending in waiting if not pending.done()]
@@ -510,9 +510,7 @@ class Driver:
 
     def _propose(self, command: Any) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=self._loop)
-        payloads = self.codec.encode([command])
-        self.codec.validate([command], payloads)
-        self.propose(CommandRequest([command], payloads, pending, many=False, feed=False))
+        self.propose(ExecuteCalls(command, self.codec.encode_checked(command), pending))
         return pending
 
     def _leadership(self) -> LeaderTerm | None:

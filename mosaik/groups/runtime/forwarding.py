@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from mosaik.consensus import Accepted, Refused
@@ -33,11 +33,11 @@ class ForwardQueue:
     """Forwarded batches, in the order of their arrival.
 
     Args:
-        checks: Each raises `CodecError` for an invalid payload, which would stop replicas if it
-            were committed.
+        checks: Each raises `CodecError` for a batch with an invalid payload, which would stop
+            replicas if it were committed.
     """
 
-    def __init__(self, *checks: Callable[[bytes], object]) -> None:
+    def __init__(self, *checks: Callable[[Sequence[bytes]], object]) -> None:
         self._checks = checks
         self._queue: deque[_Arrival] = deque()
         self._commands = 0
@@ -93,9 +93,8 @@ class ForwardQueue:
 
     def _validate(self, bond: Bond, forward: Forward) -> bool:
         try:
-            for payload in forward.payloads:
-                for check in self._checks:
-                    check(payload)
+            for check in self._checks:
+                check(forward.payloads)
         except CodecError as error:
             bond.send(ForwardRefused(forward.token, f"{error!s:.200}"))
             return False

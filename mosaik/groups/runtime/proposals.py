@@ -55,10 +55,12 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple, Protocol
 
 from mosaik.errors import MosaikError, Offline
+from mosaik.groups.results import Pending
 from mosaik.groups.runtime.hold import Backoff, Hold
 from mosaik.groups.runtime.request import (
     MAX_BATCH_BYTES,
     MAX_BATCH_COMMANDS,
+    ExecuteCalls,
     Request,
     count_fitting,
 )
@@ -237,6 +239,21 @@ class ProposalPipeline:
         self._queue.append(request)
         self._queued += len(request.payloads)
         self._queued_bytes += request.size
+
+    def join_last(self, command: Any, payload: bytes, pending: Pending[Any]) -> bool:
+        """Add a call of ``execute`` to the last queued request. Return False if it needs `submit`."""
+        last = self._queue[-1] if self._queue else None
+        if (
+            not isinstance(last, ExecuteCalls)
+            or self._hold.reason
+            or self._queued >= MAX_QUEUED_COMMANDS
+            or self._queued_bytes >= MAX_QUEUED_BYTES
+            or not last.add(command, payload, pending)
+        ):
+            return False
+        self._queued += 1
+        self._queued_bytes += len(payload)
+        return True
 
     def withdraw(self, request: Request) -> None:
         """Remove a paused request, if it is still queued. The commands behind it proceed."""

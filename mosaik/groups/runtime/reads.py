@@ -12,7 +12,9 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+from msgspec import Struct
 
 from mosaik.errors import GroupTerminated, QueryOffline
 from mosaik.groups.results import Pending
@@ -39,7 +41,7 @@ def run_query(evaluate: Callable[[Any], Any], query: Any, pending: Pending[Any])
         pending.set_result(result)
 
 
-class _Query(NamedTuple):
+class _Query(Struct):
     query: Any
     pending: Pending[Any]
     evaluate: Callable[[Any], Any]

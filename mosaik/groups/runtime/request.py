@@ -1,7 +1,13 @@
 """Requests: commands that are submitted together, and the reporting of their outcomes.
 
-The pipeline keeps its books per request, not per command. A `CommandRequest` has one outcome for all
-its commands. `IndependentCommands` share the bookkeeping, but each command has its own outcome.
+The pipeline keeps its books per request, not per command. There are three kinds:
+
+* A `CommandRequest` has one outcome for all its commands.
+* `ExecuteCalls` are consecutive calls of ``execute``, each with its own future.
+* `IndependentCommands` come from a client. Each has its own outcome, and none has a future.
+
+The last two fit one batch, and the pipeline never splits such a request. So a prefix of their
+commands is applied, and all the others fail for one reason.
 """
 
 from __future__ import annotations
@@ -9,7 +15,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
-from itertools import accumulate
+from itertools import accumulate, repeat
 from typing import Any, Final, NamedTuple
 
 from mosaik.errors import (
@@ -29,6 +35,7 @@ __all__ = [
     "MAX_BATCH_COMMANDS",
     "VALIDATED_PER_TURN",
     "CommandRequest",
+    "ExecuteCalls",
     "IndependentCommands",
     "Outcomes",
     "Request",
@@ -41,6 +48,8 @@ MAX_BATCH_COMMANDS: Final = 512
 MAX_BATCH_BYTES: Final = 512 * 1024
 #: Commands to validate in one turn of the event loop. This takes less than half a millisecond.
 VALIDATED_PER_TURN: Final = 1024
+#: The results that a call raises.
+_REFUSALS: Final = (Rejected, VersionNotInForce)
 
 
 def count_fitting(payloads: Sequence[bytes], start: int, commands: int, size: int) -> int:
@@ -55,27 +64,27 @@ class Request(ABC):
     Args:
         commands: The commands as the caller passed them. Errors carry them back.
         payloads: The encoded commands.
-        pending: A future that is done when the request is.
+        futures: The futures that are all done when the request is.
     """
 
     __slots__ = (
         "can_defer",
         "commands",
+        "futures",
         "is_paused",
         "is_validated",
         "payloads",
-        "pending",
         "rejected",
         "sent",
         "size",
     )
 
     def __init__(
-        self, commands: Sequence[Any], payloads: Sequence[bytes], pending: Pending[Any]
+        self, commands: list[Any], payloads: list[bytes], futures: list[Pending[Any]]
     ) -> None:
         self.commands = commands
         self.payloads = payloads
-        self.pending = pending
+        self.futures = futures
         #: The total size of the payloads, in bytes.
         self.size = sum(map(len, payloads))
         #: The number of commands sent to a leader, and how many of those will never be applied.
@@ -120,7 +129,7 @@ class Request(ABC):
 
 
 class CommandRequest(Request):
-    """One call of ``execute``, ``execute_many``, ``feed`` or ``feed_many``.
+    """One call of ``execute_many``, ``feed`` or ``feed_many``.
 
     Its commands get their outcomes one by one, in order. The request completes with the last
     command, or with the first one that fails.
@@ -139,19 +148,30 @@ class CommandRequest(Request):
         validate: Validates the remaining commands. None if all are validated.
     """
 
-    __slots__ = ("_validate", "_validated", "appended", "feed", "first", "many", "results")
+    __slots__ = (
+        "_validate",
+        "_validated",
+        "appended",
+        "feed",
+        "first",
+        "many",
+        "pending",
+        "results",
+    )
 
     def __init__(
         self,
-        commands: Sequence[Any],
-        payloads: Sequence[bytes],
+        commands: list[Any],
+        payloads: list[bytes],
         pending: Pending[Any],
         *,
         many: bool,
         feed: bool,
         validate: Callable[[Sequence[Any], Sequence[bytes]], None] | None = None,
     ) -> None:
-        super().__init__(commands, payloads, pending)
+        assert many or feed
+        super().__init__(commands, payloads, [pending])
+        self.pending = pending
         self._validate = validate
         self.is_validated = validate is None
         #: The number of validated commands, until all are.
@@ -187,12 +207,6 @@ class CommandRequest(Request):
     def on_applied(self, first: int, results: Sequence[Any]) -> None:
         if self.feed or self.pending.done():
             return
-        if not self.many:
-            if isinstance(results[0], Rejected | VersionNotInForce):
-                self.pending.set_exception(results[0])
-            else:
-                self.pending.set_result(Applied(first, results[0]))
-            return
         self.first = self.first or first
         self.results += results
         if len(self.results) == len(self.commands):
@@ -223,6 +237,61 @@ class CommandRequest(Request):
             self.pending.set_exception(error(self.commands))
 
 
+class ExecuteCalls(Request):
+    """Consecutive calls of ``execute`` with valid commands that fit one batch.
+
+    Args:
+        command: The command of the first call, as the caller passed it.
+        payload: Its encoding.
+        pending: The future that the caller awaits.
+
+    Attributes:
+        is_open: True if later calls may join, without a check of their machine version.
+    """
+
+    __slots__ = ("_next", "is_open")
+
+    def __init__(self, command: Any, payload: bytes, pending: Pending[Any]) -> None:
+        super().__init__([command], [payload], [pending])
+        self.is_open = False
+        #: The position of the first call without an outcome.
+        self._next = 0
+
+    def add(self, command: Any, payload: bytes, pending: Pending[Any]) -> bool:
+        """Add a call to a request that has not been sent. Return False if it is closed or full."""
+        size = self.size + len(payload)
+        if not self.is_open or size > MAX_BATCH_BYTES or len(self.payloads) == MAX_BATCH_COMMANDS:
+            return False
+        self.size = size
+        self.commands.append(command)
+        self.payloads.append(payload)
+        self.futures.append(pending)
+        return True
+
+    def on_applied(self, first: int, results: Sequence[Any]) -> None:
+        start, stop = self._next, self._next + len(results)
+        self._next = stop
+        # The constructor of `Applied` is Python code, and would take twice as long.
+        new: Callable[..., Applied[Any]] = int.__new__
+        indices = map(new, repeat(Applied), range(first, first + len(results)))
+        for pending, applied, result in zip(
+            self.futures[start:stop], indices, results, strict=True
+        ):
+            if pending.done():
+                continue
+            if isinstance(result, _REFUSALS):
+                pending.set_exception(result)
+            else:
+                applied.result = result
+                pending.set_result(applied)
+
+    def _fail(self, error: Callable[[Sequence[Any]], MosaikError]) -> None:
+        start, self._next = self._next, len(self.futures)
+        for command, pending in zip(self.commands[start:], self.futures[start:], strict=True):
+            if not pending.done():
+                pending.set_exception(error([command]))
+
+
 class Outcomes(NamedTuple):
     """The outcomes of consecutive commands of one call of `Driver.propose_each`.
 
@@ -246,8 +315,6 @@ class Outcomes(NamedTuple):
 class IndependentCommands(Request):
     """Valid commands that fit one batch, each with its own outcome.
 
-    The pipeline never splits them. So a prefix is applied, and all the others fail for one reason.
-
     Args:
         payloads: The encoded commands.
         pending: Resolved when all have an outcome.
@@ -264,7 +331,7 @@ class IndependentCommands(Request):
         report: Callable[[Outcomes], None],
         start: int = 0,
     ) -> None:
-        super().__init__((), payloads, pending)
+        super().__init__([], list(payloads), [pending])
         self._report = report
         #: The positions of the commands without an outcome.
         self._next, self._stop = start, start + len(payloads)
@@ -280,4 +347,4 @@ class IndependentCommands(Request):
         self._next = outcomes.stop
         self._report(outcomes)
         if self._next == self._stop:
-            self.pending.set_result(None)
+            self.futures[0].set_result(None)

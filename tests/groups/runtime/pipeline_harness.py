@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
-from mosaik.groups.runtime.request import CommandRequest
+from mosaik.groups.runtime.request import CommandRequest, ExecuteCalls
 from mosaik.groups.services.activity import Activity
 from mosaik.primitives.ids import Digest
 
@@ -48,10 +48,13 @@ class PipelineHarness:
     def submit(self, *names: str, many: bool = False, feed: bool = False) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
         payloads = [name.encode() for name in names]
-        call = CommandRequest(
-            list(names), payloads, pending, many=many or len(names) > 1, feed=feed
-        )
-        self.pipeline.submit(call)
+        many = many or len(names) > 1
+        if many or feed:
+            self.pipeline.submit(
+                CommandRequest(list(names), payloads, pending, many=many, feed=feed)
+            )
+        else:
+            self.pipeline.submit(ExecuteCalls(names[0], payloads[0], pending))
         return pending
 
     def submit_deferrable(self, name: str, can_defer: Callable[[], bool] = lambda: True) -> None:

@@ -23,7 +23,7 @@ from mosaik.groups import SnapshotPolicy
 from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.driver import Driver
-from mosaik.groups.runtime.request import CommandRequest
+from mosaik.groups.runtime.request import ExecuteCalls
 from mosaik.groups.runtime.state import GroupState
 from mosaik.machines import Counter
 from mosaik.primitives.encoding.codec import Codec
@@ -153,7 +153,7 @@ async def test_pending_command_is_offline_unless_cluster_was_lost(
     """A failed bootstrap and an abandoned cluster never held a command."""
     harness = DriverHarness()
     pending: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    call = CommandRequest([1], [b"x"], cast("Any", pending), many=False, feed=False)
+    call = ExecuteCalls(1, b"x", cast("Any", pending))
     harness.driver.pipeline.submit(call)
 
     def end(effects: Effects, _: Sequence[Input]) -> None:

@@ -34,8 +34,8 @@ class FakeBond:
         self.sent.append(message)
 
 
-def check_payload(payload: bytes) -> None:
-    if payload == b"wrong":
+def check_payloads(payloads: Sequence[bytes]) -> None:
+    if b"wrong" in payloads:
         raise CodecError("no command")
 
 
@@ -45,7 +45,7 @@ def arrive(queue: ForwardQueue, bond: FakeBond, *sizes: int, count: int = 1) -> 
 
 
 def test_admit_limits_bytes_per_turn_but_takes_at_least_one_batch() -> None:
-    queue, bond = ForwardQueue(check_payload), FakeBond()
+    queue, bond = ForwardQueue(check_payloads), FakeBond()
     half = forwarding._BYTES_PER_TURN // 2
     arrive(queue, bond, half, half, 1, 3 * half, 1)
     sizes = [[len(f.payloads[0]) for _, f in queue.admit(LEADER_TERM)] for _ in range(3)]
@@ -54,7 +54,7 @@ def test_admit_limits_bytes_per_turn_but_takes_at_least_one_batch() -> None:
 
 
 def test_admit_limits_commands_per_turn() -> None:
-    queue, bond = ForwardQueue(check_payload), FakeBond()
+    queue, bond = ForwardQueue(check_payloads), FakeBond()
     arrive(queue, bond, 1, 1, 1, count=forwarding._COMMANDS_PER_TURN // 2)
     assert [len(queue.admit(LEADER_TERM)) for _ in range(2)] == [2, 1]
     assert not queue.has_queued
@@ -65,7 +65,7 @@ def test_admit_limits_commands_per_turn() -> None:
 )
 def test_full_queue_refuses_batch(monkeypatch: pytest.MonkeyPatch, limit: str, value: int) -> None:
     monkeypatch.setattr(forwarding, limit, value)
-    queue, bond = ForwardQueue(check_payload), FakeBond()
+    queue, bond = ForwardQueue(check_payloads), FakeBond()
     arrive(queue, bond, 100, 100, 100, 100, 100)
     assert bond.sent == [ForwardRefused(4, "the leader is overloaded")]
     assert len(queue.admit(LEADER_TERM)) == 4
@@ -81,14 +81,14 @@ def test_full_queue_refuses_batch(monkeypatch: pytest.MonkeyPatch, limit: str, v
 def test_batch_is_refused_unless_node_leads_named_term(
     leading: LeaderTerm | None,
 ) -> None:
-    queue, bond = ForwardQueue(check_payload), FakeBond()
+    queue, bond = ForwardQueue(check_payloads), FakeBond()
     arrive(queue, bond, 1, 1)
     assert not queue.admit(leading)
     assert [type(each) for each in bond.sent] == [ForwardRefused, ForwardRefused]
 
 
 def test_only_batch_with_invalid_command_is_refused() -> None:
-    queue, bond = ForwardQueue(check_payload), FakeBond()
+    queue, bond = ForwardQueue(check_payloads), FakeBond()
     for token, payloads in enumerate([(b"right",), (b"right", b"wrong"), (b"right", b"right")]):
         queue.add(cast("Bond", bond), Forward(token, H, 1, payloads))
     assert [forward.token for _, forward in queue.admit(LEADER_TERM)] == [0, 2]
@@ -133,7 +133,7 @@ async def test_follower_recovers_when_refusal_overtakes_earlier_reply(
     monkeypatch: pytest.MonkeyPatch, reason: str
 ) -> None:
     monkeypatch.setattr(forwarding, "_MAX_QUEUED_COMMANDS", 1 if reason == "queue full" else 2)
-    follower = Follower(ForwardQueue(check_payload))
+    follower = Follower(ForwardQueue(check_payloads))
     before, refused = follower.submit(b"right"), follower.submit(b"wrong")
     follower.turn()
     after = follower.submit(b"right")

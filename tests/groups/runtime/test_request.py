@@ -7,12 +7,18 @@ from typing import Any
 
 import pytest
 
-from mosaik.errors import Offline, OutcomeUnknown
+from mosaik.errors import Offline, OutcomeUnknown, Rejected
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.request import MAX_BATCH_COMMANDS, IndependentCommands, Outcomes
+from mosaik.groups.runtime.request import (
+    MAX_BATCH_BYTES,
+    MAX_BATCH_COMMANDS,
+    ExecuteCalls,
+    IndependentCommands,
+    Outcomes,
+)
 from mosaik.machines import Counter
 from tests.groups.fakes import World
-from tests.groups.runtime.pipeline_harness import PipelineHarness
+from tests.groups.runtime.pipeline_harness import PipelineHarness, outcome
 from tests.groups.test_group import join
 
 
@@ -67,3 +73,44 @@ async def test_propose_each_reports_every_result_once(world: World, count: int) 
         await asyncio.gather(*driver.pending_results())
         positions = [pair for each in reported for pair in enumerate(each.results, each.start + 1)]
         assert positions == [(number, number) for number in range(1, count + 1)]
+
+
+def execute(harness: PipelineHarness, payload: bytes) -> Pending[Any]:
+    """Submit a command as `Group.execute` does."""
+    pending: Pending[Any] = Pending()
+    if not harness.pipeline.join_last(payload, payload, pending):
+        calls = ExecuteCalls(payload, payload, pending)
+        calls.is_open = True
+        harness.pipeline.submit(calls)
+    return pending
+
+
+async def test_calls_that_share_a_request_have_their_own_outcomes() -> None:
+    harness = PipelineHarness()
+    cancelled, rejected, applied, *lost = [execute(harness, bytes([n])) for n in range(5)]
+    assert len(harness.pipeline.requests()) == 1
+    harness.accepted(harness.send(), first=5, term=1, applied=4)
+    cancelled.cancel()
+    harness.pipeline.on_applied(5, 1, [None, Rejected("no")])
+    harness.apply(7, 1, 2)
+    assert (outcome(rejected), outcome(applied), applied.result().result) == (Rejected, 7, "r7")
+    errors = [each.exception() for each in lost]
+    assert [each.commands for each in errors if isinstance(each, Offline)] == [[b"\3"], [b"\4"]]
+    assert len(harness.pipeline) == 0
+
+
+@pytest.mark.parametrize(("size", "count"), [(1, MAX_BATCH_COMMANDS), (MAX_BATCH_BYTES // 2, 2)])
+async def test_calls_share_a_request_only_up_to_one_batch(size: int, count: int) -> None:
+    harness = PipelineHarness()
+    for _ in range(count + 1):
+        execute(harness, bytes(size))
+    assert [len(each.payloads) for each in harness.pipeline.requests()] == [count, 1]
+
+
+async def test_call_does_not_overtake_a_later_request() -> None:
+    harness = PipelineHarness()
+    execute(harness, b"one")
+    harness.submit("two", "three")
+    execute(harness, b"four")
+    harness.send()
+    assert harness.leader.batches[0][2] == [b"one", b"two", b"three", b"four"]

@@ -24,7 +24,13 @@ from mosaik.groups.results import Pending
 from mosaik.groups.runtime.apply import Applier
 from mosaik.groups.runtime.proposals import ProposalPipeline
 from mosaik.groups.runtime.reads import ReadQueue
-from mosaik.groups.runtime.request import IndependentCommands, Outcomes, Request, count_fitting
+from mosaik.groups.runtime.request import (
+    ExecuteCalls,
+    IndependentCommands,
+    Outcomes,
+    Request,
+    count_fitting,
+)
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.session_header import SessionOp, unwrap
@@ -49,6 +55,7 @@ class VersionGate:
         self._applier = applier
         self._code = applier.code
         self._wake = wake
+        self._loop = asyncio.get_running_loop()
 
     def query(self, query: Any) -> Any:
         """Run a query on the machine. Raise `VersionNotInForce` if it is too new."""
@@ -83,9 +90,11 @@ class VersionGate:
     def submit(self, request: Request, pipeline: ProposalPipeline, reads: ReadQueue) -> None:
         """Queue a request. If it seems too new, pause it until this node has caught up."""
         request.is_paused = self.refusal(request.payloads) is not None
+        if isinstance(request, ExecuteCalls):
+            request.is_open = self._applier.version >= self._code.version
         pipeline.submit(request)
         if request.is_paused:
-            barrier: Pending[int] = Pending(loop=request.pending.get_loop())
+            barrier: Pending[int] = Pending(loop=self._loop)
             barrier.add_done_callback(partial(self._judge, request, pipeline))
             reads.catch_up(barrier)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
 from mosaik.consensus import View
@@ -77,12 +77,12 @@ class VersionManager:
         else:
             self.activation.require_joinable()
 
-    def check_forwarded(self, payload: bytes) -> None:
+    def check_forwarded(self, payloads: Sequence[bytes]) -> None:
         """At the leader, raise `CodecError` for a command that is certainly too new.
 
         The sender may have applied an activation before this node has. In doubt, its own check counts.
         """
-        refusal, view = self.gate.refusal((payload,)), self._host.view
+        refusal, view = self.gate.refusal(payloads), self._host.view
         if refusal is not None and view is not None and self.activation.is_current(view):
             raise CodecError(str(refusal))
 

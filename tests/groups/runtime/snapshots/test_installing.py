@@ -15,7 +15,7 @@ from mosaik.errors import CorruptEntry, MosaikError
 from mosaik.groups import GroupConfig, Pending
 from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.runtime.driver import Driver
-from mosaik.groups.runtime.request import CommandRequest
+from mosaik.groups.runtime.request import ExecuteCalls
 from mosaik.groups.runtime.snapshots.contents import Capture
 from mosaik.groups.runtime.state import GroupState
 from mosaik.primitives.entry import Entry
@@ -103,7 +103,7 @@ class Replica:
 async def test_command_in_flight_across_install_has_unknown_outcome() -> None:
     replica = Replica()
     pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
-    request = CommandRequest([ONE], [b"one"], pending, many=False, feed=False)
+    request = ExecuteCalls(ONE, b"one", pending)
     replica.driver.pipeline.submit(request)
 
     def accept(effects: Effects, inputs: Sequence[Input]) -> None:
