@@ -49,6 +49,7 @@ MosaikError
 │   ├── SchemaMismatch            the commands changed without a new machine version
 │   ├── ApplyError                the state machine raised an exception
 │   ├── JoinConflict              the group already runs here with another store or machine
+│   ├── TooManyGroups             the node cannot run another group
 │   ├── GroupMismatch             a peer uses other parameters or validators
 │   ├── WrongKey                  no group on the member has the client's key
 │   ├── MachineMismatch           the client's machine differs from the members'
@@ -72,9 +73,6 @@ from typing import Any
 
 __all__ = [
     "ApplyError",
-    "MachineTooOld",
-    "SchemaMismatch",
-    "UpgradeBlocked",
     "BatchRejected",
     "BindError",
     "ClusterLost",
@@ -101,6 +99,7 @@ __all__ = [
     "LinkClosed",
     "LockUnavailable",
     "MachineMismatch",
+    "MachineTooOld",
     "MosaikError",
     "NetworkError",
     "NoCommands",
@@ -112,6 +111,7 @@ __all__ = [
     "QueryOffline",
     "Rejected",
     "ResultUnavailable",
+    "SchemaMismatch",
     "SequenceConflict",
     "SessionExpired",
     "SessionFull",
@@ -125,8 +125,10 @@ __all__ = [
     "StorageMismatch",
     "StoragePoisoned",
     "StorageUnavailable",
+    "TooManyGroups",
     "UnexpectedStore",
     "UnknownScheme",
+    "UpgradeBlocked",
     "VersionNotInForce",
     "WrongEventLoop",
     "WrongKey",
@@ -503,6 +505,10 @@ class ApplyError(GroupError):
 
 class JoinConflict(GroupError):
     """The group is already running on this node with another store or another state machine."""
+
+
+class TooManyGroups(GroupError):
+    """The node runs as many groups as its discovery entry can list."""
 
 
 class GroupMismatch(GroupError):

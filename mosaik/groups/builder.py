@@ -242,6 +242,7 @@ class _Joinable(_Stage, Generic[C, Q, R]):
                 closed.
             JoinConflict: The group is running on this node with another machine class, storage or
                 set of issuer keys, or another replica is using this machine instance.
+            TooManyGroups: The node already runs 1,024 groups, or its tickets leave no room for another.
         """
         machine = self._machine
         # Only commands cross the network, so only they must survive a round trip.

@@ -19,6 +19,7 @@ from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.validator import TicketValidator, signature_of, valid_until
 
 __all__ = [
+    "FAMILY_SIZE",
     "ConsensusConfig",
     "ConsensusConfigBuilder",
     "GroupConfig",
@@ -31,7 +32,8 @@ __all__ = [
 
 _GROUP_ID: Final = b"mosaik group id 2"
 _FAMILY: Final = b"mosaik group family 1"
-_FAMILY_SIZE: Final = 8
+#: The bytes at the end of a group id that are its family; see `GroupConfig`.
+FAMILY_SIZE: Final = 8
 _IN_GROUP_ID: Final = (
     "heartbeat_interval",
     "heartbeat_jitter",
@@ -490,9 +492,9 @@ class GroupConfig:
         encoded = [text.encode() for part in self.components.items() for text in part]
         lengths = [len(text).to_bytes(4, "big") for text in encoded]
         framed = [piece for pair in zip(lengths, encoded, strict=True) for piece in pair]
-        self.family = Digest.hash(_FAMILY, key.fingerprint, machine)[:_FAMILY_SIZE]
+        self.family = Digest.hash(_FAMILY, key.fingerprint, machine)[:FAMILY_SIZE]
         digest = Digest.hash(_GROUP_ID, key.fingerprint, *framed)
-        self.group_id = Digest.from_bytes(digest[:-_FAMILY_SIZE] + self.family)
+        self.group_id = Digest.from_bytes(digest[:-FAMILY_SIZE] + self.family)
 
     def authorize_peer(self, entry: PeerEntry, now: float) -> Expiration:
         """Check that a peer holds an accepted ticket for every validator.

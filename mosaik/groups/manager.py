@@ -11,8 +11,8 @@ from mosaik.config import ClientsSection
 from mosaik.errors import ConfigError, JoinConflict, StoragePoisoned
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.acceptor import Acceptor
-from mosaik.groups.bonds.dialer import DialLimits
 from mosaik.groups.bonds.mesh import Mesh
+from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.wire import PROTOCOL
 from mosaik.groups.builder import KeyStage
 from mosaik.groups.clients.acceptor import ClientAcceptor
@@ -64,8 +64,8 @@ class Groups:
         self._node = node
         self._auth = tuple(auth)
         self._active: dict[Digest, RunningGroup] = {}
-        self._dial_limits = DialLimits()
         self._acceptor = Acceptor(self._find_mesh, self._count_refusal)
+        self._peering = Peering(node, self._acceptor.accept)
         self._clients = ClientAcceptor(node, clients or ClientsSection(), self._active.values)
         self._closed = False
         node.accept(CLIENT_PROTOCOL, self._clients.accept)
@@ -108,6 +108,7 @@ class Groups:
                 closed.
             JoinConflict: The group is running on this node with another machine class, storage or
                 set of issuer keys, or another replica is using this machine instance.
+            TooManyGroups: The node cannot run another group.
         """
         if self._closed:
             raise ConfigError("the network is closed; join groups while it is open")
@@ -119,6 +120,8 @@ class Groups:
             running.release_dropped()
         if running is None or running.has_ended or running.closing:
             _require_unused(machine, running)
+            if running is None:
+                self._peering.require_room(len(self._active))
             after = running.task if running is not None else None
             running = RunningGroup(
                 self._node,
@@ -126,7 +129,7 @@ class Groups:
                 machine,
                 storage,
                 policy,
-                self._dial_limits,
+                self._peering,
                 after,
                 self._on_ended,
                 self._on_poisoned,
@@ -159,8 +162,9 @@ class Groups:
 
     def _count_refusal(self, code: CloseReason) -> None:
         """Count a refused link in every group, because it named none of them."""
+        name = code.name
         for running in self._active.values():
-            running.bonds.refused[code.name] += 1
+            running.bonds.refused[name] += 1
 
     async def close(self) -> None:
         """Close all groups gracefully, as `Group.close` does. `Network` calls this when it closes."""

@@ -21,6 +21,7 @@ from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
 
 __all__ = [
     "MAX_ENTRY_SIZE",
+    "MAX_GROUPS",
     "MAX_TICKETS",
     "MAX_TICKETS_OF_CLASS",
     "SIGNATURE_SIZE",
@@ -36,6 +37,9 @@ SIGNATURE_SIZE: Final = 64
 #: The maximum size of an encoded entry in bytes: enough for about 1,000 groups and a few large
 #: tickets.
 MAX_ENTRY_SIZE: Final = 64 * 1024
+
+#: The maximum number of groups in an entry.
+MAX_GROUPS: Final = 1024
 
 #: The maximum number of tickets in an entry.
 MAX_TICKETS: Final = 32
@@ -141,7 +145,7 @@ class _Wire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     peer: _Id
     addresses: Annotated[tuple[_Address, ...], Meta(max_length=16)]
     tags: Annotated[tuple[_Id, ...], Meta(max_length=256)]
-    groups: Annotated[tuple[_Id, ...], Meta(max_length=1024)]
+    groups: Annotated[tuple[_Id, ...], Meta(max_length=MAX_GROUPS)]
     tickets: Annotated[tuple[_WireTicket, ...], Meta(max_length=MAX_TICKETS)]
 
 

@@ -22,8 +22,9 @@ __all__ = [
     "HELLO_LIMIT",
     "NONCE_SIZE",
     "Hello",
-    "compute_binding",
+    "close_body",
     "close_frame",
+    "compute_binding",
     "parse_close",
 ]
 
@@ -117,10 +118,15 @@ def compute_binding(initiator: PeerId, acceptor: PeerId, request: Hello, respons
     )
 
 
+def close_body(code: int, reason: str) -> bytes:
+    """Encode the code and reason of a close."""
+    return _CODE.pack(code) + reason.encode("utf-8", "replace")[:_REASON_SIZE]
+
+
 def close_frame(code: int, reason: str) -> bytes:
     """Encode a close frame, including the header."""
-    text = reason.encode("utf-8", "replace")[:_REASON_SIZE]
-    return HEADER.pack(_CODE.size + len(text), CLOSE) + _CODE.pack(code) + text
+    body = close_body(code, reason)
+    return HEADER.pack(len(body), CLOSE) + body
 
 
 def parse_close(body: bytes) -> tuple[int, str]:

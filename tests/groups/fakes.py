@@ -129,11 +129,11 @@ class FakeNode:
         self.world.watchers.append(changed)
         return lambda: self.world.watchers.remove(changed)
 
-    def add_group(self, group: Digest) -> None:
-        self._revise(groups=self._entry.groups | {group})
+    def add_groups(self, *groups: Digest) -> None:
+        self._revise(groups=self._entry.groups | {*groups})
 
-    def remove_group(self, group: Digest) -> None:
-        self._revise(groups=self._entry.groups - {group})
+    def remove_groups(self, *groups: Digest) -> None:
+        self._revise(groups=self._entry.groups - {*groups})
 
     def revise(self, **changes: Any) -> None:
         """Change the node's entry and publish it."""

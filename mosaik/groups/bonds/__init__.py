@@ -1,9 +1,10 @@
 """Bonds: the authenticated connections between the members of a group.
 
-A bond is a transport link on which both ends have proved that they know the group key and, if the
+A bond is a stream of a connection, on which both ends have proved that they know the group key and, if the
 group requires tickets, hold valid ones. Each pair of members has one bond per group.
 
 * `mesh` decides which peers to dial and keeps one bond per peer. Start reading there.
+* `peering` holds what the groups of a node share, and `connection` is the shared connection to a peer.
 * `dialer` limits concurrent dials, and schedules those to unverified peers.
 * `acceptor` routes an incoming link to the mesh of its group.
 * `handshake` proves the group key, and `admission` checks tickets.

@@ -1,4 +1,4 @@
-"""Routing of incoming links to the group that their first frame names."""
+"""Routing of incoming links and streams to the group that their first frame names."""
 
 from __future__ import annotations
 
@@ -9,10 +9,12 @@ from typing import Final
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import LinkClosed
+from mosaik.groups.bonds.connection import MAX_HANDSHAKES
 from mosaik.groups.bonds.handshake import HandshakeFailed, read_start
 from mosaik.groups.bonds.mesh import HANDSHAKE_TIMEOUT, Mesh
 from mosaik.primitives.ids import Digest
 from mosaik.transport.contract import CloseReason, Link
+from mosaik.transport.multiplex import Stream
 
 __all__ = ["Acceptor"]
 
@@ -22,6 +24,8 @@ _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 #: closed: an honest handshake takes milliseconds, so the oldest links are the stalled ones.
 _MAX_HALF_OPEN: Final = 256
 _MAX_HALF_OPEN_PER_PEER: Final = 8
+#: The limit per peer for the streams of a shared connection. Such a peer has proved some group's key.
+_MAX_HALF_OPEN_STREAMS: Final = 2 * MAX_HANDSHAKES
 
 
 class Acceptor:
@@ -54,7 +58,8 @@ class Acceptor:
 
     def _enforce_limits(self, link: Link) -> None:
         same_peer = [task for task, other in self._half_open.items() if other.remote == link.remote]
-        limits = ((same_peer, _MAX_HALF_OPEN_PER_PEER), (list(self._half_open), _MAX_HALF_OPEN))
+        per_peer = _MAX_HALF_OPEN_STREAMS if isinstance(link, Stream) else _MAX_HALF_OPEN_PER_PEER
+        limits = ((same_peer, per_peer), (list(self._half_open), _MAX_HALF_OPEN))
         for tasks, limit in limits:
             if len(tasks) >= limit:
                 oldest = self._half_open.pop(tasks[0], None)

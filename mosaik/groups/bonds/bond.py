@@ -9,10 +9,14 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from mosaik.errors import GroupTerminated
+from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.bonds.wire import (
+    BondFormed,
     BondMessage,
+    EntryUpdate,
     Goodbye,
     MachineInfo,
+    PeerBonded,
     Ping,
     Pong,
     Receiving,
@@ -36,8 +40,9 @@ __all__ = [
 
 
 class Heartbeat:
-    """The failure detector of one bond. It ticks once per heartbeat interval, minus random jitter.
+    """The failure detector of a bond with a link of its own, to a peer of an earlier release.
 
+    It ticks once per heartbeat interval, minus random jitter.
     An interval in which nothing was received is a miss, and ``max_missed_heartbeats`` consecutive
     misses end the bond. After an interval in which nothing was sent, it sends a ping. Every message
     counts, so a busy bond needs no pings.
@@ -153,11 +158,13 @@ class Bond:
     __slots__ = (
         "__weakref__",
         "_awaited",
+        "_config",
         "_entry",
         "_heartbeat",
         "_link",
         "_loop",
         "_on_message",
+        "_shared",
         "_termination",
         "_waiters",
         "formed_at",
@@ -169,6 +176,7 @@ class Bond:
     def __init__(
         self,
         link: Link,
+        shared: SharedConnection | None,
         entry: SignedPeerEntry,
         protocol_version: int,
         machine: MachineInfo,
@@ -187,12 +195,20 @@ class Bond:
         self.protocol_version = protocol_version
         self.machine = machine
         self._awaited = 0
-        self._heartbeat = Heartbeat(config, self._tick, self._ping, self._on_timeout)
+        self._config = config
+        self._shared = shared
+        self._heartbeat: Heartbeat | None = None
+        if shared is None:
+            self._heartbeat = Heartbeat(config, self._tick, self._ping, self.on_timeout)
+        else:
+            shared.monitor(link, self, config)
 
         def closed(code: int, reason: str, died: bool) -> None:
             self._finish(
                 BondTermination(code, reason, died or code == CloseReason.GRACEFUL_SHUTDOWN)
             )
+            if shared is not None:
+                shared.release(link)
             on_end(self, self._termination or BondTermination(code, reason, died))
 
         link.on_close = closed
@@ -216,8 +232,28 @@ class Bond:
 
     def reconfigure(self, config: ConsensusConfig) -> None:
         """Apply the group's changed settings to the heartbeat."""
-        if not self.is_terminated:
+        self._config = config
+        if self.is_terminated:
+            return
+        if self._shared is not None:
+            self._shared.monitor(self._link, self, config)
+        elif self._heartbeat is not None:
             self._heartbeat.reconfigure(config)
+
+    def announce(self, own: SignedPeerEntry) -> None:
+        """Send this node's changed entry to the peer."""
+        if self._shared is None:
+            self.send(EntryUpdate(own.raw))
+        else:
+            self._shared.announce(own)
+
+    def introduce(self, other: SignedPeerEntry) -> None:
+        """Tell the peer about another member with which this node has a bond."""
+        if self._shared is None:
+            self.send(BondFormed(other.raw))
+        else:
+            self._shared.introduce(other)
+            self.send(PeerBonded(other.entry.peer))
 
     @property
     def backlog(self) -> int:
@@ -226,11 +262,13 @@ class Bond:
 
     def send(self, message: BondMessage) -> None:
         """Queue a protocol message. Do nothing if the bond has ended."""
-        self._heartbeat.sent = True
+        if self._heartbeat is not None:
+            self._heartbeat.sent = True
         self._link.send(bond_codec.encode(message))
 
     def _on_frame(self, frame: bytes) -> None:
-        self._heartbeat.received = True
+        if self._heartbeat is not None:
+            self._heartbeat.received = True
         message = bond_codec.decode(frame)
         if isinstance(message, Ping):
             self.send(Pong())
@@ -249,16 +287,22 @@ class Bond:
 
         If either end timed out instead, the whole frame would be sent again, possibly forever.
         """
+        assert self._heartbeat is not None
         before, self._awaited = self._awaited, self._link.missing_bytes
         if not self._heartbeat.received and self._awaited not in (0, before):
             self._heartbeat.received = True
-            self.send(Receiving())
-            self._on_message(self, PartialMessage())
+            self.on_partial_message()
+
+    def on_partial_message(self) -> None:
+        """Tell the peer and the group that a large message is arriving."""
+        self.send(Receiving())
+        self._on_message(self, PartialMessage())
 
     def _ping(self) -> None:
         self.send(Ping())
 
-    def _on_timeout(self) -> None:
+    def on_timeout(self) -> None:
+        """End the bond, because the peer has been silent for too long."""
         self.end(CloseReason.TIMEOUT, "the peer missed too many heartbeats")
 
     @property
@@ -277,7 +321,8 @@ class Bond:
 
     def end(self, code: CloseReason, reason: str) -> None:
         """Close the link with a close code. The link's callback then completes the termination."""
-        self._heartbeat.stop()
+        if self._heartbeat is not None:
+            self._heartbeat.stop()
         self._link.close(code, reason)
 
     def depart(self, reason: str) -> None:
@@ -299,7 +344,8 @@ class Bond:
         return ended
 
     def _finish(self, termination: BondTermination) -> None:
-        self._heartbeat.stop()
+        if self._heartbeat is not None:
+            self._heartbeat.stop()
         if self._termination is not None:
             return
         self._termination = termination

@@ -10,8 +10,9 @@ summarizes what else the node knows in a gate:
 * *Closed*: a peer may be running the group and has not been verified yet. Either the first dial of
   a bootstrap address is in progress, or the peer is a *claimant*: its entry lists this group or
   another of its family (see `comparison`). Any node can list any group, and entries outlive their
-  nodes, so this closes the gate only for the first `CLAIM_TIMEOUT` seconds. There are two
-  exceptions. The operator chose the nodes at the bootstrap addresses, so the gate stays closed
+  nodes, so this closes the gate only for the first `CLAIM_TIMEOUT` seconds. There are three
+  exceptions. A handshake may still wait behind those of many other groups.
+  The operator chose the nodes at the bootstrap addresses, so the gate stays closed
   while such a claimant is connected and has not failed the key proof. And every member refuses a
   node that lacks the group's tickets, so that node waits for all claimants until it has the
   tickets.
@@ -102,7 +103,7 @@ class BootstrapGuard:
         claimants = self._mesh.claimants()
         if early or not claimants or not self._has_tickets():
             return claimants
-        return [peer for peer in claimants if peer in status.peers]
+        return [peer for peer in claimants if peer in status.peers or self._mesh.is_queued(peer)]
 
     def _has_tickets(self) -> bool:
         try:

@@ -2,10 +2,8 @@
 
 Theory of operation
 -------------------
-**Dial limits.** Each group has its own link to each member. A node with hundreds of groups would
-open hundreds of links to one peer at once. The handshakes would time out or evict each other, and
-all would start again. `DialLimits` therefore allows only a few concurrent dials per address, across
-all groups.
+**Dial limits.** All groups of a node share one connection per peer, so only one group dials an
+address at a time. The others then use its connection or, if the dial failed, skip the address.
 
 **Peer search.** An *unverified* peer lists the group in its entry but has not proved the key. Any
 node in the network can create any number of such entries, with addresses that take seconds to time
@@ -34,21 +32,30 @@ from mosaik.primitives.peer import SignedPeerEntry
 __all__ = ["FAILURE_DELAY", "IDLE_FACTOR", "MAX_ATTEMPTS", "DialLimit", "DialLimits", "PeerSearch"]
 
 
-#: This is below the number of half-open handshakes that `acceptor` allows per peer.
-_MAX_DIALS_PER_ADDRESS: Final = 4
+#: Seconds for which the failure of a dial also counts for the groups that would repeat it.
+_FAILURE_MEMORY: Final = 0.02
 
 
 class DialLimit:
     """The dial limit of one address of one peer.
 
     Attributes:
-        slots: Held during a dial and its handshake.
-        failed_at: The event loop's time at which a dial to this address last failed.
+        turn: Held during a dial and its handshake.
     """
 
     def __init__(self) -> None:
-        self.slots: Final = asyncio.Semaphore(_MAX_DIALS_PER_ADDRESS)
-        self.failed_at = -math.inf
+        self.turn: Final = asyncio.Lock()
+        self._failed_at = -math.inf
+
+    def record_failure(self) -> None:
+        """Record that a dial has just failed."""
+        loop = asyncio.get_running_loop()
+        self._failed_at = loop.time()
+        loop.call_later(_FAILURE_MEMORY, lambda: self)  # `DialLimits` holds it only weakly.
+
+    def has_failed_since(self, time: float) -> bool:
+        """Return True if a dial failed after, or just before, this time of the event loop."""
+        return self._failed_at > time - _FAILURE_MEMORY
 
 
 class DialLimits:

@@ -15,9 +15,11 @@ The same two frames negotiate the protocol version; see `versions`.
 from __future__ import annotations
 
 import hmac
+from collections.abc import Callable
 from typing import Final
 
 from mosaik.errors import CodecError, GroupError
+from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.bonds.versions import SUPPORTED, VersionRange
 from mosaik.groups.bonds.wire import (
     MAX_HANDSHAKE,
@@ -55,13 +57,21 @@ class Handshake:
 
     Args:
         other: The peer's group id, if the link is for a comparison and not for a bond.
+        connection_of: Returns the connection of which a link is a stream. It carries the entries.
     """
 
-    __slots__ = ("_config", "_me", "_network", "_other", "_versions")
+    __slots__ = ("_config", "_connection_of", "_me", "_network", "_other", "_versions")
 
     def __init__(
-        self, config: GroupConfig, me: PeerId, network: Digest, other: Digest | None = None
+        self,
+        config: GroupConfig,
+        me: PeerId,
+        network: Digest,
+        other: Digest | None = None,
+        *,
+        connection_of: Callable[[Link], SharedConnection | None] = lambda _: None,
     ) -> None:
+        self._connection_of = connection_of
         self._other = other
         self._config = config
         self._me = me
@@ -86,14 +96,11 @@ class Handshake:
     def start(self, link: Link, entry: SignedPeerEntry, machine: MachineInfo = _NO_MACHINE) -> None:
         """Send the initiator's first frame."""
         own, proof = self._config.group_id, self.proof(link, by_initiator=True)
+        raw = self._present(link, entry)
         if self._other is None:
-            start = HandshakeStart(
-                self._network, own, proof, entry.raw, None, self._versions, machine
-            )
+            start = HandshakeStart(self._network, own, proof, raw, None, self._versions, machine)
         else:
-            start = HandshakeStart(
-                self._network, self._other, proof, entry.raw, own, self._versions
-            )
+            start = HandshakeStart(self._network, self._other, proof, raw, own, self._versions)
         link.send(start_codec.encode(start))
 
     async def initiate(
@@ -145,7 +152,12 @@ class Handshake:
         """
         proof = self.proof(link, by_initiator=False)
         end = HandshakeEnd(
-            proof, entry.raw, _fitting(entry, bonds), self._versions, machine, schema
+            proof,
+            self._present(link, entry),
+            _fitting(entry, bonds),
+            self._versions,
+            machine,
+            schema,
         )
         link.send(end_codec.encode(end))
 
@@ -171,7 +183,16 @@ class Handshake:
         if not hmac.compare_digest(proof, self.proof(link, by_initiator=by_initiator)):
             raise HandshakeFailed(CloseReason.INVALID_PROOF, "the proof of the group key is wrong")
 
+    def _present(self, link: Link, entry: SignedPeerEntry) -> bytes:
+        """Return this node's entry as a handshake frame contains it."""
+        if (shared := self._connection_of(link)) is None:
+            return entry.raw
+        shared.announce(entry)
+        return b""
+
     def _entry_of(self, link: Link, raw: bytes) -> SignedPeerEntry:
+        if (shared := self._connection_of(link)) is not None:
+            return shared.entry
         try:
             entry = SignedPeerEntry.decode(raw)
         except CodecError as error:

@@ -11,6 +11,9 @@ long as it lists the group. All other peers are *unverified* and are dialled a f
 The backoff also applies after a bond ends, and it keeps growing until a bond has been stable.
 Otherwise two incompatible peers would handshake in a busy loop.
 
+A *link* here is a stream of the connection that the node's groups share with the peer (see `connection`).
+The peer is really dialled only if there is no such connection.
+
 Both peers dial each other, and exactly one link must survive:
 
 * While this node handshakes on a link that it dialled, the link dialled by the lower peer id wins.
@@ -52,10 +55,13 @@ from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.admission import NO_TICKET, Admission
 from mosaik.groups.bonds.bond import Bond, BondEvent, BondTable, BondTermination
 from mosaik.groups.bonds.comparison import Comparisons
-from mosaik.groups.bonds.dialer import IDLE_FACTOR, DialLimit, DialLimits, PeerSearch
+from mosaik.groups.bonds.connection import SharedConnection
+from mosaik.groups.bonds.dialer import IDLE_FACTOR, DialLimit, PeerSearch
 from mosaik.groups.bonds.handshake import Handshake, HandshakeFailed
+from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.statuses import PeerStatuses
+from mosaik.groups.bonds.versions import SHARING_SINCE
 from mosaik.groups.bonds.wire import (
     BondFormed,
     EntryUpdate,
@@ -64,10 +70,11 @@ from mosaik.groups.bonds.wire import (
     MachineInfo,
     StatusReply,
     StatusRequest,
+    PeerBonded,
 )
 from mosaik.groups.config import GroupConfig
 from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.peer import PeerVersion, SignedPeerEntry
+from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
 __all__ = ["HANDSHAKE_TIMEOUT", "BondListener", "Mesh"]
@@ -126,15 +133,17 @@ class Mesh:
         config: GroupConfig,
         bonds: BondTable,
         listener: BondListener,
-        dial_limits: DialLimits,
+        peering: Peering,
         schemas: SchemaCheck,
     ) -> None:
         self._node = node
-        self._dial_limits = dial_limits
+        self._peering = peering
         self._config = config
         self._listener = listener
         self._schemas = schemas
-        self._handshake = Handshake(config, node.peer, node.network_id)
+        self._handshake = Handshake(
+            config, node.peer, node.network_id, connection_of=peering.connection_of
+        )
         self.comparisons: Final = Comparisons(node, config, HANDSHAKE_TIMEOUT)
         self.statuses: Final = PeerStatuses(bonds)
         #: The entries whose peers answered but did not prove the key.
@@ -151,45 +160,47 @@ class Mesh:
         self._next_admission_at = 0.0
         #: The peers with an outgoing dial or handshake in progress.
         self._dialled: set[PeerId] = set()
+        #: The subset that waits for its turn to handshake on a shared connection.
+        self._queued: set[PeerId] = set()
         #: The subset whose dial has connected.
         self._handshaking: set[PeerId] = set()
         #: The delay before redialling each peer if its next bond ends before it is stable.
         self._backoffs: dict[PeerId, float] = {}
-        self._announced_version: PeerVersion | None = None
-        self._admission = Admission(config, self._reconcile)
+        self._admission = Admission(config, self.reconcile)
         self._timer: asyncio.TimerHandle | None = None
         self._has_unchecked = False
         """True if some known peers still wait for a ticket check."""
-        self._stopped = False
-        self._unwatch: Callable[[], None] | None = None
+        self._started = self._stopped = False
         self.bonds = bonds
 
     def start(self) -> None:
-        """Start dialling peers and accepting links."""
-        self._unwatch = self._node.watch(self._on_entries_changed)
+        """Announce the group, and start dialling peers and accepting links."""
+        self._started = True
+        self._peering.add(self._config, self)
         name = f"mosaik search {self._config.group_id.short}"
         self._searching = asyncio.get_running_loop().create_task(self._search.run(), name=name)
-        self._on_entries_changed()
+        self.reconcile()
 
     # -- outgoing links -----------------------------------------------------------------------------
 
-    def _on_entries_changed(self) -> None:
-        if self._stopped:
-            return
-        self._reconcile()
-        own = self._node.entry()
-        if self._announced_version != own.entry.version:
-            self._announced_version = own.entry.version
-            for bond in self.bonds:
-                bond.send(EntryUpdate(own.raw))
+    def announce(self, own: SignedPeerEntry) -> None:
+        """Send this node's changed entry to the bonded peers."""
+        for bond in self.bonds:
+            bond.announce(own)
 
-    def _reconcile(self) -> None:
+    def update_entry(self, entry: SignedPeerEntry) -> None:
+        """Take a peer's changed entry, and end its bond if it is no longer admitted."""
+        bond = self.bonds.get(entry.entry.peer)
+        if bond is not None and bond.update(entry) and self._config.auth:
+            self.reconcile()
+
+    def reconcile(self) -> None:
         """End the bonds of peers that are no longer admitted, and redial known peers without a bond.
 
         Each call checks the tickets of at most one peer and schedules another call for the rest.
         After a key rotation, every peer needs a check.
         """
-        if self._stopped or self._unwatch is None:
+        if self._stopped or not self._started:
             return
         self._admission.drop_expired()
         for bond in self.bonds:
@@ -224,7 +235,7 @@ class Mesh:
             # Add a margin, because the loop's clock and the wall clock drift apart.
             wait = min(self._admission.next_expiry, _MAX_RECHECK_INTERVAL) + 0.01
             wait = 0.0 if self._has_unchecked else wait
-            self._timer = asyncio.get_running_loop().call_later(wait, self._reconcile)
+            self._timer = asyncio.get_running_loop().call_later(wait, self.reconcile)
 
     def _refuse(self, bond: Bond) -> None:
         if bond.is_terminated:
@@ -275,6 +286,10 @@ class Mesh:
             if self._disproved.get(entry.entry.peer) != entry
         ]
 
+    def is_queued(self, peer: PeerId) -> bool:
+        """Return True if a handshake with ``peer`` waits behind those of other groups."""
+        return peer in self._queued
+
     def mismatch(self) -> GroupMismatch | SchemaMismatch | None:
         """Return a verified difference from a peer that runs this machine under this key, or None."""
         return self.comparisons.mismatch() or self._schemas.mismatch(
@@ -324,27 +339,48 @@ class Mesh:
         if peer in self._dialled:
             return False  # The search was already dialling this peer when it became known.
         self._dialled.add(peer)
-        limit, queued_at = (
-            self._dial_limits.for_address(peer, address),
-            asyncio.get_running_loop().time(),
-        )
         try:
-            async with limit.slots:
-                if limit.failed_at > queued_at:
-                    # Another group's dial to this address failed while this one was waiting.
-                    return self.bonds.contains_peer(peer)
-                return self.bonds.contains_peer(peer) or await self._dial_and_handshake(
-                    peer, address, limit
-                )
+            if self._peering.connection_to(peer) is None:
+                limit = self._peering.dial_limits.for_address(peer, address)
+                queued_at = asyncio.get_running_loop().time()
+                async with limit.turn:
+                    if self.bonds.contains_peer(peer) or limit.has_failed_since(queued_at):
+                        return self.bonds.contains_peer(peer)
+                    if self._peering.connection_to(peer) is None:
+                        return await self._dial_and_handshake(peer, address, limit)
+            return await self._attempt_shared(peer, address)
         finally:
             self._dialled.discard(peer)
+            self._queued.discard(peer)
 
-    async def _dial_and_handshake(self, peer: PeerId, address: str, limit: DialLimit) -> bool:
+    async def _attempt_shared(self, peer: PeerId, address: str) -> bool:
+        """Handshake on a stream of the shared connection, once it is this group's turn."""
+        shared = self._peering.connection_to(peer)
+        if shared is not None:
+            self._queued.add(peer)
+            async with shared.handshakes:
+                self._queued.discard(peer)
+                if shared.is_usable and not self.bonds.contains_peer(peer):
+                    return await self._dial_and_handshake(peer, address, shared)
+        return self.bonds.contains_peer(peer)
+
+    async def _open(self, peer: PeerId, address: str, route: DialLimit | SharedConnection) -> Link:
+        if isinstance(route, SharedConnection):
+            return route.streams.open()
+        try:
+            return await self._node.dial(address, peer, _DIAL_TIMEOUT)
+        except (NetworkError, TimeoutError):
+            route.record_failure()
+            raise
+
+    async def _dial_and_handshake(
+        self, peer: PeerId, address: str, route: DialLimit | SharedConnection
+    ) -> bool:
         link: Link | None = None
         listed = self._node.entry_of(peer)
         other = self.comparisons.other_group(listed) if listed is not None else None
         try:
-            link = await self._node.dial(address, peer, _DIAL_TIMEOUT)
+            link = await self._open(peer, address, route)
             if listed is not None and other is not None:
                 await self._compare(link, listed, other)
                 return False
@@ -369,8 +405,6 @@ class Mesh:
                 self._disproved[peer] = listed
             if link is not None:
                 link.close(CloseReason.TIMEOUT, "the handshake timed out")
-            else:
-                limit.failed_at = asyncio.get_running_loop().time()
         except Exception as error:  # noqa: BLE001 - the next address may work
             _limited_log.warning(
                 "%s: dialling %s at %r raised %r", self._config, peer.short, address, error
@@ -453,7 +487,8 @@ class Mesh:
         ours = self._schemas.info()
         differing = self._schemas.first_difference(ours, theirs)
         if not differing:
-            bonded = [bond.peer() for bond in self.bonds]
+            # A shared connection sends each entry only once; see `_form_bond`.
+            bonded = [bond.peer() for bond in self.bonds if version < SHARING_SINCE]
             self._handshake.answer(link, self._node.entry(), bonded, ours)
             self._form_bond(link, entry, version, theirs)
             return
@@ -483,7 +518,7 @@ class Mesh:
         """
         peer = link.remote
         bond = self.bonds.get(peer)
-        if self._stopped or self._unwatch is None or peer == self._node.peer:
+        if self._stopped or not self._started or peer == self._node.peer:
             raise HandshakeFailed(CloseReason.GROUP_NOT_FOUND, "this group is not running here")
         if bond is None:
             if peer in self._handshaking and self._node.peer < peer:
@@ -505,8 +540,13 @@ class Mesh:
         if self._stopped:  # The mesh stopped in the turn in which the handshake completed.
             link.close(CloseReason.CANCELLED, "the group was closed")
             return
+        shared = self._peering.connection_of(link)
+        if shared is None and version >= SHARING_SINCE:
+            shared = self._peering.share(link, entry)
+            link = shared.streams.first
         bond = Bond(
             link,
+            shared,
             entry,
             version,
             machine,
@@ -514,9 +554,10 @@ class Mesh:
             self._on_message,
             self._on_bond_ended,
         )
-        formed = BondFormed(entry.raw)
         for other in self.bonds:
-            other.send(formed)
+            other.introduce(entry)
+            if shared is not None:
+                bond.introduce(other.peer())
         self.bonds.add(bond)
         self._schemas.forget(bond.remote)
         self._known[bond.remote] = None
@@ -553,6 +594,8 @@ class Mesh:
             self._learn_peer(message.entry)
         elif isinstance(message, StatusRequest | StatusReply):
             self.statuses.on_message(bond, message)
+        elif isinstance(message, PeerBonded):
+            self._mark_known(PeerId.from_bytes(message.peer))
         else:
             self._listener.on_message(bond, message)
 
@@ -562,23 +605,19 @@ class Mesh:
         if peeked.peer != bond.remote or not peeked.is_newer_than(bond.peer().entry):
             return
         entry = SignedPeerEntry.decode(raw)
-        if bond.update(entry):
-            self._node.feed(entry)
-            if not self._admission.allows(entry):
-                self._refuse(bond)
-            self._schedule_reconcile()
+        self._node.feed(entry)
+        self.update_entry(entry)
 
     def _learn_peer(self, raw: bytes) -> None:
+        self._peering.learn(raw)
+        self._mark_known(SignedPeerEntry.peek(raw).peer)
+
+    def _mark_known(self, peer: PeerId) -> None:
         """Mark a peer as known, because a bonded peer has reported a bond with it."""
-        peeked = SignedPeerEntry.peek(raw)
-        known = self._listed(peeked.peer)
-        if known is None or peeked.is_newer_than(known.entry):
-            entry = SignedPeerEntry.decode(raw)
-            if entry.entry.network == self._node.network_id and entry.entry.peer != self._node.peer:
-                self._node.feed(entry)
-        self._known[peeked.peer] = None
-        if self._missing(peeked.peer) is not None:
-            self._start_redial(peeked.peer, 0.0, _MIN_BACKOFF)
+        if self._node.entry_of(peer) is not None:
+            self._known[peer] = None
+        if self._missing(peer) is not None:
+            self._start_redial(peer, 0.0, _MIN_BACKOFF)
 
     async def _learn_peers(self, link: Link, raws: Iterable[bytes]) -> None:
         """Process one entry per turn of the loop, so that signature checks do not delay heartbeats."""
@@ -595,8 +634,8 @@ class Mesh:
         self._admission.end()
         if self._timer is not None:
             self._timer.cancel()
-        if self._unwatch is not None:
-            self._unwatch()
+        if self._started:
+            self._peering.remove(self._config.group_id)
         tasks = list(self._redials.values())
         if self._searching is not None:
             tasks.append(self._searching)

@@ -6,7 +6,7 @@ can read each other's range. A frame without a range comes from a node that spea
 
 * Version 1: the first version.
 * Version 2: machine versions, changes of the settings, and state digests.
-* Version 3: run records in AppendEntries, and status requests.
+* Version 3: run records in AppendEntries, status requests, shared connections and quiescence.
 
 A new message needs a new version, because an unknown message ends the bond. See
 ``docs/reference/compatibility.md``.
@@ -24,6 +24,7 @@ __all__ = [
     "RUNS_SINCE",
     "SETTINGS_SINCE",
     "STATUS_SINCE",
+    "SHARING_SINCE",
     "SUPPORTED",
     "UPGRADES_SINCE",
     "VersionRange",
@@ -59,3 +60,5 @@ DIGESTS_SINCE: Final = 2
 RUNS_SINCE: Final = 3
 #: The version that introduced status requests.
 STATUS_SINCE: Final = 3
+#: The version from which the bonds with one peer share a connection, and groups can be quiescent.
+SHARING_SINCE: Final = 3

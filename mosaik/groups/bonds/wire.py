@@ -31,6 +31,7 @@ __all__ = [
     "HandshakeEnd",
     "HandshakeStart",
     "MachineInfo",
+    "PeerBonded",
     "Ping",
     "Pong",
     "Raft",
@@ -46,10 +47,10 @@ __all__ = [
     "SnapshotQuery",
     "SnapshotRefused",
     "SnapshotRequest",
-    "UpgradeRequest",
     "StateDigest",
     "StatusReply",
     "StatusRequest",
+    "UpgradeRequest",
     "bond_codec",
     "comparison_codec",
     "end_codec",
@@ -102,7 +103,7 @@ class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
         network: The network id.
         group: The id of the group to bond in.
         proof: The proof of the group key; see `GroupKey.proof`.
-        entry: The initiator's signed entry.
+        entry: The initiator's signed entry. Empty on a shared connection, which has sent it.
         own_group: The initiator's group id, if it runs another group of the same family and
             requests a `Comparison` instead of a bond.
         versions: The protocol versions that the initiator speaks.
@@ -173,6 +174,12 @@ class BondFormed(_Message, frozen=True, tag=5):
     """The signed entry of a peer that the sender has just bonded with."""
 
     entry: _Entry
+
+
+class PeerBonded(_Message, frozen=True, tag=50):
+    """A `BondFormed` on a shared connection, where the entry travels separately."""
+
+    peer: _Id
 
 
 class Raft(_Message, frozen=True, tag=6):
@@ -333,6 +340,7 @@ BondMessage = (
     | Goodbye
     | EntryUpdate
     | BondFormed
+    | PeerBonded
     | Raft
     | Forward
     | ForwardAccepted

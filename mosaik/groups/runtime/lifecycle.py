@@ -59,8 +59,8 @@ from mosaik.errors import (
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.bonds.bootstrap_guard import BootstrapGuard
-from mosaik.groups.bonds.dialer import DialLimits
 from mosaik.groups.bonds.mesh import Mesh
+from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
@@ -115,7 +115,7 @@ class RunningGroup:
         machine: The state machine.
         storage: Where the log is stored.
         policy: The snapshot policy.
-        dial_limits: The dial limits that all groups of the node share.
+        peering: The connections that all groups of the node share.
         after: The task of an earlier run of this group, which must end before the store is opened.
         on_ended: Called when this run has ended.
         on_poisoned: Called when the store is poisoned, which affects all groups that share it.
@@ -128,7 +128,7 @@ class RunningGroup:
         machine: StateMachine[Any, Any, Any],
         storage: StorageChoice,
         policy: SnapshotPolicy,
-        dial_limits: DialLimits,
+        peering: Peering,
         after: asyncio.Task[None] | None,
         on_ended: Callable[[RunningGroup], None],
         on_poisoned: Callable[[RunningGroup, StoragePoisoned], None],
@@ -160,7 +160,7 @@ class RunningGroup:
         """True once the last handle is being closed. A join now starts a new run."""
         self._delete_log = self._log_deleted = False
         self._volatile = True
-        self._served = self._announced = False
+        self._served = False
         #: The corruption that could not be repaired, and the indices that were.
         self._corruption: CorruptEntry | None = None
         self._repaired: set[int] = set()
@@ -189,7 +189,7 @@ class RunningGroup:
         if may_be_durable(machine):
             self.driver.suspend_machine()
         self.mesh = Mesh(
-            node, config, self.bonds, self.driver, dial_limits, self.driver.versions.schemas
+            node, config, self.bonds, self.driver, peering, self.driver.versions.schemas
         )
         self._guard = self.driver.guard = BootstrapGuard(node, config, self.mesh)
         name = f"mosaik group {config.group_id.short}"
@@ -205,7 +205,9 @@ class RunningGroup:
             if self._unverified is None:
                 # The machine may hold state from an earlier run, or state that the application put there.
                 self.driver.reset_machine()
-            self._announce()
+            # Announce the group before opening the store, which can be slow. A new peer must not
+            # conclude meanwhile that the group does not exist.
+            self.mesh.start()
             await self._serve()
         except MosaikError as error:
             # Log the traceback only if the application's own code raised.
@@ -272,16 +274,6 @@ class RunningGroup:
             return False
         self._repaired.add(index)
         return True
-
-    def _announce(self) -> None:
-        """Announce the group and start bonding.
-
-        This precedes opening the store, which can be slow. A new peer must not conclude meanwhile
-        that the group does not exist.
-        """
-        self._announced = True
-        self.node.add_group(self.config.group_id)
-        self.mesh.start()
 
     async def _serve_once(self) -> None:
         """Open the log and serve until the group is asked to stop.
@@ -469,8 +461,6 @@ class RunningGroup:
             message = f"ended because of {type(self.cause).__name__}"
             self.driver.activity.remember("ended", message, logging.ERROR)
         self.driver.stop(self.terminated)
-        if self._announced:
-            self.node.remove_group(self.config.group_id)
         await self.mesh.stop("the group was closed", self.terminated)
         if self.storage.ends_with_group and not self._log_deleted:
             await self._delete_snapshots()  # The log is gone, and no later run would delete them.

@@ -258,7 +258,7 @@ async def test_bond_ended_for_missing_ticket_is_counted_once(
     (_, group), (node, _), bond = await pair(world, validator, clock.now + 1000)
     node.revise(tickets=())
     for _ in range(3):  # Before the link reports its end.
-        group._running.mesh._reconcile()
+        group._running.mesh.reconcile()
     assert await ended(bond) == CloseReason.NOT_ALLOWED
     assert group.bonds().refused["NOT_ALLOWED"] == 1
 
@@ -418,7 +418,7 @@ async def test_planted_bug_checking_only_listed_members_keeps_revoked_bond(
                 mesh._refuse(bond)
 
     _, (node, _), bond = await pair(world, validator, clock.now + 1000)
-    monkeypatch.setattr(Mesh, "_reconcile", reconcile_members_only)
+    monkeypatch.setattr(Mesh, "reconcile", reconcile_members_only)
     revised = node.entry().entry.revised(int(2e12), tickets=(), groups=frozenset())
     world.put(revised.sign(node.secret))
     with pytest.raises(TimeoutError):

@@ -284,9 +284,9 @@ async def test_entry_update_for_another_peer_is_ignored(world: World) -> None:
         bond = group.bonds().get(outsider.peer)
         assert bond is not None
         victim = await world.node()
-        victim.add_group(Digest("something"))
+        victim.add_groups(Digest("something"))
         link.send(bond_codec.encode(EntryUpdate(victim.entry().raw)))
-        outsider.add_group(Digest("mine"))
+        outsider.add_groups(Digest("mine"))
         link.send(bond_codec.encode(EntryUpdate(outsider.entry().raw)))
         await until(lambda: Digest("mine") in bond.peer().entry.groups)
         assert bond.peer().entry.peer == outsider.peer
@@ -329,7 +329,7 @@ async def test_entry_in_bond_formed_message_enters_catalog(world: World) -> None
         link.send(start(outsider, link))
         await link.receive(1.0)
         third = await world.node()
-        third.add_group(GROUP.group_id)
+        third.add_groups(GROUP.group_id)
         world.entries.pop(third.peer)
         link.send(bond_codec.encode(BondFormed(third.entry().raw)))
         await until(lambda: third.peer in world.entries)

@@ -1,4 +1,4 @@
-"""Dial limits on nodes with many groups, each with its own link to the same peers."""
+"""Dial limits on nodes with many groups, which share their connections."""
 
 from __future__ import annotations
 
@@ -59,5 +59,5 @@ async def test_failed_dial_is_not_repeated_by_every_waiting_group(
     monkeypatch.setattr(one, "dial", slowly)
     groups = join_many([other, one], 20, fast())
     await until(lambda: all(len(group.bonds()) for group in groups), 5)
-    assert dialled.count(silent) == 4
+    assert dialled.count(silent) == 1
     await asyncio.gather(*(group.close() for group in groups))

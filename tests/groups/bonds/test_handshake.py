@@ -28,7 +28,7 @@ class FakeAcceptor:
         self._tasks: set[asyncio.Task[None]] = set()
         self.code: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         node._handlers[PROTOCOL] = self._accept
-        node.add_group(GROUP.group_id)
+        node.add_groups(GROUP.group_id)
 
     def _accept(self, link: Link) -> None:
         task = asyncio.ensure_future(self._greet(link))
@@ -100,7 +100,7 @@ async def test_entries_in_handshake_reply_are_learned_or_close_link(
     world: World, good: bool
 ) -> None:
     third = await world.node()
-    third.add_group(GROUP.group_id)
+    third.add_groups(GROUP.group_id)
     entry = third.entry().raw
     world.entries.pop(third.peer)
 

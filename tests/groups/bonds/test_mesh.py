@@ -46,7 +46,7 @@ async def test_incoming_link_is_accepted_while_own_dial_hangs(
     monkeypatch.setattr(low, "dial", swallowed)
     groups = [join(low)]
     await groups[0].when().online()
-    high.add_group(GROUP.group_id)
+    high.add_groups(GROUP.group_id)
     await dialled.wait()
     groups.append(join(high))
     await asyncio.wait_for(bonded(*groups), 2)

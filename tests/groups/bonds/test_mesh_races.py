@@ -36,7 +36,7 @@ def serve_handshakes(node: FakeNode, then: Callable[[Link], None]) -> list[Link]
         link.on_frame = on_frame
 
     node._handlers[PROTOCOL] = accept
-    node.add_group(GROUP.group_id)
+    node.add_groups(GROUP.group_id)
     return dialled
 
 

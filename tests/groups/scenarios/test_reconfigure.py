@@ -38,7 +38,7 @@ async def test_change_from_follower_reaches_core_and_runtime_of_every_member(
         assert driver._core._core.parameters.election_timeout == 3
         assert (driver.pipeline.timeout, driver.reads.timeout) == (7, 8)
         assert driver.transfers.config == settings
-        assert [bond._heartbeat._config for bond in member.group.bonds()] == [settings] * 2
+        assert [bond._config for bond in member.group.bonds()] == [settings] * 2
         assert (member.group.id, member.group.config.consensus) == (group_id, declared)
         assert (await member.group.inspect()).settings["election_timeout"] == 3
 
@@ -56,7 +56,7 @@ async def test_change_survives_pruning_and_restart_and_reaches_new_member(member
     second.start()
     assert await second.value() == 10
     assert second.group.settings == first.group.settings
-    assert [bond._heartbeat._config.heartbeat_interval for bond in first.group.bonds()] == [0.5]
+    assert [bond._config.heartbeat_interval for bond in first.group.bonds()] == [0.5]
 
 
 async def test_raising_max_voters_promotes_learner_and_lowering_it_is_refused(

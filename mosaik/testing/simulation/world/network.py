@@ -22,6 +22,7 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.testing.simulation.scenario import RELIABLE
 from mosaik.testing.simulation.world.loop import VirtualLoop
 from mosaik.testing.simulation.world.scheduler import Scheduler
+from mosaik.transport import multiplex
 from mosaik.transport.contract import CloseReason, Link
 from mosaik.transport.link import BaseLink
 
@@ -32,6 +33,13 @@ __all__ = ["SimNetwork", "SimTransport"]
 _RAFT_TAG: Final = 6
 #: Virtual seconds between retransmissions to a peer that does not respond.
 _RETRY_SECONDS: Final = 0.25
+
+
+def _is_raft_message(frame: bytes) -> bool:
+    """Return True for a whole Raft message, on a stream or on a link of its own."""
+    start = multiplex.HEADER.size if frame[:1] == bytes([multiplex.WHOLE]) else 0
+    is_message = frame[start : start + 1] >= b"\x90"  # No other kind of stream frame is that high.
+    return is_message and frame[start + 1 : start + 2] == bytes([_RAFT_TAG])
 
 
 class _CloseFrame(NamedTuple):
@@ -140,7 +148,7 @@ class SimLink(BaseLink):
             return
         self.check_size(frame)
         network = self._network
-        if self.protocol == BONDS and len(frame) > 1 and frame[1] == _RAFT_TAG:
+        if self.protocol == BONDS and _is_raft_message(frame):
             quality, rng = network.quality, network.rng
             if rng.random() < quality.loss:
                 return

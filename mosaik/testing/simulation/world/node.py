@@ -109,11 +109,11 @@ class _SimHost:
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
         return self._discovery.watch(lambda _: changed())
 
-    def add_group(self, group: Digest) -> None:
-        self._discovery.add_groups(group)
+    def add_groups(self, *groups: Digest) -> None:
+        self._discovery.add_groups(*groups)
 
-    def remove_group(self, group: Digest) -> None:
-        self._discovery.remove_groups(group)
+    def remove_groups(self, *groups: Digest) -> None:
+        self._discovery.remove_groups(*groups)
 
     async def dial(self, address: str, peer: PeerId, timeout: float) -> Link:
         return await self._transport.dial(address, BONDS, expect=peer, timeout=timeout)

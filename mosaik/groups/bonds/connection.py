@@ -1,0 +1,252 @@
+"""The connection to one peer that all groups share.
+
+Theory of operation
+-------------------
+The first bond with a peer is made on a link of its own. If both sides speak a version with shared
+connections, that link then becomes a `SharedConnection`, and the bond continues on its first stream.
+Every later bond opens another stream, and handshakes on it as it would on a link: each group proves its
+own key, bound to that stream, and checks its own tickets. The connection closes with its last bond, so
+only a peer that is admitted to some group can open streams.
+
+Whatever concerns the two nodes rather than one group happens once per connection:
+
+* *Entries.* An entry lists all groups of its node, so sending it on each bond would be quadratic. It
+  is sent as a control frame, once per version.
+* *Liveness.* One timer sends the pings and detects silence for all bonds. It ticks at the shortest
+  heartbeat interval among them, and ends each bond after that bond's own timeout. A tick does no
+  work per bond while the peer is alive.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from collections.abc import Callable
+from typing import Final, NamedTuple, Protocol
+
+from mosaik.errors import ProtocolViolation
+from mosaik.groups.bonds.wire import BondFormed, EntryUpdate, Ping, Pong, bond_codec
+from mosaik.groups.config import ConsensusConfig
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.peer import PeerVersion, SignedPeerEntry
+from mosaik.transport.contract import CloseReason, Link
+from mosaik.transport.multiplex import Multiplexer, Stream
+
+__all__ = ["MAX_HANDSHAKES", "ConnectionHost", "MonitoredBond", "SharedConnection"]
+
+#: The most concurrent outgoing handshakes on one connection.
+MAX_HANDSHAKES: Final = 32
+#: The most peers for which a connection remembers the version of the entry that it has sent.
+_MAX_REMEMBERED: Final = 1024
+
+_PING: Final = bond_codec.encode(Ping())
+_PONG: Final = bond_codec.encode(Pong())
+
+
+class MonitoredBond(Protocol):
+    """A bond as its connection sees it."""
+
+    def on_timeout(self) -> None:
+        """End the bond, because the peer has been silent for too long."""
+        ...
+
+    def on_partial_message(self) -> None:
+        """Handle progress on a large message that delays this bond's other messages."""
+        ...
+
+
+class ConnectionHost(NamedTuple):
+    """What a connection needs from its node.
+
+    Attributes:
+        accept: Takes over a stream that the peer has opened.
+        learn: Takes an encoded entry of a third node.
+        on_entry: Called with the peer's entry when it has changed.
+        on_closed: Called when the connection has ended.
+    """
+
+    accept: Callable[[Link], None]
+    learn: Callable[[bytes], None]
+    on_entry: Callable[[SignedPeerEntry], None]
+    on_closed: Callable[[SharedConnection], None]
+
+
+class _Timing(NamedTuple):
+    """The heartbeat settings of a bond, in seconds."""
+
+    interval: float
+    jitter: float
+    timeout: float
+
+    @classmethod
+    def of(cls, config: ConsensusConfig) -> _Timing:
+        interval = config.heartbeat_interval
+        return cls(interval, config.heartbeat_jitter, interval * config.max_missed_heartbeats)
+
+
+class SharedConnection:
+    """A link that carries the bonds of many groups with one peer.
+
+    Args:
+        link: A link on which a bond's handshake has just succeeded.
+        entry: The entry that the peer presented in that handshake.
+        host: The node's callbacks.
+
+    Attributes:
+        streams: The link's multiplexer.
+        entry: The newest entry that the peer has sent.
+        handshakes: Held during an outgoing handshake.
+        formed_at: The event loop's time at which the link became shared.
+    """
+
+    def __init__(self, link: Link, entry: SignedPeerEntry, host: ConnectionHost) -> None:
+        self._host = host
+        self._loop = asyncio.get_running_loop()
+        self.streams: Final = Multiplexer(link, self)
+        self.entry = entry
+        self.handshakes: Final = asyncio.Semaphore(MAX_HANDSHAKES)
+        self.formed_at: Final = self._loop.time()
+        self._sent: dict[PeerId, PeerVersion] = {}
+        self._bonds: dict[Link, tuple[MonitoredBond, _Timing]] = {}
+        #: The number of bonds with each timing. Most groups have the same.
+        self._timings: Counter[_Timing] = Counter()
+        self._timer: asyncio.TimerHandle | None = None
+        self._ticked_at = self.formed_at
+        #: The heartbeat intervals, in seconds, since the last tick before which the peer was heard.
+        self._silence = 0.0
+        #: At the last tick: the bytes missing from the link's frame, and those of each stream's.
+        self._missing_bytes = 0
+        self._partial: dict[Stream, int] = {}
+
+    @property
+    def is_usable(self) -> bool:
+        """True if new bonds may use the connection: it is open, and no bond is due to time out."""
+        silence = self._loop.time() - self.streams.last_heard
+        return not self.streams.link.closed and all(silence < t.timeout for t in self._timings)
+
+    # -- entries ------------------------------------------------------------------------------------
+
+    def announce(self, own: SignedPeerEntry) -> None:
+        """Send this node's entry, unless the peer has this version."""
+        if self._is_new(own):
+            self.streams.send_control(bond_codec.encode(EntryUpdate(own.raw)))
+
+    def introduce(self, other: SignedPeerEntry) -> None:
+        """Send the entry of a third node, unless this version was sent before."""
+        if self._is_new(other):
+            self.streams.send_control(bond_codec.encode(BondFormed(other.raw)))
+
+    def _is_new(self, signed: SignedPeerEntry) -> bool:
+        peer, version = signed.entry.peer, signed.entry.version
+        if self._sent.get(peer) == version:
+            return False
+        if len(self._sent) >= _MAX_REMEMBERED:
+            self._sent.clear()
+        self._sent[peer] = version
+        return True
+
+    def on_control(self, frame: bytes) -> None:
+        """Handle a control frame; see `StreamOwner`."""
+        message = bond_codec.decode(frame)
+        if isinstance(message, Ping):
+            self.streams.send_control(_PONG)
+        elif isinstance(message, EntryUpdate):
+            self._on_entry(message.entry)
+        elif isinstance(message, BondFormed):
+            self._host.learn(message.entry)
+        elif not isinstance(message, Pong):
+            raise ProtocolViolation(f"{type(message).__name__} is not a control message")
+
+    def _on_entry(self, raw: bytes) -> None:
+        if raw == self.entry.raw:
+            return
+        signed, known = SignedPeerEntry.decode(raw), self.entry.entry
+        if (signed.entry.peer, signed.entry.network) != (known.peer, known.network):
+            raise ProtocolViolation("the entry belongs to another peer or another network")
+        self.entry = signed
+        self._host.on_entry(signed)
+
+    # -- bonds --------------------------------------------------------------------------------------
+
+    def on_stream(self, stream: Stream) -> None:
+        """Pass a stream that the peer has opened to the handshake; see `StreamOwner`."""
+        self._host.accept(stream)
+
+    def monitor(self, stream: Link, bond: MonitoredBond, config: ConsensusConfig) -> None:
+        """Start detecting silence for a bond, or apply its changed settings."""
+        timing = _Timing.of(config)
+        self._forget(stream)
+        self._bonds[stream] = bond, timing
+        self._timings[timing] += 1
+        if self._timings[timing] == 1:
+            self._schedule()
+
+    def release(self, stream: Link) -> None:
+        """Stop monitoring a bond whose stream has closed. The last one closes the connection."""
+        self._forget(stream)
+        if not self._bonds:
+            self.streams.close(CloseReason.SUCCESS, "the last bond has ended")
+
+    def _forget(self, stream: Link) -> None:
+        if (known := self._bonds.pop(stream, None)) is not None:
+            self._timings -= Counter([known[1]])
+
+    def on_closed(self) -> None:
+        """Stop the timer; see `StreamOwner`."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._host.on_closed(self)
+
+    # -- liveness -----------------------------------------------------------------------------------
+
+    def _schedule(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._timings and not self.streams.link.closed:
+            interval, jitter, _ = min(self._timings)
+            # The jitter spreads the pings of many connections. It is not a security measure.
+            self._timer = self._loop.call_later(interval - random.random() * jitter, self._tick)  # noqa: S311
+
+    def _tick(self) -> None:
+        if not self._bonds:
+            return  # The link is closing.
+        self._report_partial_messages()
+        self._detect_silence()
+        if not self.streams.has_sent:
+            self.streams.send_control(_PING)
+        self.streams.has_sent = False
+        self._schedule()
+
+    def _report_partial_messages(self) -> None:
+        """Count progress on a large frame as a sign of liveness, for the bonds that it delays.
+
+        If either end timed out instead, the whole frame would be sent again, possibly forever.
+        """
+        streams = self.streams
+        before, self._partial = self._partial, {s: len(s.fragments) for s in streams.receiving}
+        delayed: list[Link] = [
+            stream for stream, size in self._partial.items() if size != before.get(stream)
+        ]
+        missing, self._missing_bytes = self._missing_bytes, streams.link.missing_bytes
+        if streams.last_heard < self._ticked_at and self._missing_bytes not in (0, missing):
+            streams.last_heard = self._loop.time()
+            delayed = list(self._bonds)  # The link is so slow that one fragment delays them all.
+        for stream in delayed:
+            if stream in self._bonds:
+                self._bonds[stream][0].on_partial_message()
+
+    def _detect_silence(self) -> None:
+        """End the bonds whose timeout has passed.
+
+        Silence is counted in ticks, so a pause of this process does not end the bonds.
+        """
+        is_silent = self.streams.last_heard < self._ticked_at
+        self._ticked_at = self._loop.time()
+        interval = min(self._timings).interval
+        self._silence = self._silence + interval if is_silent else 0.0
+        expired = [t for t in self._timings if self._silence > t.timeout - interval / 2]
+        if expired:
+            for bond, timing in list(self._bonds.values()):
+                if timing in expired:
+                    bond.on_timeout()

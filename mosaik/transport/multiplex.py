@@ -1,0 +1,350 @@
+"""Many streams over one link. Each stream is itself a `Link`.
+
+Theory of operation
+-------------------
+Every frame of the shared link starts with a kind and a stream id. The side that dialled opens the odd
+ids and the other side the even ones. Ids are never reused, so a frame for an unknown id belongs to a
+stream that this side has just closed, and is dropped. *Control* frames belong to no stream.
+
+*Order.* The frames of one stream arrive in order, and its close arrives after them. Streams are not
+ordered among each other. A control frame arrives before everything that is sent after it.
+
+*Fairness.* A small frame normally goes straight to the link, which sends the frames of one turn of the
+event loop in one write. The link is never given much more than `WINDOW` unsent bytes. Beyond that,
+frames wait in the queue of their stream, and the streams take turns, with at most `FRAGMENT` bytes
+each. A large message or a long queue therefore delays another stream by one window at most.
+
+*Isolation.* A handler that raises, a frame above a stream's limit and a queue above its limit close
+only that stream. Only a malformed header closes the link.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import struct
+from collections import deque
+from typing import Final, Protocol
+
+from mosaik._util.logging import RateLimitedLog
+from mosaik.errors import ProtocolViolation
+from mosaik.primitives.ids import Digest
+from mosaik.transport.connection import MAX_BACKLOG
+from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
+from mosaik.transport.frames import close_body, parse_close
+from mosaik.transport.link import BaseLink
+
+__all__ = ["HEADER", "WHOLE", "Multiplexer", "Stream", "StreamOwner"]
+
+_limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.transport"))
+
+#: The kind of a frame, and the id of its stream.
+HEADER: Final = struct.Struct(">BQ")
+_HEADER_SIZE: Final = HEADER.size
+#: The kinds: a whole frame, a fragment, the last fragment, and so on.
+WHOLE: Final = 0
+_PART: Final = 1
+_LAST: Final = 2
+_OPEN: Final = 3
+_CLOSE: Final = 4
+_CONTROL: Final = 5
+
+#: The most bytes of one stream that are sent before the next stream has its turn.
+FRAGMENT: Final = 64 * 1024
+#: The link's backlog, in bytes, above which frames wait in the queues of their streams.
+WINDOW: Final = 256 * 1024
+#: The most open streams on one link.
+MAX_STREAMS: Final = 4096
+#: The most bytes in the queues of all streams, and the most in their partly received frames.
+_MAX_BUFFERED: Final = 8 * MAX_BACKLOG
+#: The memory overhead of a buffered frame, in bytes. Without it, empty frames would have no limit.
+_FRAME_COST: Final = 64
+#: Seconds between checks of a link whose window is full. A link does not announce that it has drained.
+_MIN_POLL: Final = 0.001
+_MAX_POLL: Final = 0.05
+
+
+class StreamOwner(Protocol):
+    """The consumer of a multiplexer's events."""
+
+    def on_stream(self, stream: Stream) -> None:
+        """Take over a stream that the peer has opened."""
+        ...
+
+    def on_control(self, frame: bytes) -> None:
+        """Handle a control frame. An exception closes the link."""
+        ...
+
+    def on_closed(self) -> None:
+        """Handle the close of the link, which has closed every stream."""
+        ...
+
+
+class Multiplexer:
+    """The streams of one link. It takes over the link's callbacks.
+
+    Attributes:
+        link: The shared link.
+        first: The stream that both sides start with. It counts as opened by the side that dialled.
+        last_heard: The event loop's time at which a frame last arrived.
+        has_sent: Set by every frame that is sent. The owner may clear it.
+        receiving: The streams with a partly received frame.
+    """
+
+    def __init__(self, link: Link, owner: StreamOwner) -> None:
+        self.link: Final = link
+        self._owner = owner
+        self._loop = asyncio.get_running_loop()
+        self._streams: dict[int, Stream] = {}
+        self._next_id, self._last_remote_id = (3, 0) if link.initiator else (2, 1)
+        #: The streams with queued frames, in the order of their turns.
+        self._waiting: deque[Stream] = deque()
+        self._queued = 0
+        #: The bytes that may be sent before the link's backlog must be checked again.
+        self._credit = 0
+        self._poll = _MIN_POLL
+        self.last_heard = self._loop.time()
+        self.has_sent = True
+        self.receiving: Final[dict[Stream, None]] = {}
+        self._partial_bytes = 0
+        self.first: Final = self._add(1, initiator=link.initiator)
+        link.on_close = self._on_link_closed
+        link.on_frame = self._on_frame
+
+    def open(self) -> Stream:
+        """Open a stream. The link must be open."""
+        stream = self._add(self._next_id, initiator=True)
+        self._next_id += 2
+        self.link.send(HEADER.pack(_OPEN, stream.id))
+        return stream
+
+    def _add(self, id_: int, *, initiator: bool) -> Stream:
+        stream = self._streams[id_] = Stream(self, id_, initiator=initiator)
+        return stream
+
+    def close(self, code: int, reason: str) -> None:
+        """Send everything that is queued, and close the link."""
+        while self._waiting:
+            for piece in self._waiting.popleft().outgoing:
+                self.link.send(piece)
+        self.link.close(code, reason)
+
+    def _on_link_closed(self, code: int, reason: str, died: bool) -> None:
+        streams, self._streams = self._streams, {}
+        self._waiting.clear()
+        self.receiving.clear()
+        self._owner.on_closed()
+        for stream in streams.values():
+            stream.peer_closed(code, reason, died)
+
+    # -- sending ------------------------------------------------------------------------------------
+
+    def send_control(self, frame: bytes) -> None:
+        """Send a control frame, ahead of all queued frames."""
+        self.has_sent = True
+        self.link.send(HEADER.pack(_CONTROL, 0) + frame)
+
+    def send(self, stream: Stream, piece: bytes) -> None:
+        """Send one frame of the link for a stream, now or in the stream's turn."""
+        self.has_sent = True
+        if not self._waiting:
+            if self._credit <= 0:
+                self._credit = WINDOW - self.link.backlog
+            if self._credit > 0:
+                self._credit -= len(piece)
+                self.link.send(piece)
+                return
+            self._loop.call_soon(self._send_waiting)
+        if not stream.outgoing:
+            self._waiting.append(stream)
+        stream.outgoing.append(piece)
+        stream.queued += len(piece)
+        self._queued += len(piece)
+        if stream.queued > MAX_BACKLOG:
+            self._drop_queue(stream)
+        elif self._queued > _MAX_BUFFERED:
+            self._drop_queue(max(self._waiting, key=lambda each: each.queued))
+
+    def _send_waiting(self) -> None:
+        self._credit = WINDOW - self.link.backlog
+        has_room = self._credit > 0
+        while self._waiting and self._credit > 0:
+            stream = self._waiting.popleft()
+            share = FRAGMENT
+            while stream.outgoing and share > 0:
+                piece = stream.outgoing.popleft()
+                self.link.send(piece)
+                share -= len(piece)
+            sent = FRAGMENT - share
+            self._credit -= sent
+            self._queued -= sent
+            stream.queued -= sent
+            if stream.outgoing:
+                self._waiting.append(stream)
+        if has_room:
+            self._poll = _MIN_POLL
+        if self._waiting and has_room:
+            self._loop.call_soon(self._send_waiting)  # After the link has written.
+        elif self._waiting:
+            self._loop.call_later(self._poll, self._send_waiting)
+            self._poll = min(2 * self._poll, _MAX_POLL)
+
+    def _drop_queue(self, stream: Stream) -> None:
+        """Close a stream whose queue is too long. Its close frame replaces the queue."""
+        _limited_log.warning("%s is too slow; a stream was closed", self.link.remote.short)
+        close = HEADER.pack(_CLOSE, stream.id) + close_body(CloseReason.TOO_MANY, "too slow")
+        self._queued += len(close) - stream.queued
+        stream.outgoing, stream.queued = deque([close]), len(close)
+        self.forget(stream)
+        stream.stop(CloseReason.TOO_MANY, "the peer is too slow")
+
+    def forget(self, stream: Stream) -> None:
+        """Ignore further frames for a stream that has closed. Its queue is still sent."""
+        self._streams.pop(stream.id, None)
+        self._take_fragments(stream)
+
+    # -- receiving ----------------------------------------------------------------------------------
+
+    def _on_frame(self, frame: bytes) -> None:
+        self.last_heard = self._loop.time()
+        if len(frame) < _HEADER_SIZE:
+            raise ProtocolViolation("a frame without a stream header")
+        kind, id_ = HEADER.unpack_from(frame)
+        stream, body = self._streams.get(id_), frame[_HEADER_SIZE:]
+        if kind == WHOLE:
+            if stream is not None:
+                stream.frame_received(body)
+        elif kind in (_PART, _LAST):
+            if stream is not None:
+                self._on_fragment(stream, body, is_last=kind == _LAST)
+        elif kind == _CONTROL:
+            self._owner.on_control(body)
+        elif kind == _OPEN:
+            self._on_open(id_)
+        elif kind != _CLOSE:
+            raise ProtocolViolation(f"a stream frame of the unknown kind {kind}")
+        elif stream is not None:
+            code, reason = parse_close(body)
+            self.forget(stream)
+            stream.peer_closed(code, reason, died=False)
+
+    def _on_open(self, id_: int) -> None:
+        if id_ != self._last_remote_id + 2:
+            raise ProtocolViolation(f"stream {id_} was opened out of order")
+        self._last_remote_id = id_
+        stream = self._add(id_, initiator=False)
+        if len(self._streams) > MAX_STREAMS:
+            stream.close(CloseReason.TOO_MANY, "too many streams")
+        else:
+            self._owner.on_stream(stream)
+
+    def _on_fragment(self, stream: Stream, body: bytes, *, is_last: bool) -> None:
+        stream.fragments += body
+        self._partial_bytes += len(body)
+        self.receiving[stream] = None
+        if is_last or len(stream.fragments) > stream.limit:
+            stream.frame_received(self._take_fragments(stream))  # This refuses an oversized frame.
+        elif self._partial_bytes > _MAX_BUFFERED:
+            stream.close(CloseReason.TOO_MANY, "too many large messages at once")
+
+    def _take_fragments(self, stream: Stream) -> bytes:
+        frame, stream.fragments = bytes(stream.fragments), bytearray()
+        self._partial_bytes -= len(frame)
+        self.receiving.pop(stream, None)
+        return frame
+
+
+class Stream(BaseLink):
+    """One stream of a `Multiplexer`. It has its own channel binding, frame limit and close.
+
+    Attributes:
+        multiplexer: The multiplexer, which maintains the other attributes.
+        id: The stream's id on the shared link.
+        limit: The size limit of the next incoming frame, in bytes.
+        fragments: The part of the next incoming frame that has arrived.
+        outgoing: The frames of the shared link that wait for this stream's turn.
+        queued: Their size in bytes.
+    """
+
+    def __init__(self, multiplexer: Multiplexer, id_: int, *, initiator: bool) -> None:
+        link = multiplexer.link
+        binding = Digest.hash(b"mosaik stream binding 1", link.binding, id_.to_bytes(8, "big"))
+        super().__init__(link.remote, link.protocol, initiator, binding)
+        self.multiplexer: Final = multiplexer
+        self.id: Final = id_
+        self.limit = MAX_FRAME if initiator else MAX_FIRST_FRAME
+        self.fragments = bytearray()
+        self.outgoing: deque[bytes] = deque()
+        self.queued = 0
+        self._header: Final = HEADER.pack(WHOLE, id_)
+        self._has_protocol_limit = self._is_limit_once = False
+        self._unread = 0
+
+    @property
+    def backlog(self) -> int:
+        """Bytes in this stream's queue and in the backlog of the shared link."""
+        return self.queued + self.multiplexer.link.backlog
+
+    def send(self, frame: bytes) -> None:
+        """Queue a frame for sending. Do nothing if the stream is closed.
+
+        Raises:
+            FrameTooLarge: The frame exceeds `MAX_FRAME`.
+        """
+        if self._end is not None:
+            return
+        if len(frame) <= FRAGMENT:
+            self.multiplexer.send(self, self._header + frame)
+            return
+        self.check_size(frame)
+        view = memoryview(frame)
+        for start in range(0, len(frame), FRAGMENT):
+            kind = _PART if start + FRAGMENT < len(frame) else _LAST
+            if not self.closed:  # A fragment may overflow the queue.
+                piece = HEADER.pack(kind, self.id) + view[start : start + FRAGMENT]
+                self.multiplexer.send(self, piece)
+
+    def close(self, code: int = CloseReason.SUCCESS, reason: str = "") -> None:
+        """Send the queued frames, then the code and reason, and close the stream."""
+        if self._end is None:
+            self.multiplexer.forget(self)
+            self.stop(code, reason)
+            self.multiplexer.send(self, HEADER.pack(_CLOSE, self.id) + close_body(code, reason))
+
+    def stop(self, code: int, reason: str) -> None:
+        """Record that this side has closed the stream."""
+        self._stopped = True
+        self._mark_closed(code, reason, died=False)
+
+    def peer_closed(self, code: int, reason: str, died: bool) -> None:
+        """Record that the peer has closed the stream, or that the shared link has ended."""
+        self._mark_closed(code, reason, died)
+
+    def limit_frames(self, size: int, *, once: bool = False) -> None:
+        """Close the stream if a larger frame arrives. See `Link.limit_frames`."""
+        self.limit, self._is_limit_once, self._has_protocol_limit = size, once, True
+
+    def frame_received(self, frame: bytes) -> None:
+        """Deliver a frame, and close the stream if that fails."""
+        if len(frame) > self.limit:
+            self._handler_failed(ProtocolViolation(f"a frame above {self.limit} bytes"))
+            return
+        if self._is_limit_once:
+            self.limit, self._is_limit_once = MAX_FRAME, False
+        try:
+            self._deliver(frame)
+        except Exception as error:  # noqa: BLE001 - reported by `_handler_failed`, never swallowed
+            self._handler_failed(error)
+
+    def _on_handler_set(self) -> None:
+        if not self._has_protocol_limit:
+            self.limit = MAX_FRAME
+
+    def _on_enqueue(self, size: int) -> None:
+        # A stream cannot pause the shared link, so an unauthorized peer must not queue much.
+        self._unread += size + _FRAME_COST
+        if self._handler is None and not self.initiator and self._unread > 2 * self.limit:
+            raise ProtocolViolation("too many frames before the end of the handshake")
+
+    def _on_dequeue(self, size: int) -> None:
+        self._unread -= size + _FRAME_COST
