@@ -17,7 +17,7 @@ from pathlib import Path
 
 import msgspec
 
-from bench import machines, snapshots
+from bench import machines, many_groups, snapshots
 from bench.baseline import compare as baseline
 from bench.chart import draw, draw_disk_usage
 from bench.clients import crowd, locks, startup
@@ -148,6 +148,10 @@ def _clients(options: argparse.Namespace) -> Report:
     return Report.of_tables("\n\n".join(parts))
 
 
+def _many_groups(options: argparse.Namespace) -> Report:
+    return run_async(many_groups.run(options.stores[-1], seconds=options.seconds))
+
+
 PARTS = {
     "storage": _storage,
     "groups": _groups,
@@ -156,6 +160,7 @@ PARTS = {
     "machines": _machines,
     "snapshots": _snapshots,
     "clients": _clients,
+    "many-groups": _many_groups,
 }
 
 

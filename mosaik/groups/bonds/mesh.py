@@ -68,9 +68,9 @@ from mosaik.groups.bonds.wire import (
     HandshakeEnd,
     HandshakeStart,
     MachineInfo,
+    PeerBonded,
     StatusReply,
     StatusRequest,
-    PeerBonded,
 )
 from mosaik.groups.config import GroupConfig
 from mosaik.primitives.ids import Digest, PeerId

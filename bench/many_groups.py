@@ -1,0 +1,190 @@
+"""Measures three node processes that share up to a thousand groups, all in one durable store each.
+
+The timeouts are the defaults, and each process may open 1,024 files. Writes are submitted on the
+leader of each group, with the same total number outstanding for one group and for a hundred.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+import tempfile
+import time
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any, Final
+
+import msgspec
+
+from bench.processes import resident_mib
+from bench.report import Report
+
+__all__ = ["Results", "run"]
+
+_BUSY_GROUPS: Final = 100
+_OUTSTANDING: Final = 1000
+#: Seconds for elections and promotions to end, and for idle groups to become quiescent.
+_SETTLE: Final = 6.0
+#: Seconds within which every command must be answered.
+_COMMAND_TIMEOUT: Final = 300.0
+
+
+class Start(msgspec.Struct, frozen=True):
+    """The cost of bringing new groups online. All but the seconds are means over the nodes."""
+
+    groups: int
+    seconds: float
+    cpu_seconds: float
+    resident_mib: float
+    descriptors: float
+    threads: float
+
+
+class Service(msgspec.Struct, frozen=True):
+    """The behaviour of running groups.
+
+    Attributes:
+        idle_cpu: The share of one core that a node uses while all groups are idle.
+        busy_groups: The number of groups that were written to.
+        puts_per_second: Their total throughput.
+        failed_over: The number of groups that the killed node led.
+        failover_seconds: The time from the kill until every group had a leader again.
+    """
+
+    groups: int
+    idle_cpu: float
+    busy_groups: int
+    puts_per_second: float
+    failed_over: int
+    failover_seconds: float
+
+
+class Results(msgspec.Struct, frozen=True):
+    """All measurements."""
+
+    starts: list[Start]
+    one: Service
+    many: Service
+
+
+class _Process:
+    """A running `many_groups_node`."""
+
+    def __init__(self, child: asyncio.subprocess.Process) -> None:
+        self.child = child
+        self.peer = self.address = ""
+
+    async def read(self) -> Any:
+        assert self.child.stdout is not None
+        line = await asyncio.wait_for(self.child.stdout.readline(), _COMMAND_TIMEOUT)
+        if not line:
+            raise RuntimeError("a node of the benchmark has exited; see its error output")
+        return json.loads(line)
+
+    async def call(self, *command: object) -> Any:
+        assert self.child.stdin is not None
+        self.child.stdin.write(json.dumps(command).encode() + b"\n")
+        return await self.read()
+
+    async def kill(self) -> None:
+        if self.child.returncode is None:
+            self.child.kill()
+            await self.child.wait()
+
+
+@asynccontextmanager
+async def _nodes(storage: str) -> AsyncGenerator[list[_Process]]:
+    nodes: list[_Process] = []
+    async with AsyncExitStack() as stack:
+        for _ in range(3):
+            directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="mosaik-bench-"))
+            child = await asyncio.create_subprocess_exec(
+                *(sys.executable, "-m", "bench.many_groups_node", directory, storage),
+                *(node.address for node in nodes),
+                stdin=asyncio.subprocess.PIPE,
+                stdout=asyncio.subprocess.PIPE,
+            )
+            node = _Process(child)
+            stack.push_async_callback(node.kill)
+            node.peer, node.address = await node.read()
+            nodes.append(node)
+        yield nodes
+
+
+async def _all(nodes: Sequence[_Process], *command: object) -> list[Any]:
+    return await asyncio.gather(*(node.call(*command) for node in nodes))
+
+
+async def _start(nodes: list[_Process], groups: int) -> Start:
+    before, began = sum(await _all(nodes, "cpu")), time.perf_counter()
+    await _all(nodes, "join", groups)
+    seconds = time.perf_counter() - began
+    cpu, descriptors, threads, _ = map(sum, zip(*await _all(nodes, "usage"), strict=True))
+    memory = sum(resident_mib(node.child.pid) for node in nodes)
+    return Start(groups, seconds, (cpu - before) / 3, memory / 3, descriptors / 3, threads / 3)
+
+
+async def _service(nodes: list[_Process], groups: int, seconds: float, idle: float) -> Service:
+    await asyncio.sleep(_SETTLE)
+    before = sum(await _all(nodes, "cpu"))
+    await asyncio.sleep(idle)
+    idle_cpu = (sum(await _all(nodes, "cpu")) - before) / 3 / idle
+    busy = min(groups, _BUSY_GROUPS)
+    puts = sum(await _all(nodes, "load", busy, _OUTSTANDING // busy, seconds))
+    await asyncio.sleep(_SETTLE)
+    led = [int(usage[-1]) for usage in await _all(nodes, "usage")]
+    victim = nodes[led.index(max(led))]
+    began = time.perf_counter()
+    await victim.kill()
+    await _all([node for node in nodes if node is not victim], "replace", victim.peer)
+    return Service(groups, idle_cpu, busy, puts, max(led), time.perf_counter() - began)
+
+
+async def run(
+    storage: str, *, seconds: float, counts: Sequence[int] = (250, 500, 1000), idle: float = 20.0
+) -> Report:
+    """Run the benchmark.
+
+    Args:
+        storage: The backend.
+        seconds: The duration of a measurement of throughput.
+        counts: The numbers of groups to start, each on new nodes. The last is compared with one group.
+        idle: The duration of a measurement of idle CPU, in seconds.
+    """
+    starts: list[Start] = []
+    services: list[Service] = []
+    for groups in (1, *counts):
+        async with _nodes(storage) as nodes:
+            starts.append(await _start(nodes, groups))
+            if groups in (1, counts[-1]):
+                services.append(await _service(nodes, groups, seconds, idle))
+    results = Results(starts, *services)
+    return Report(_tables(storage, results), results)
+
+
+def _tables(storage: str, results: Results) -> str:
+    one, many = results.one, results.many
+    return "\n".join(
+        [
+            f"Three nodes on `{storage}`. The time to come online includes a `bootstrap_delay` of 3 s.",
+            "",
+            "| groups | online after, s | CPU per node, s | memory, MiB | descriptors | threads |",
+            "|---:|---:|---:|---:|---:|---:|",
+            *(
+                f"| {each.groups:,} | {each.seconds:.1f} | {each.cpu_seconds:.1f} | "
+                f"{each.resident_mib:.0f} | {each.descriptors:.0f} | {each.threads:.0f} |"
+                for each in results.starts
+            ),
+            "",
+            f"| | one group | {many.groups:,} groups | ratio |",
+            "|---|---:|---:|---:|",
+            f"| idle CPU per node, % of a core | {100 * one.idle_cpu:.2f} | "
+            f"{100 * many.idle_cpu:.2f} | {many.idle_cpu / one.idle_cpu:.1f} |",
+            f"| puts/s, {_OUTSTANDING:,} outstanding, over 1 and {many.busy_groups} groups | "
+            f"{one.puts_per_second:,.0f} | {many.puts_per_second:,.0f} | "
+            f"{many.puts_per_second / one.puts_per_second:.2f} |",
+            f"| seconds to replace a killed leader of 1 and {many.failed_over:,} groups | "
+            f"{one.failover_seconds:.2f} | {many.failover_seconds:.2f} | |",
+        ]
+    )
