@@ -11,7 +11,7 @@ from mosaik._util.validation import Seconds
 from mosaik.blocking.handle import Attribute, Closing, call, waits
 from mosaik.blocking.loop import current
 from mosaik.groups.key import GroupKey
-from mosaik.groups.results import Consistency
+from mosaik.groups.results import AppliedRange, Consistency
 from mosaik.machines.calls import Returning
 from mosaik.machines.map import MapItems, MapQuery
 from mosaik.machines.state_machine import StateMachine
@@ -117,6 +117,23 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
     def execute(self, command: Any, *, timeout: Seconds | None = None) -> Applied[Any]:
         """Replicate a command exactly once; see `mosaik.Client.execute`."""
         return call(self, lambda client: client.execute(command, timeout=timeout))
+
+    @overload
+    def execute_many(
+        self, commands: Sequence[Returning[C, T]], *, timeout: Seconds | None = ...
+    ) -> AppliedRange[T]: ...
+    @overload
+    def execute_many(
+        self, commands: Sequence[C], *, timeout: Seconds | None = ...
+    ) -> AppliedRange[R]: ...
+    def execute_many(
+        self, commands: Sequence[Any], *, timeout: Seconds | None = None
+    ) -> AppliedRange[Any]:
+        """Replicate several commands, each exactly once; see `mosaik.Client.execute_many`."""
+        applied: AppliedRange[Any] = call(
+            self, lambda client: client.execute_many(commands, timeout=timeout)
+        )
+        return applied
 
     @overload
     def query(

@@ -13,15 +13,16 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, overload
 from mosaik._util.loops import require_loop
 from mosaik._util.secret_file import KeyFile
 from mosaik._util.validation import Seconds, seconds
+from mosaik.client.batch import combine
 from mosaik.client.connection import Credentials
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.router import Router
 from mosaik.config import Config
-from mosaik.errors import CodecError, ConfigError, FrameTooLarge, GroupTerminated
+from mosaik.errors import CodecError, ConfigError, FrameTooLarge, GroupTerminated, NoCommands
 from mosaik.groups.clients.outcomes import OutcomeCodec
 from mosaik.groups.clients.wire import MAX_PAYLOAD, Kind, event_request_codec
 from mosaik.groups.key import GroupKey
-from mosaik.groups.results import Consistency, Pending
+from mosaik.groups.results import AppliedRange, Consistency, Pending
 from mosaik.groups.runtime.command_codec import CommandCodec
 from mosaik.machine_factory import create_machine
 from mosaik.machines.calls import Query, Returning, describe_misuse
@@ -260,6 +261,51 @@ class Client(Generic[C, Q, R]):
         version = self._machine.required_version(command) if self._has_versions else 1
         limit = self._timeout if timeout is None else seconds("timeout", timeout)
         return self._dispatcher().submit(_COMMAND, command, payload, version, limit)
+
+    @overload
+    def execute_many(
+        self, commands: Sequence[Returning[C, T]], *, timeout: Seconds | None = ...
+    ) -> Pending[AppliedRange[T]]: ...
+    @overload
+    def execute_many(
+        self, commands: Sequence[C], *, timeout: Seconds | None = ...
+    ) -> Pending[AppliedRange[R]]: ...
+    def execute_many(
+        self, commands: Sequence[Any], *, timeout: Seconds | None = None
+    ) -> Pending[AppliedRange[Any]]:
+        """Start an `execute` for each command, in order, and wait for all of them.
+
+        A batch is not a transaction. Other entries may lie between its commands, and after a failure
+        any subset of them may have been applied. If one command is invalid, none is sent.
+
+        Args:
+            commands: One or more values of the state machine's command type.
+            timeout: The time after which to give up. Defaults to the client's timeout.
+
+        Returns:
+            The lowest and the highest of the commands' log indices, with the state machine's results
+            as ``.results``.
+
+        Raises:
+            BatchRejected: The state machine refused some commands. The others took effect.
+            OutcomeUnknown: A command failed, and some commands may have been applied.
+            ResultUnavailable: All commands were applied, but a result cannot be sent to a client.
+            NoCommands: ``commands`` is empty. The other errors are those of `execute`, and mean that
+                no command was applied.
+        """
+        commands = list(commands)
+        if not commands:
+            raise NoCommands("the batch is empty; pass at least one command")
+        payloads = list(map(self._commands.encode_checked, commands))
+        version = max(map(self._machine.required_version, commands)) if self._has_versions else 1
+        limit = self._timeout if timeout is None else seconds("timeout", timeout)
+        dispatcher = self._dispatcher()
+        dispatcher.require_room(commands, payloads)
+        parts = [
+            dispatcher.submit(_COMMAND, command, payload, version, limit)
+            for command, payload in zip(commands, payloads, strict=True)
+        ]
+        return combine(commands, parts)
 
     @overload
     def query(

@@ -28,7 +28,7 @@ from __future__ import annotations
 import asyncio
 from bisect import insort
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import partial
@@ -163,6 +163,16 @@ class Dispatcher:
         if self._waiters:
             self._notify()
         return pending
+
+    def require_room(self, commands: Sequence[Any], payloads: Sequence[bytes]) -> None:
+        """Raise `Offline` unless `submit` would accept all these commands."""
+        count, size = len(self._calls) + len(commands), sum(map(len, payloads))
+        if count > MAX_CALLS or self._call_bytes + size >= MAX_CALL_BYTES:
+            raise Offline(
+                f"not applied: with this batch, more than {MAX_CALLS} calls or {MAX_CALL_BYTES} bytes "
+                "would be waiting in this client. Split it, or await earlier calls. Retrying is safe",
+                commands,
+            )
 
     def is_waiting(self) -> bool:
         """Return True if the application is waiting for a member."""
@@ -329,7 +339,7 @@ class Dispatcher:
         self._reason, kind = "", call.kind
         try:
             if kind is _EVENTS:
-                result = event_page_codec.decode(reply.data)
+                result: Any = event_page_codec.decode(reply.data)
             else:
                 result = self._outcomes.decode_result(reply.data)
         except CodecError as error:

@@ -8,10 +8,10 @@ from enum import StrEnum
 from types import TracebackType
 from typing import Any, Generic, TypeVar
 
-from mosaik.errors import GroupTerminated
+from mosaik.errors import BatchRejected, GroupTerminated, Rejected
 from mosaik.primitives.position import IndexRange
 
-__all__ = ["AppliedRange", "Consistency", "Pending", "Watch"]
+__all__ = ["AppliedRange", "Consistency", "Pending", "Watch", "resolve_batch"]
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -32,10 +32,11 @@ class Consistency(StrEnum):
 
 
 class AppliedRange(IndexRange, Generic[R]):
-    """The result of `Group.execute_many`: a range of log indices and the state machine's results.
+    """The result of ``execute_many``: a range of log indices and the state machine's results.
 
-    A batch of up to 512 commands and 512 KiB occupies consecutive indices. A larger batch is appended in
-    slices, in order. Other entries, such as a membership change, may lie between two slices.
+    A `Group`'s batch of up to 512 commands and 512 KiB occupies consecutive indices. A larger batch is
+    appended in slices, in order. Other entries, such as a membership change, may lie between two slices,
+    and between any two commands of a `Client`'s batch.
 
     Attributes:
         results: The state machine's result for each command, in order.
@@ -99,6 +100,21 @@ class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
 
     def close(self) -> None:
         """Do nothing. The coroutine protocol requires this method."""
+
+
+def resolve_batch(pending: Pending[Any], first: int, last: int, results: list[Any]) -> None:
+    """Resolve the future of applied commands with their range, or fail it with `BatchRejected`."""
+    rejections = [each for each in results if isinstance(each, Rejected)]
+    if not rejections:
+        pending.set_result(AppliedRange(first, last, results))
+        return
+    error = BatchRejected(
+        f"{len(rejections)} of {len(results)} commands were rejected, and the others took "
+        f"effect; see `results`. The first rejection: {rejections[0]!r}",
+        results=results,
+    )
+    error.__cause__ = rejections[0]
+    pending.set_exception(error)
 
 
 class Watch(Generic[T]):

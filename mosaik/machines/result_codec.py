@@ -75,6 +75,7 @@ _BY_TAG: Final[dict[str, Any]] = {cls.__name__: cls for cls in (*_SEQUENCES, *_M
 
 _pack: Final = msgspec.msgpack.Encoder().encode
 _unpack: Final = msgspec.msgpack.Decoder().decode
+_unpack_values: Final = msgspec.msgpack.Decoder(list[Any]).decode
 
 
 class UnavailableResult(NamedTuple):
@@ -157,9 +158,8 @@ class ResultCodec:
         try:
             if (recent := self._recent) is not None and encoded.startswith(recent[0]):
                 head, cls = recent
-                values = _unpack(encoded[len(head) :])
-                is_complete = type(values) is list and len(values) == len(cls.__match_args__)
-                if is_complete and list not in map(type, values):
+                values = _unpack_values(encoded[len(head) :])
+                if len(values) == len(cls.__match_args__) and list not in map(type, values):
                     return cls(*values)
             node = _unpack(encoded)
             return self._build(node) if node.__class__ is list else node

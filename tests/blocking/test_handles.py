@@ -97,6 +97,7 @@ def test_group_session_and_client_return_typed_results(network: Network, tmp_pat
         assert group.backup(tmp_path / "backup") == len(b"".join(group.stream_backup()))
         with pytest.raises(Rejected, match="negative"):
             client.execute(Tally.add(-1))
+        assert assert_type(client.execute_many([Tally.add(1)] * 2).results, list[int]) == [5, 6]
         with pytest.raises(TimeoutError, match=r"0\.01 s"):
             group.when(timeout=0.01).offline()
     with pytest.raises(GroupTerminated):

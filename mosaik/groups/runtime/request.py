@@ -19,7 +19,6 @@ from itertools import accumulate, repeat
 from typing import Any, Final, NamedTuple
 
 from mosaik.errors import (
-    BatchRejected,
     CodecError,
     MosaikError,
     Offline,
@@ -27,7 +26,7 @@ from mosaik.errors import (
     Rejected,
     VersionNotInForce,
 )
-from mosaik.groups.results import AppliedRange, Pending
+from mosaik.groups.results import Pending, resolve_batch
 from mosaik.primitives.position import Applied, Index, IndexRange
 
 __all__ = [
@@ -210,20 +209,7 @@ class CommandRequest(Request):
         self.first = self.first or first
         self.results += results
         if len(self.results) == len(self.commands):
-            self._finish_batch(first + len(results) - 1)
-
-    def _finish_batch(self, last: int) -> None:
-        rejections = [each for each in self.results if isinstance(each, Rejected)]
-        if not rejections:
-            self.pending.set_result(AppliedRange(self.first, last, self.results))
-            return
-        error = BatchRejected(
-            f"{len(rejections)} of {len(self.results)} commands were rejected, and the others took "
-            f"effect; see `results`. The first rejection: {rejections[0]!r}",
-            results=self.results,
-        )
-        error.__cause__ = rejections[0]
-        self.pending.set_exception(error)
+            resolve_batch(self.pending, self.first, first + len(results) - 1, self.results)
 
     def reject(self, reason: str) -> None:
         if self.sent == self.rejected:
