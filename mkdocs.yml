@@ -88,6 +88,7 @@ nav:
       - reference/cli.md
       - reference/storage-backends.md
       - reference/storage-rules.md
+      - reference/store-format.md
       - reference/network.md
       - reference/compatibility.md
       - reference/simulator.md

@@ -24,10 +24,18 @@ from mosaik.errors import CodecError, MosaikError
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Map
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind, join_sealed, seal, split_sealed
+from mosaik.primitives.entry import (
+    HEADER_SIZE,
+    Entry,
+    EntryKind,
+    join_sealed,
+    seal,
+    split_sealed,
+    unseal,
+)
 from mosaik.primitives.hard_state import HardState, LogId, hard_state_codec
 from mosaik.primitives.membership import configuration_codec
-from mosaik.primitives.run import runs_of
+from mosaik.primitives.run import Run, decode_run, decode_runs, join_runs, runs_of, seal_runs
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap, wrap
 from mosaik.storage.backends.rocksdb import wal as rocksdb_wal
 from mosaik.storage.backends.sql import sqlite_wal
@@ -46,6 +54,14 @@ __all__ = ["TARGETS"]
 FILE: Final = MemoryFile()
 
 # -- entries ---------------------------------------------------------------------------------------
+
+
+def _stored_runs() -> list[Run]:
+    [first] = seal_runs(EntryKind.COMMAND, 1, 1, 1000, [b"a", b"\xc4\x01b", b""], 0)
+    return [first, *seal_runs(EntryKind.COMMAND, 4, 1, 1001, [b"c", b"d"], first.checksums[-1])]
+
+
+STORED_RUNS: Final = _stored_runs()
 
 
 def reseal(data: bytes) -> bytes:
@@ -79,6 +95,29 @@ def read_run(blob: bytes) -> None:
 
 def read_run_resealed(data: bytes) -> None:
     read_run(reseal(data))
+
+
+def read_records(blob: bytes) -> None:
+    decoded = decode_runs(blob)
+    assert join_runs(decoded) == blob
+    for run in decoded:
+        assert run.size == sum(map(len, run.sealed_entries()))
+        assert decode_run(run.part(run.last - 1, run.last).encoded).last == run.last
+
+
+def read_record_resealed(data: bytes) -> None:
+    head, body = data[:4] + len(data[40:]).to_bytes(4) + data[8:36], data[40:]
+    record = head + crc32(head + body).to_bytes(4) + body
+    read_records(record)
+
+
+def in_place_of_runs(data: bytes) -> None:
+    """Read the data in place of a segment's records. Each entry that is returned must be valid."""
+    [row] = segments.pack(STORED_RUNS, as_runs=True)
+    blob = row.blob[: segments.HEAD_SIZE] + data
+    for entry in segments.read_valid(lambda *_: [(1, blob)], 1, row.last):
+        assert unseal(entry.sealed).index == entry.index
+    read_segment(1, blob)
 
 
 def session(data: bytes) -> None:
@@ -346,6 +385,11 @@ TARGETS: Final = {
             *("mosaik.primitives.entry", "mosaik.primitives.session_header"),
             *("mosaik.storage.store.format.segments", "mosaik.cli.log.payload"),
         ),
+    ),
+    "runs": Target(
+        lambda: [STORED_RUNS[0].encoded, join_runs(STORED_RUNS)],
+        (read_records, read_record_resealed, in_place_of_runs),
+        ("mosaik.primitives.run", "mosaik.storage.store.format.expansion"),
     ),
     "records": Target(
         lambda: [

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from mosaik.storage import list_backends, open_storage
+from mosaik.storage.store.format.metadata import FORMAT
 from tests.storage.golden.make import BACKENDS, PEER, Expected, place_of, read_all
 
 GOLDEN = Path(__file__).with_name("golden")
@@ -47,4 +48,4 @@ def test_golden_store_opens_with_expected_contents(name: str, backend: str, tmp_
 def test_golden_store_exists_for_every_backend() -> None:
     for name in FORMATS:
         assert all(place_of(backend, GOLDEN / name).exists() for backend in BACKENDS)
-    assert "format-1" in FORMATS
+    assert [f"format-{number}" for number in range(1, FORMAT + 1)] == FORMATS

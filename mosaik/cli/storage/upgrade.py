@@ -6,10 +6,10 @@ from pathlib import Path
 
 import click
 
-from mosaik.admin.upgrade import upgrade_store
+from mosaik.admin.upgrade import UpgradeResult, upgrade_store
 from mosaik.cli.config import load_config
 from mosaik.cli.options import config_option, data_dir_option, json_option
-from mosaik.cli.output import print_json
+from mosaik.cli.output import print_json, print_warning, progress_bar
 from mosaik.errors import ConfigError
 
 __all__ = ["upgrade"]
@@ -23,22 +23,43 @@ __all__ = ["upgrade"]
 def upgrade(url: str | None, data_dir: Path | None, config_file: str | None, as_json: bool) -> None:
     """Upgrade a stopped node's store to the current format.
 
-    URL defaults to the configured store. A node also upgrades its store when it starts; this command lets
-    you choose the time.
+    URL defaults to the configured store. A node keeps its store's format until you run this command, so
+    that you can return to the previous release. Afterwards older releases refuse the store.
 
-    The upgrade is atomic and irreversible: older versions of mosaik refuse the store afterwards.
+    An interrupted upgrade leaves a usable store. Run the command again to complete it.
     """
     if url is None:
         url, data_dir = _configured_store(config_file, data_dir)
     elif config_file is not None:
         raise ConfigError("pass either URL or --config, not both")
-    redacted, old, new = upgrade_store(url, data_dir=data_dir)
+    result = upgrade_store(url, data_dir=data_dir, progress=progress_bar, warn=print_warning)
     if as_json:
-        print_json({"url": redacted, "from": old, "to": new, "upgraded": old != new})
-    elif old == new:
-        click.echo(f"{redacted}: format {new} is up to date")
+        print_json(_as_json(result))
     else:
-        click.echo(f"{redacted}: upgraded from format {old} to {new}")
+        click.echo(f"{result.url}: {_describe(result)}")
+
+
+def _as_json(result: UpgradeResult) -> dict[str, object]:
+    schema = {"from": result.old_schema, "to": result.new_schema}
+    return {
+        "url": result.url,
+        "from": str(result.old_format),
+        "to": str(result.new_format),
+        "schema": schema if result.new_schema else None,
+        "converted": result.converted,
+        "upgraded": result.upgraded,
+    }
+
+
+def _describe(result: UpgradeResult) -> str:
+    changes: list[str] = []
+    if result.old_format != result.new_format:
+        changes.append(f"upgraded from format {result.old_format} to {result.new_format}")
+    if result.old_schema != result.new_schema:
+        changes.append(f"migrated from schema {result.old_schema} to {result.new_schema}")
+    if result.converted:
+        changes.append(f"converted {result.converted:,} entries")
+    return ", ".join(changes) or f"format {result.new_format} is up to date"
 
 
 def _configured_store(config_file: str | None, data_dir: Path | None) -> tuple[str, Path | None]:

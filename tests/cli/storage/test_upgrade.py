@@ -41,9 +41,23 @@ def test_upgrade_migrates_older_store_once(
     shutil.copytree(GOLDEN / "format-1", tmp_path, dirs_exist_ok=True)
     assert storage_format(url) == (FIRST, NEW)  # reading the format does not upgrade
     result = run_json(capsys, "storage", "upgrade", url)
-    assert result == {"url": url, "from": FIRST, "to": NEW, "upgraded": True}
+    assert result == {
+        "url": url,
+        "from": "1",
+        "to": "2",
+        "schema": {"from": FIRST, "to": NEW},
+        "converted": 0,
+        "upgraded": True,
+    }
     result = run_json(capsys, "storage", "upgrade", url)
-    assert result == {"url": url, "from": NEW, "to": NEW, "upgraded": False}
+    assert result == {
+        "url": url,
+        "from": "2",
+        "to": "2",
+        "schema": {"from": NEW, "to": NEW},
+        "converted": 0,
+        "upgraded": False,
+    }
     assert [log["last"] for log in run_json(capsys, "log", "inspect", url)["logs"]] == before
     # The golden store records a made-up snapshot. Everything else is intact.
     first, second = run_json(capsys, "log", "verify", url, status=1)["logs"]
@@ -60,9 +74,9 @@ def test_upgrade_prints_old_and_new_format(
     settings.write_text('[network]\ndata_dir = "."\n[storage]\nurl = "sqlite"\n')
     arguments = ["storage", "upgrade", "--config", str(settings)]
     assert main(arguments) == 0
-    assert f"upgraded from format {FIRST} to {NEW}" in capsys.readouterr().out
+    assert f"format 1 to 2, migrated from schema {FIRST} to {NEW}" in capsys.readouterr().out
     assert main(arguments) == 0
-    assert f"format {NEW} is up to date" in capsys.readouterr().out
+    assert "format 2 is up to date" in capsys.readouterr().out
 
 
 def test_failed_migration_leaves_store_unchanged(
@@ -82,7 +96,7 @@ def test_upgrade_leaves_current_store_unchanged(
     backend: str, tmp_path: Path, capsys: Capsys
 ) -> None:
     result = run_json(capsys, "storage", "upgrade", make_store(backend, tmp_path))
-    assert result["from"] == result["to"] != ""
+    assert result["from"] == result["to"] == "2"
     assert result["upgraded"] is False
 
 

@@ -52,7 +52,7 @@ class Expected(msgspec.Struct, frozen=True):
 
 
 def fill(store: Store) -> None:
-    """Write everything that format 1 can hold: two logs, every kind of entry and every field of a batch."""
+    """Write two logs with runs and single entries, every kind of entry and every field of a batch."""
     replicas = [
         Replica(peer, store_id, 0) for peer, store_id in zip((PEER, *OTHERS), STORES, strict=True)
     ]
@@ -112,7 +112,7 @@ def _sealed(
     for kind, term, payload in parts:
         before = result[-1] if result else after
         index, previous = (before.index + 1, before.checksum) if before else (1, 0)
-        result.append(seal(kind, index, term, _TIME + index, payload, previous))
+        result.append(seal(kind, index, term, _TIME + index // 20, payload, previous))
     return result
 
 

@@ -220,8 +220,8 @@ def repack(first: int, blob: bytes) -> Segment:
     last, runs = _last_of(first, blob), decode_runs(blob[HEAD_SIZE:], first=first)
     if not runs or runs[-1].last != last:
         raise Corruption(runs[-1].last + 1 if runs else first, "it is missing")
-    entries: list[Entry[Any]] = list(Entries(runs))
-    return _make_segment(first, last, [run.encoded for run in runs_of(entries)])
+    merged = runs_of(list(Entries[Any](runs)))
+    return _make_segment(first, last, [run.encoded for run in merged])
 
 
 def segment_of_entry(index: int, sealed: bytes) -> bytes:

@@ -24,6 +24,7 @@ from mosaik.storage import Capability, StorageURL, open_existing, open_storage
 from mosaik.storage.registry import storage_format
 from mosaik.testing.storage import Rule, RuleOutcome, rules, run_rule
 from mosaik.testing.storage.backend import PEER
+from tests.admin.test_upgrade import assert_upgrade_converts
 from tests.storage.support import OTHER, entries, identity
 
 pytest.importorskip("sqlalchemy")
@@ -350,6 +351,10 @@ def test_long_range_is_read_in_bounded_pages(url: str, monkeypatch: pytest.Monke
     log.append(written)
     assert log.get_range(1, 64) == written
     store.close()
+
+
+def test_upgrade_converts_a_format_1_store(subject: ServerUnderTest, tmp_path: Path) -> None:
+    assert_upgrade_converts(subject.url(tmp_path), tmp_path)
 
 
 def test_storage_format_reports_revision_without_migrating(
