@@ -16,7 +16,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final, NamedTuple
 
-from mosaik.primitives.entry import Entry, join_sealed
+from mosaik.primitives.run import Entries, join_runs
 from mosaik.storage import LogIdentity, list_backends, open_storage
 from mosaik.testing.storage.bench import BareFile, sealed_batches
 
@@ -30,7 +30,7 @@ IDENTITY: Final = LogIdentity(group=b"g" * 32, peer=PEER, key=b"k" * 32)
 #: Bytes requested per read.
 SLICE: Final = 256 * 1024
 
-Batches = Sequence[Sequence[Entry[Any]]]
+Batches = Sequence[Entries[Any]]
 
 
 class Rates(NamedTuple):
@@ -57,13 +57,13 @@ def run(*, runs: int) -> str:
     return _table(names, samples)
 
 
-def _batches(size: int, count: int) -> list[list[Entry[Any]]]:
+def _batches(size: int, count: int) -> Batches:
     return list(islice(sealed_batches(size), count))
 
 
 def _file(directory: Path, batches: Batches) -> Rates:
     path = directory / "log"
-    blobs = [join_sealed(batch) for batch in batches]
+    blobs = [join_runs(batch.runs) for batch in batches]
     entries = sum(map(len, batches))
     bare = BareFile(path)
     started = time.perf_counter()

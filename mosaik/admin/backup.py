@@ -268,7 +268,7 @@ def _decode_block(decoder: Decoder, block: bytes) -> None:
         decoder.record()
 
 
-def _slice_reader(log: GroupLog[Any], first: int, last: int) -> Callable[[], list[Entry[Any]]]:
+def _slice_reader(log: GroupLog[Any], first: int, last: int) -> Callable[[], Sequence[Entry[Any]]]:
     return lambda: log.get_range(first, last, limit=_SLICE)
 
 
@@ -692,8 +692,8 @@ def _inline_runner(advance: Callable[[int], None]) -> BlockingRunner:
     async def run(work: Callable[[], T]) -> T:
         result = work()
         entries: object = result
-        if isinstance(entries, list):
-            advance(len(cast("list[object]", entries)))
+        if isinstance(entries, Sequence):
+            advance(len(cast("Sequence[object]", entries)))
         return result
 
     return run

@@ -141,7 +141,7 @@ def intact_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
     )
 
 
-def read_entries(log: GroupLog[Any], header: LogHeader) -> Iterator[list[Entry[Any]]]:
+def read_entries(log: GroupLog[Any], header: LogHeader) -> Iterator[Sequence[Entry[Any]]]:
     """Yield the entries in a header's range, verified, in runs of about one megabyte.
 
     Raises:
@@ -156,7 +156,7 @@ def read_entries(log: GroupLog[Any], header: LogHeader) -> Iterator[list[Entry[A
         raise CorruptEntry(previous.index, "it is not the log's expected last entry")
 
 
-def verify_run(previous: LogId, run: list[Entry[Any]]) -> LogId:
+def verify_run(previous: LogId, run: Sequence[Entry[Any]]) -> LogId:
     """Verify that ``run`` directly follows the entry ``previous``, and return the id of its last
     entry.
 
@@ -202,7 +202,7 @@ def begin_log(store: Store, header: LogHeader) -> GroupLog[Any]:
 
 
 def fill_log(
-    log: GroupLog[Any], runs: Iterable[list[Entry[Any]]], report: ProgressCallback | None = None
+    log: GroupLog[Any], runs: Iterable[Sequence[Entry[Any]]], report: ProgressCallback | None = None
 ) -> None:
     """Append runs of entries to a log from `begin_log`, calling ``report`` with the length of each.
 

@@ -17,7 +17,8 @@ import msgspec
 
 from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.errors import ConfigError, StorageUnavailable
-from mosaik.primitives.entry import Entry, EntryKind, join_sealed, seal
+from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.run import Entries, join_runs, seal_runs
 from mosaik.storage.contract import Capability, GroupLog, LogIdentity
 from mosaik.storage.registry import list_backends, open_storage
 from mosaik.storage.url import StorageURL
@@ -96,16 +97,13 @@ class BareFile:
         os.close(self._descriptor)
 
 
-def sealed_batches(size: int) -> Iterator[list[Entry[Any]]]:
-    """Yield consecutive batches of ``size`` entries endlessly, starting at index 1."""
+def sealed_batches(size: int) -> Iterator[Entries[Any]]:
+    """Yield consecutive batches of ``size`` entries endlessly, from index 1, as a leader seals them."""
     index, previous = 1, 0
     while True:
-        batch: list[Entry[Any]] = []
-        for _ in range(size):
-            entry: Entry[Any] = seal(EntryKind.COMMAND, index, 1, 0, PAYLOAD, previous)
-            batch.append(entry)
-            index, previous = index + 1, entry.checksum
-        yield batch
+        runs = seal_runs(EntryKind.COMMAND, index, 1, 0, [PAYLOAD] * size, previous)
+        index, previous = index + size, runs[-1].checksums[-1]
+        yield Entries(runs)
 
 
 def measure_appends(
@@ -276,7 +274,7 @@ def _file_target(directory: Path, scratch: Path, cleanup: ExitStack) -> _Target:
     def start(size: int) -> _Appends:
         file = BareFile(scratch / f"file-{size}")
         cleanup.callback(file.close)
-        return (partial(file.append, join_sealed(batch)) for batch in sealed_batches(size))
+        return (partial(file.append, join_runs(batch.runs)) for batch in sealed_batches(size))
 
     return _Target(BASELINE, directory, True, start)
 
