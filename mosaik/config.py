@@ -43,6 +43,7 @@ __all__ = [
     "Config",
     "ConsensusSection",
     "GroupSection",
+    "LoggingSection",
     "NetworkSection",
     "SnapshotsSection",
     "StorageSection",
@@ -100,6 +101,18 @@ class StorageSection(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     url: str | None = None
+
+
+class LoggingSection(msgspec.Struct, frozen=True, kw_only=True):
+    """The `[logging]` section: the log output of `mosaik node`. An embedded node ignores it.
+
+    Attributes:
+        format: `text`, or `json` for one object per line.
+        level: The lowest level that is printed.
+    """
+
+    format: Literal["text", "json"] = "text"
+    level: Literal["debug", "info", "warning", "error"] = "info"
 
 
 class SnapshotsSection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -220,6 +233,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         network: The `[network]` section.
         storage: The `[storage]` section.
         snapshots: The `[snapshots]` section.
+        logging: The `[logging]` section.
         group: The `[group]` section.
         consensus: The `[consensus]` section.
         clients: The `[clients]` section.
@@ -229,6 +243,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     network: NetworkSection = NetworkSection()
     storage: StorageSection = StorageSection()
     snapshots: SnapshotsSection = SnapshotsSection()
+    logging: LoggingSection = LoggingSection()
     group: GroupSection = GroupSection()
     consensus: ConsensusSection = ConsensusSection()
     clients: ClientsSection = ClientsSection()
@@ -272,6 +287,7 @@ _SECTIONS: Final[Mapping[str, type[msgspec.Struct]]] = {
     "network": NetworkSection,
     "storage": StorageSection,
     "snapshots": SnapshotsSection,
+    "logging": LoggingSection,
     "group": GroupSection,
     "consensus": ConsensusSection,
     "clients": ClientsSection,

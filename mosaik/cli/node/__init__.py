@@ -48,6 +48,14 @@ _COMMANDS: Final = {
     default=None,
     help="On SIGTERM or SIGINT, leave the group and delete this node's log.",
 )
+@click.option(
+    "--log-format", type=click.Choice(["text", "json"]), help="Format of the log.  [default: text]"
+)
+@click.option(
+    "--log-level",
+    type=click.Choice(["debug", "info", "warning", "error"]),
+    help="Lowest level to log.  [default: info]",
+)
 @click.option("--events", is_flag=True, help="Print events to standard output as JSON lines.")
 @click.option("--control", is_flag=True, hidden=True, help="Serve requests on standard input.")
 @click.option("--parent", type=int, hidden=True, help="Exit when the process with this id exits.")
@@ -64,6 +72,8 @@ def node(
     machine: str | None,
     allow_group_access: bool,
     leave_on_shutdown: bool | None,
+    log_format: str | None,
+    log_level: str | None,
     events: bool,
     control: bool,
     parent: int | None,
@@ -92,6 +102,8 @@ def node(
         "group.key_file": key_file,
         "group.machine": machine,
         "group.leave_on_shutdown": leave_on_shutdown,
+        "logging.format": log_format,
+        "logging.level": log_level,
     }
     load = partial(load_config, config_file, arguments)
     run_node(load, events=events, control=control, apply_trace=apply_trace)

@@ -11,10 +11,11 @@ import resource
 import signal
 import sys
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from typing import Any, Final, TypeVar
 
 from mosaik.cli.config import load_key_and_machine
+from mosaik.cli.node.logs import configure_logging
 from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.config import Config
 from mosaik.errors import GroupTerminated, LastVoter, OutcomeUnknown
@@ -48,18 +49,15 @@ def run_node(load: Callable[[], Config], *, events: bool, control: bool, apply_t
     most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     with suppress(ValueError, OSError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
-    logging.basicConfig(
-        level=logging.INFO,
-        format="%(asctime)s %(levelname)s %(name)s: %(message)s",
-        stream=sys.stderr,
-    )
+    configure_logging(config.logging)
     if config.group.has_tickets:
         # Until the handler is installed, SIGHUP must not kill the node. Startup reads the files anyway.
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
     writer = EventWriter() if events else None
     try:
         report = writer.report if writer is not None else _log_event
-        with _log_fatal_error_once():
+        # A collector of JSON lines would drop the plain line that the command prints last.
+        with nullcontext() if config.logging.format == "json" else _log_fatal_error_once():
             run_async(_serve(config, report, reload=load, control=control, apply_trace=apply_trace))
     finally:
         if writer is not None:
@@ -247,8 +245,10 @@ async def _watch_online(group: Group[Any, Any, Any], report: ReportEvent) -> Non
 
 
 def _log_event(event: str, **fields: Any) -> None:
+    if event == "leader":
+        return  # The group logs its leaders itself.
     text = "".join(f" {name}={value}" for name, value in fields.items())
-    logging.getLogger("mosaik.node").info("%s%s", event, text)
+    logging.getLogger("mosaik.node").info("%s%s", event, text, extra={"event": event, **fields})
 
 
 def exit_with_parent(parent: int) -> None:

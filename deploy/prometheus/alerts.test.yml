@@ -1,0 +1,238 @@
+# Run with `promtool test rules alerts.test.yml`. In each test the alert fires for instance a, and not
+# for instance b, which is healthy or has recovered.
+rule_files:
+  - alerts.yml
+evaluation_interval: 15s
+
+tests:
+  - name: MosaikNoLeader
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="no_quorum",severity="critical"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="no_quorum",severity="critical"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikNoLeader
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: no_quorum, severity: critical}
+            exp_annotations:
+              summary: "a knows no leader with a quorum"
+              description: "Writes and strong reads fail. Start the missing voters or repair the network; `mosaik status` names them."
+
+  - name: MosaikNodeDown
+    interval: 15s
+    input_series:
+      - series: 'up{job="mosaik",instance="a"}'
+        values: 0+0x100
+      - series: 'up{job="mosaik",instance="b"}'
+        values: 0 1+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikNodeDown
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a cannot be scraped"
+              description: "Start the node, or check its `[admin] listen` address."
+
+  - name: MosaikStoreFailing
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="disk_full",severity="critical"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="disk_full",severity="critical"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikStoreFailing
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: disk_full, severity: critical}
+            exp_annotations:
+              summary: "a cannot write to its store (disk_full)"
+              description: "Free some space, or check the disk or the database server. The node continues by itself."
+
+  - name: MosaikReplicaBroken
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="diverged",severity="critical"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="diverged",severity="critical"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikReplicaBroken
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: diverged, severity: critical}
+            exp_annotations:
+              summary: "a needs an operator (diverged)"
+              description: "This does not heal by itself. The node's dashboard and log have the remedy."
+
+  - name: MosaikNotBootstrapped
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="not_bootstrapped",severity="critical"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="not_bootstrapped",severity="critical"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikNotBootstrapped
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: not_bootstrapped, severity: warning}
+            exp_annotations:
+              summary: "a is still waiting to bootstrap or join"
+              description: "Start the other nodes, and check their key, settings and bootstrap addresses."
+
+  - name: MosaikQuorumAtRisk
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="quorum_at_risk",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="quorum_at_risk",severity="warning"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikQuorumAtRisk
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: quorum_at_risk, severity: warning}
+            exp_annotations:
+              summary: "One more failure loses the quorum, as seen by a"
+              description: "Restore or replace the missing voter before you stop another node."
+
+  - name: MosaikMemberLagging
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="member_lagging",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="member_lagging",severity="warning"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikMemberLagging
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: member_lagging, severity: warning}
+            exp_annotations:
+              summary: "A member is falling behind, as seen by a"
+              description: "mosaik_member_lag_entries names it. Check its disk, its CPU and the network."
+
+  - name: MosaikSnapshotsFailing
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="snapshot_failed",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="snapshot_failed",severity="warning"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikSnapshotsFailing
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: snapshot_failed, severity: warning}
+            exp_annotations:
+              summary: "a cannot take snapshots"
+              description: "Its log grows until the disk is full. Check the snapshot store; the node's log has the error."
+
+  - name: MosaikFrequentLeaderChanges
+    interval: 15s
+    input_series:
+      - series: 'mosaik_leader_changes_total{job="mosaik",instance="a"}'
+        values: 0+5x100
+      - series: 'mosaik_groups{job="mosaik",instance="a"}'
+        values: 1+0x100
+      - series: 'mosaik_leader_changes_total{job="mosaik",instance="b"}'
+        values: 0+5x100
+      - series: 'mosaik_groups{job="mosaik",instance="b"}'
+        values: 1000+0x100
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikFrequentLeaderChanges
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The leader changes often, as seen by a"
+              description: "Look for slow disks, stalled event loops and packet loss, or raise election_timeout."
+
+  - name: MosaikProposalsFailing
+    interval: 15s
+    input_series:
+      - series: 'mosaik_proposals_total{job="mosaik",instance="a",outcome="applied"}'
+        values: 0+1000x100
+      - series: 'mosaik_proposals_total{job="mosaik",instance="a",outcome="unknown"}'
+        values: 0+50x100
+      - series: 'mosaik_proposals_total{job="mosaik",instance="b",outcome="applied"}'
+        values: 0+1000x100
+      - series: 'mosaik_proposals_total{job="mosaik",instance="b",outcome="unknown"}'
+        values: 0+1x100
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikProposalsFailing
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, severity: warning}
+            exp_annotations:
+              summary: "More than 1% of the commands submitted through a fail"
+              description: "The group is overloaded or keeps losing its leader."
+
+  - name: MosaikSlowDisk
+    interval: 15s
+    input_series:
+      - series: 'mosaik_sync_duration_seconds_bucket{job="mosaik",instance="a",le="0.01"}'
+        values: 0+0x100
+      - series: 'mosaik_sync_duration_seconds_bucket{job="mosaik",instance="a",le="1.0"}'
+        values: 0+10x100
+      - series: 'mosaik_sync_duration_seconds_bucket{job="mosaik",instance="a",le="+Inf"}'
+        values: 0+10x100
+      - series: 'mosaik_sync_duration_seconds_bucket{job="mosaik",instance="b",le="0.01"}'
+        values: 0+10x100
+      - series: 'mosaik_sync_duration_seconds_bucket{job="mosaik",instance="b",le="1.0"}'
+        values: 0+10x100
+      - series: 'mosaik_sync_duration_seconds_bucket{job="mosaik",instance="b",le="+Inf"}'
+        values: 0+10x100
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikSlowDisk
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, severity: warning}
+            exp_annotations:
+              summary: "1% of the writes on a take more than 250 ms"
+              description: "Every command waits for a majority of these writes. Give the store a faster or less busy disk."
+
+  - name: MosaikEventLoopSlow
+    interval: 15s
+    input_series:
+      - series: 'mosaik_event_loop_delay_seconds_bucket{job="mosaik",instance="a",le="0.01"}'
+        values: 0+0x100
+      - series: 'mosaik_event_loop_delay_seconds_bucket{job="mosaik",instance="a",le="1.0"}'
+        values: 0+10x100
+      - series: 'mosaik_event_loop_delay_seconds_bucket{job="mosaik",instance="a",le="+Inf"}'
+        values: 0+10x100
+      - series: 'mosaik_event_loop_delay_seconds_bucket{job="mosaik",instance="b",le="0.01"}'
+        values: 0+10x100
+      - series: 'mosaik_event_loop_delay_seconds_bucket{job="mosaik",instance="b",le="1.0"}'
+        values: 0+10x100
+      - series: 'mosaik_event_loop_delay_seconds_bucket{job="mosaik",instance="b",le="+Inf"}'
+        values: 0+10x100
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikEventLoopSlow
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The event loop of a is often more than 250 ms late"
+              description: "Look for blocking code, such as a slow `apply`, and for a lack of CPU."
+
+  - name: MosaikEventLoopStalled
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="loop_stalled",severity="critical"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="loop_stalled",severity="critical"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikEventLoopStalled
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: loop_stalled, severity: critical}
+            exp_annotations:
+              summary: "The event loop of a does not answer"
+              description: "The node takes no part in its groups, and its other metrics are out of date. Find the blocking call, or restart it."

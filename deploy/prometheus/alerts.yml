@@ -1,0 +1,123 @@
+# Alert rules for mosaik. Check changes with `promtool test rules alerts.test.yml`.
+#
+# Most rules use mosaik_problems, which covers all groups of a node however many there are.
+groups:
+  - name: mosaik
+    rules:
+      - alert: MosaikNoLeader
+        expr: mosaik_problems{code=~"no_leader|no_quorum"} > 0
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader with a quorum"
+          description: "Writes and strong reads fail. Start the missing voters or repair the network; `mosaik status` names them."
+
+      - alert: MosaikNodeDown
+        expr: up{job=~"mosaik.*"} == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped"
+          description: "Start the node, or check its `[admin] listen` address."
+
+      - alert: MosaikStoreFailing
+        expr: mosaik_problems{code=~"disk_full|store_stalled|store_unavailable"} > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to its store ({{ $labels.code }})"
+          description: "Free some space, or check the disk or the database server. The node continues by itself."
+
+      - alert: MosaikReplicaBroken
+        expr: mosaik_problems{code=~"ended|quarantined|diverged|cluster_lost"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} needs an operator ({{ $labels.code }})"
+          description: "This does not heal by itself. The node's dashboard and log have the remedy."
+
+      - alert: MosaikNotBootstrapped
+        expr: mosaik_problems{code="not_bootstrapped"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is still waiting to bootstrap or join"
+          description: "Start the other nodes, and check their key, settings and bootstrap addresses."
+
+      - alert: MosaikQuorumAtRisk
+        expr: mosaik_problems{code="quorum_at_risk"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "One more failure loses the quorum, as seen by {{ $labels.instance }}"
+          description: "Restore or replace the missing voter before you stop another node."
+
+      - alert: MosaikMemberLagging
+        expr: mosaik_problems{code="member_lagging"} > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A member is falling behind, as seen by {{ $labels.instance }}"
+          description: "mosaik_member_lag_entries names it. Check its disk, its CPU and the network."
+
+      - alert: MosaikSnapshotsFailing
+        expr: mosaik_problems{code="snapshot_failed"} > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot take snapshots"
+          description: "Its log grows until the disk is full. Check the snapshot store; the node's log has the error."
+
+      - alert: MosaikFrequentLeaderChanges
+        expr: increase(mosaik_leader_changes_total[15m]) / (mosaik_groups > 0) > 4
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The leader changes often, as seen by {{ $labels.instance }}"
+          description: "Look for slow disks, stalled event loops and packet loss, or raise election_timeout."
+
+      - alert: MosaikProposalsFailing
+        expr: |
+          sum without (outcome) (rate(mosaik_proposals_total{outcome!="applied"}[5m]))
+            / sum without (outcome) (rate(mosaik_proposals_total[5m])) > 0.01
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 1% of the commands submitted through {{ $labels.instance }} fail"
+          description: "The group is overloaded or keeps losing its leader."
+
+      - alert: MosaikSlowDisk
+        expr: histogram_quantile(0.99, rate(mosaik_sync_duration_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "1% of the writes on {{ $labels.instance }} take more than 250 ms"
+          description: "Every command waits for a majority of these writes. Give the store a faster or less busy disk."
+
+      - alert: MosaikEventLoopSlow
+        expr: histogram_quantile(0.99, rate(mosaik_event_loop_delay_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The event loop of {{ $labels.instance }} is often more than 250 ms late"
+          description: "Look for blocking code, such as a slow `apply`, and for a lack of CPU."
+
+      - alert: MosaikEventLoopStalled
+        expr: mosaik_problems{code="loop_stalled"} > 0
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: "The event loop of {{ $labels.instance }} does not answer"
+          description: "The node takes no part in its groups, and its other metrics are out of date. Find the blocking call, or restart it."
