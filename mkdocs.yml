@@ -72,6 +72,7 @@ nav:
       - Operate:
           - how-to/deploy.md
           - how-to/operate-a-node.md
+          - how-to/monitor.md
           - how-to/upgrade-an-application.md
           - how-to/change-timeouts.md
           - how-to/manage-snapshots.md
@@ -86,6 +87,7 @@ nav:
       - reference/types.md
       - reference/configuration.md
       - reference/cli.md
+      - reference/metrics.md
       - reference/storage-backends.md
       - reference/storage-rules.md
       - reference/store-format.md
@@ -97,6 +99,7 @@ nav:
           - reference/api/groups.md
           - reference/api/client.md
           - reference/api/network.md
+          - reference/api/monitoring.md
           - reference/api/machines.md
           - reference/api/collections.md
           - reference/api/coordination.md

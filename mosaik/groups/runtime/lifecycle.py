@@ -460,6 +460,9 @@ class RunningGroup:
         if self.cause is not None:
             message = f"ended because of {type(self.cause).__name__}"
             self.driver.activity.remember("ended", message, logging.ERROR)
+        elif self._served:
+            applied = self.driver.applier.applied
+            self.driver.activity.record("closed", f"closed at index {applied}", index=applied)
         self.driver.stop(self.terminated)
         await self.mesh.stop("the group was closed", self.terminated)
         if self.storage.ends_with_group and not self._log_deleted:

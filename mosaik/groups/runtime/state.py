@@ -138,6 +138,7 @@ class StatePublisher:
         "_apply_timer",
         "_campaign_term",
         "_catch_up_index",
+        "_cluster_id",
         "_commit_timer",
         "_is_suspended",
         "_leader",
@@ -155,6 +156,8 @@ class StatePublisher:
         #: The leader and term that were recorded last, and the last term of this node's campaigns.
         self._leadership: tuple[Replica | None, int] = (None, 0)
         self._campaign_term = 0
+        #: The cluster that the node belonged to at its start, or has joined since.
+        self._cluster_id: bytes | None = None
         self._commit_timer = IndexTimer(activity.commit_latency)
         self._apply_timer = IndexTimer(activity.apply_latency)
 
@@ -184,6 +187,11 @@ class StatePublisher:
             self._activity.counters.elections += 1
         if (view.leader, view.term) != self._leadership:
             self._record_leader(view)
+        if self._cluster_id is None:
+            self._cluster_id = view.cluster_id if view.last_index else b""
+        elif view.cluster_id != self._cluster_id and view.bootstrapped:
+            self._cluster_id, cluster = view.cluster_id, short(view.cluster_id)
+            self._activity.record("joined", f"joined cluster {cluster}", cluster=cluster)
         if view.is_leader:
             self._commit_timer.start(view.last_index)
             self._commit_timer.finish(view.commit_index)
@@ -203,7 +211,7 @@ class StatePublisher:
             self._activity.record("leader_elected", message, leader=leader, term=view.term)
         elif previous is not None:
             leader = short(previous.peer)
-            message = f"lost the leader {leader} of term {previous_term}"
+            message = f"no leader is known; {leader} led term {previous_term}"
             self._activity.record("leader_lost", message, leader=leader, term=previous_term)
 
     def on_bonded(self, bond: Bond) -> None:
@@ -263,8 +271,14 @@ class StatePublisher:
     def on_event(self, event: Event) -> None:
         """Record an event of the core, and track the loss and return of the quorum."""
         kind = event.kind
-        message = f"{kind}: {event.detail}" if event.detail else str(kind)
-        self._activity.record(kind.name.lower(), message, _LEVELS.get(kind, logging.INFO))
+        name, message = kind.name.lower(), f"{kind}: {event.detail}" if event.detail else str(kind)
+        if (
+            kind is EventKind.JOINED
+        ):  # The core reports its request. `_record_step` sees the result.
+            name, message = "joining", event.detail
+        elif kind is EventKind.BOOTSTRAPPED:
+            message = f"bootstrapped cluster {short(bytes.fromhex(event.detail))}"
+        self._activity.record(name, message, _LEVELS.get(kind, logging.INFO))
         if kind is EventKind.QUORUM_LOST:
             self._state.quorum_lost.set(True)
         elif kind is EventKind.QUORUM_RESTORED:

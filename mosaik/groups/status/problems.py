@@ -66,7 +66,7 @@ CATALOG: Final = {
     ),
     "no_quorum": (
         "critical",
-        "The group has no quorum: {connected} of {voters} voters reachable, {needed} needed.",
+        "The group has no quorum: {available} of {voters} voters available, {needed} needed.",
         "Start the missing voters or repair the network. If they are permanently lost, "
         "see `mosaik recover`.",
     ),
@@ -93,7 +93,7 @@ CATALOG: Final = {
     ),
     "quorum_at_risk": (
         "warning",
-        "One more failure loses the quorum: {connected} of {voters} voters available.",
+        "One more failure loses the quorum: {available} of {voters} voters available.",
         "Restore or replace the missing voters before you stop another node.",
     ),
     "member_unreachable": (
@@ -169,7 +169,10 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
 def _group_problems(
     running: RunningGroup, view: View, report: GroupReport, *, is_disabled: bool
 ) -> Iterator[Problem]:
-    if not report.members or (view.leader is not None and not view.bootstrapped):
+    if view.leader is not None and not (report.members and view.bootstrapped):
+        yield problem("catching_up", progress=_catch_up_progress(report))
+        return
+    if not report.members:
         waiting, progress = view.bootstrap_progress, ""
         if waiting is not None and waiting.candidates < waiting.expected:
             progress = f": {waiting.candidates} of the {waiting.expected} expected nodes have met"
@@ -184,7 +187,7 @@ def _group_problems(
         and _DISABLING.isdisjoint(_reported_codes(running, voter))
     ]
     needed = len(voters) // 2 + 1
-    counts = {"connected": len(available), "voters": len(voters), "needed": needed}
+    counts = {"available": len(available), "voters": len(voters), "needed": needed}
     if not report.has_quorum:
         yield problem("no_quorum" if len(available) < needed else "no_leader", None, **counts)
     else:

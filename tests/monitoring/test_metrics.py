@@ -1,0 +1,157 @@
+"""The Prometheus metrics, and the reference, rules and dashboard that name them."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import shutil
+import subprocess
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+import pytest_asyncio
+from prometheus_client import CollectorRegistry, generate_latest
+
+from mosaik import Network
+from mosaik.coordination import KV
+from mosaik.groups.status.problems import CATALOG
+from mosaik.machines import Counter
+from mosaik.machines.events import EventRequest
+from mosaik.machines.key_value import KeyValue
+from mosaik.monitoring.metrics import MetricsCollector
+from tests.docs.pages import DOCS, ROOT
+from tests.monitoring.test_monitor import start_group
+from tests.waiting import until
+
+RULES = ROOT / "deploy" / "prometheus"
+REFERENCE = (DOCS / "reference" / "metrics.md").read_text()
+
+needs_promtool = pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")
+
+
+def promtool(*arguments: str | Path, text: str = "") -> None:
+    command = ["promtool", *map(str, arguments)]
+    done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def registry_of(network: Network, max_groups: int = 100) -> CollectorRegistry:
+    registry = CollectorRegistry()
+    registry.register(MetricsCollector(network.monitor(), max_groups=max_groups))
+    return registry
+
+
+def dashboard_queries() -> list[str]:
+    dashboard = json.loads((ROOT / "deploy" / "grafana" / "mosaik.json").read_text())
+    queries = [each["expr"] for panel in dashboard["panels"] for each in panel.get("targets", ())]
+    for variable in dashboard["templating"]["list"]:
+        queries += re.findall(r"label_values\((.*), \w+\)", variable["query"])
+    return [query.replace("$__rate_interval", "1m") for query in queries]
+
+
+@pytest_asyncio.fixture
+async def registry() -> AsyncIterator[CollectorRegistry]:
+    """The registry of a node that has a sample of every metric."""
+    async with Network("test") as network, await start_group(network, KeyValue()) as group:
+        group.bonds().refused["INVALID_PROOF"] += 1
+        yield registry_of(network)
+
+
+async def test_metrics_follow_the_group() -> None:
+    async with Network("test") as network, await start_group(network) as group:
+        registry, labels = registry_of(network), {"group": group.id.short}
+        last = (await group.execute_many([Counter.Increment(1)] * 5)).end
+        snapshot = await group.snapshot()
+        value = registry.get_sample_value
+        assert value("mosaik_proposals_total", {"outcome": "applied"}) == 5
+        assert value("mosaik_group_applied_index", labels) == last
+        assert value("mosaik_group_role", {**labels, "role": "leader"}) == 1
+        assert value("mosaik_group_snapshot_size_bytes", labels) == snapshot.size
+        assert value("mosaik_snapshots_taken_total") == 1
+        assert value("mosaik_member_lag_entries", {**labels, "member": network.peer.short}) == 0
+        assert value("mosaik_sync_duration_seconds_bucket", {"le": "+Inf"})
+
+
+async def test_watchers_and_leases_are_counted_while_they_exist() -> None:
+    async with Network("test") as network, await start_group(network, KeyValue()) as group:
+        value, labels = registry_of(network).get_sample_value, {"group": group.id.short}
+        watch = asyncio.ensure_future(group.read_events(EventRequest("key", since=0, wait=20)))
+        async with await KV(group).lease(ttl=30):
+            assert value("mosaik_group_leases", labels) == 1
+        await until(lambda: value("mosaik_group_watchers", labels) == 1)
+        await KV(group).put("key", b"value")
+        await watch
+        assert (value("mosaik_group_watchers", labels), value("mosaik_group_leases", labels)) == (
+            0,
+            0,
+        )
+
+
+async def test_groups_beyond_the_limit_add_no_series_but_count_in_totals_and_problems() -> None:
+    async with Network("test") as network, await start_group(network):
+        registry = registry_of(network, max_groups=1)
+        series = len(generate_latest(registry).splitlines())
+        async with await start_group(network) as omitted:
+            await omitted.execute(Counter.Increment(1))
+            omitted._running.state.write_blocker = "disk_full"
+            value = registry.get_sample_value
+            assert len(generate_latest(registry).splitlines()) == series
+            assert value("mosaik_groups_omitted") == 1
+            assert value("mosaik_proposals_total", {"outcome": "applied"}) == 1
+            assert value("mosaik_problems", {"code": "disk_full", "severity": "critical"}) == 1
+
+
+async def test_reference_lists_every_metric_with_its_type_and_labels(
+    registry: CollectorRegistry,
+) -> None:
+    rows = re.findall(r"^\| `(mosaik_\w+)` \| (\w+) \|([^|]*)\|", REFERENCE, re.MULTILINE)
+    assert {name: (kind, set(re.findall(r"`(\w+)`", labels))) for name, kind, labels in rows} == {
+        family.name + ("_total" if family.type == "counter" else ""): (
+            family.type,
+            set(family.samples[0].labels) - {"le"},
+        )
+        for family in registry.collect()
+    }
+
+
+def test_reference_lists_every_problem_and_alert() -> None:
+    rows = re.findall(r"^\| `(\w+)` \| (critical|warning) \|", REFERENCE, re.MULTILINE)
+    rules = (RULES / "alerts.yml").read_text()
+    alerts = re.findall(r"alert: (\w+).*?severity: (\w+)", rules, re.DOTALL)
+    assert rows == [*((code, each[0]) for code, each in CATALOG.items()), *alerts]
+    assert re.findall(r"alertname: (\w+)", (RULES / "alerts.test.yml").read_text()) == [
+        name for name, _ in alerts
+    ]
+
+
+async def test_rules_and_dashboard_use_only_metrics_and_problems_that_exist(
+    registry: CollectorRegistry,
+) -> None:
+    text = "\n".join([(RULES / "alerts.yml").read_text(), *dashboard_queries()])
+    exported = {sample.name for family in registry.collect() for sample in family.samples}
+    assert set(re.findall(r"mosaik_\w+", text)) - exported == set()
+    assert set("|".join(re.findall(r'code=~?"(.+?)"', text)).split("|")) <= set(CATALOG)
+
+
+@needs_promtool
+async def test_promtool_accepts_the_metrics(registry: CollectorRegistry) -> None:
+    text = await asyncio.to_thread(generate_latest, registry)
+    assert b"mosaik_group_term" in text
+    await asyncio.to_thread(promtool, "check", "metrics", text=text.decode())
+
+
+@needs_promtool
+@pytest.mark.slow
+def test_promtool_accepts_the_configuration_and_passes_the_rule_tests() -> None:
+    promtool("check", "config", RULES / "prometheus.yml")
+    promtool("test", "rules", RULES / "alerts.test.yml")
+
+
+@needs_promtool
+def test_promtool_parses_every_dashboard_query(tmp_path: Path) -> None:
+    rules = [{"record": f"query{n}", "expr": query} for n, query in enumerate(dashboard_queries())]
+    file = tmp_path / "queries.yml"
+    file.write_text(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
+    promtool("check", "rules", file)

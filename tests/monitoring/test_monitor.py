@@ -1,0 +1,69 @@
+"""`Monitor`: the status of a node from other threads, also while the node stalls or closes."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from mosaik import GroupKey, Network
+from mosaik.groups import Group
+from mosaik.machines import Counter
+from tests.groups.fakes import FAST
+from tests.waiting import until
+
+
+async def start_group(network: Network, machine: Any = None) -> Group[Any, Any, Any]:
+    builder = network.groups().with_key(GroupKey.generate())
+    stage = builder.with_state_machine(machine or Counter()).with_consensus_config(FAST)
+    group = stage.with_log_storage("memory").join()
+    await group.when().online()
+    return group
+
+
+async def test_status_from_another_thread_lists_the_groups() -> None:
+    async with Network("test") as network, await start_group(network) as group:
+        status = await asyncio.to_thread(network.monitor().status, 20)
+        assert (status.peer, status.addresses) == (network.peer.hex(), network.addresses)
+        assert [(each.group, each.role) for each in status.groups] == [(group.id.hex(), "leader")]
+        assert status.problems == ()
+
+
+async def test_blocked_loop_yields_previous_status_with_problem_and_is_measured() -> None:
+    async with Network("test") as network, await start_group(network):
+        monitor = network.monitor()
+        previous = monitor.status()
+        with ThreadPoolExecutor() as threads:  # Waiting for the results blocks the event loop.
+            stalled = list(threads.map(monitor.status, [0.4] * 3))
+        assert [[each.code for each in status.problems] for status in stalled] == [
+            ["loop_stalled"]
+        ] * 3
+        assert stalled[0].groups == previous.groups
+        assert monitor.stalled_for >= 0.25
+        await until(lambda: monitor.status().loop_delay.sum >= 0.25)
+
+
+async def test_totals_keep_the_counts_of_a_closed_group() -> None:
+    async with Network("test") as network:
+        for _ in range(2):
+            async with await start_group(network) as group:
+                await group.execute(Counter.Increment(1))
+        status = await network.monitor().inspect()
+    assert (status.groups, status.activity.counters.proposals_applied) == ((), 2)
+
+
+async def test_closed_node_answers_at_once_with_a_problem() -> None:
+    async with Network("test") as network:
+        monitor = network.monitor()
+    status = await asyncio.to_thread(monitor.status, 60)
+    assert [each.code for each in status.problems] == ["node_closed"]
+
+
+def test_node_and_monitor_do_not_import_prometheus_client() -> None:
+    program = (
+        "import sys, mosaik.groups.manager, mosaik.network, mosaik.monitoring.monitor\n"
+        "assert 'prometheus_client' not in sys.modules"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
