@@ -324,7 +324,7 @@ class Applier:
                 return  # A read is in progress.
             first, head, chunk_start = self.applied + 1, self._buffer[0], time.perf_counter()
             if isinstance(head, _Commands):
-                results = self._apply_commands(head, max(turn_start + SLICE, chunk_start))
+                results = self._apply_commands(head, chunk_start + SLICE)
             else:
                 self._apply_other(head)
                 results = [None]
