@@ -1,4 +1,17 @@
-"""Upgrades a stopped node's store to the current storage format."""
+"""Upgrades a stopped node's store to the current storage format.
+
+Theory of operation
+-------------------
+Every segment of format 1 is also a valid segment of format 2. The conversion therefore has two
+steps, and the store is usable wherever a crash interrupts them:
+
+1. `raise_format` rewrites the store's own record. From then on older releases refuse the store.
+2. `repack_log` replaces each segment with one that holds the same entries in runs.
+
+A segment keeps its key, and an entry its checksum, so no log's record or mark changes. A segment
+is replaced only if all of it passes verification and the new one is smaller. Repeating the second
+step thus writes only what an interrupted conversion has left.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +24,8 @@ from mosaik.errors import CorruptEntry
 from mosaik.primitives.ids import short
 from mosaik.storage.offline import as_engine_store, open_offline, require_file_owner
 from mosaik.storage.registry import storage_format
-from mosaik.storage.store.maintenance import inspect_log, survey_logs
+from mosaik.storage.store.maintenance import inspect_log, raise_format, repack_log, survey_logs
 from mosaik.storage.store.store import EngineStore
-from mosaik.storage.store.upgrade import raise_format, repack_log
 
 __all__ = ["UpgradeResult", "upgrade_store"]
 
