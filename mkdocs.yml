@@ -71,6 +71,7 @@ nav:
           - how-to/check-linearizability.md
       - Operate:
           - how-to/deploy.md
+          - how-to/administer-a-cluster.md
           - how-to/operate-a-node.md
           - how-to/monitor.md
           - how-to/upgrade-an-application.md

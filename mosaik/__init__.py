@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from mosaik.machines import command as command
     from mosaik.machines import query as query
     from mosaik.network import Network as Network
+    from mosaik.operator.remote import Operator as Operator
     from mosaik.primitives.encoding.since import Since as Since
     from mosaik.primitives.ids import Digest as Digest
     from mosaik.primitives.ids import PeerId as PeerId
@@ -67,6 +68,7 @@ __all__ = [
     "Network",
     "NetworkError",
     "Offline",
+    "Operator",
     "OutcomeUnknown",
     "PeerId",
     "QueryOffline",
@@ -112,6 +114,7 @@ _HOMES = {
     "NetworkError": _ERRORS,
     "SequenceConflict": _ERRORS,
     "Offline": _ERRORS,
+    "Operator": "mosaik.operator.remote",
     "OutcomeUnknown": _ERRORS,
     "PeerId": _DIGEST,
     "QueryOffline": _ERRORS,

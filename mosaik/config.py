@@ -204,6 +204,8 @@ class ClientsSection(msgspec.Struct, frozen=True, kw_only=True):
             clients to the other members. The maximum leaves the node enough links for its peers.
         max_requests: The most unanswered requests per client. Further calls wait in the client.
         max_bytes: The bytes of unanswered requests at which a client must wait.
+        allow_admin: Accept changes from operators, such as `mosaik member remove`. With False, an
+            operator can only read the status.
         timeout: For `Client.from_config`, the seconds for connecting and for each call.
         identity_file: For `Client.from_config`, the client's key file. A ticket is issued for it.
     """
@@ -211,6 +213,7 @@ class ClientsSection(msgspec.Struct, frozen=True, kw_only=True):
     max_clients: Annotated[int, msgspec.Meta(ge=0, le=3072)] = 2048
     max_requests: Annotated[int, msgspec.Meta(ge=2)] = 2048
     max_bytes: _Positive = 4 * 1024 * 1024
+    allow_admin: bool = True
     timeout: Annotated[float, msgspec.Meta(gt=0)] = 10.0
     identity_file: str | None = None
 

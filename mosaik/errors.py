@@ -53,6 +53,9 @@ MosaikError
 │   ├── GroupMismatch             a peer uses other parameters or validators
 │   ├── WrongKey                  no group on the member has the client's key
 │   ├── MachineMismatch           the client's machine differs from the members'
+│   ├── AdminDisabled             the member accepts no changes from operators
+│   ├── UnknownMember             no member has this id or address
+│   ├── NoQuorum                  an operator's change needs a quorum; nothing was changed
 │   ├── LastVoter                 the only voter tried to leave
 │   ├── ClusterLost               a volatile majority lost its log, or the store was rolled back
 │   └── GroupTerminated           the group has stopped on this node
@@ -72,6 +75,7 @@ from enum import StrEnum
 from typing import Any
 
 __all__ = [
+    "AdminDisabled",
     "ApplyError",
     "BatchRejected",
     "BindError",
@@ -103,6 +107,7 @@ __all__ = [
     "MosaikError",
     "NetworkError",
     "NoCommands",
+    "NoQuorum",
     "Offline",
     "OutOfRange",
     "OutcomeUnknown",
@@ -127,6 +132,7 @@ __all__ = [
     "StorageUnavailable",
     "TooManyGroups",
     "UnexpectedStore",
+    "UnknownMember",
     "UnknownScheme",
     "UpgradeBlocked",
     "VersionNotInForce",
@@ -535,6 +541,18 @@ class WrongKey(GroupError):
 
 class MachineMismatch(GroupError):
     """A client's state machine has another signature than the members' machine."""
+
+
+class AdminDisabled(GroupError):
+    """A member refused an operator's change, because it sets ``[clients] allow_admin = false``."""
+
+
+class UnknownMember(GroupError):
+    """No member of the group has the id or the address that an operator named."""
+
+
+class NoQuorum(GroupError):
+    """An operator's change was not attempted, because the group has no leader or no quorum."""
 
 
 class LastVoter(GroupError):

@@ -32,14 +32,30 @@ _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 _COMMANDS: Final = {
+    "cluster": LazyCommand(
+        "mosaik.cli.cluster.up:cluster", "Run a local cluster to experiment with."
+    ),
     "demo": LazyCommand(
         "mosaik.cli.demo:demo", "Kill a local cluster's leader repeatedly; check for data loss."
     ),
     "key": LazyCommand("mosaik.cli.key:key", "Generate and show group keys and ticket keys."),
+    "kv": LazyCommand(
+        "mosaik.cli.cluster.kv:kv", "Read, write and watch the keys of a KeyValue group."
+    ),
+    "leader": LazyCommand(
+        "mosaik.cli.cluster.members:leader", "Transfer the leadership of a running group."
+    ),
+    "lock": LazyCommand("mosaik.cli.cluster.lock:lock", "Run a command while holding a lock."),
     "log": LazyCommand(
         "mosaik.cli.log:log", "Inspect, copy, back up and restore a stopped node's logs."
     ),
+    "member": LazyCommand(
+        "mosaik.cli.cluster.members:member", "List and remove the members of a running group."
+    ),
     "node": LazyCommand("mosaik.cli.node:node", "Run a node, or inspect or back up a running one."),
+    "reconfigure": LazyCommand(
+        "mosaik.cli.cluster.maintenance:reconfigure", "Change the timeouts of a running group."
+    ),
     "recover": LazyCommand(
         "mosaik.cli.recover:recover", "Recover a group from corruption or permanent quorum loss."
     ),
@@ -47,11 +63,20 @@ _COMMANDS: Final = {
         "mosaik.cli.simulate:simulate",
         "Run deterministic fault simulations of a group.",
     ),
+    "snapshot": LazyCommand(
+        "mosaik.cli.cluster.maintenance:snapshot", "Take snapshots on a running group's members."
+    ),
+    "status": LazyCommand(
+        "mosaik.cli.cluster.status:status", "Show a group's members, their lag, and any problems."
+    ),
     "storage": LazyCommand(
         "mosaik.cli.storage:storage", "List, test, benchmark and upgrade storage backends."
     ),
     "ticket": LazyCommand(
         "mosaik.cli.ticket:ticket", "Issue, inspect and verify tickets (node credentials)."
+    ),
+    "upgrade": LazyCommand(
+        "mosaik.cli.cluster.maintenance:upgrade", "Put a new state machine version in force."
     ),
 }
 
@@ -71,7 +96,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         arguments: The arguments after the program name. Defaults to ``sys.argv[1:]``.
 
     Returns:
-        The exit status: 0 on success, 1 on failure, 2 on a usage error, 130 if interrupted.
+        The exit status: 0 on success, 1 on failure, 2 on a usage error, 130 if interrupted. The
+        commands for a running cluster have more; see `mosaik.cli.cluster.connection.Exit`.
     """
     try:
         allow_local_stores(sys.argv[1:] if arguments is None else arguments)
@@ -89,7 +115,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _discard_output()
         return FAILED
     except MosaikError as error:
-        click.echo(f"mosaik: {_format_error(error)}", err=True)
+        from mosaik.cli.output import format_error  # Not needed for --help.
+
+        click.echo(f"mosaik: {format_error(error)}", err=True)
         return FAILED
     except OSError as error:
         remedy = (
@@ -139,14 +167,3 @@ def _error_prefix(error: OSError) -> str:
 def _discard_output() -> None:
     """Redirect standard output to /dev/null, so that the flush at exit does not fail again."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-
-
-def _format_error(error: BaseException) -> str:
-    """Format an error on one line, followed by the causes that its message does not include."""
-    text = str(error) or type(error).__name__
-    cause = error.__cause__
-    while cause is not None:
-        if str(cause) and str(cause) not in text:
-            text += f" ({cause})"
-        cause = cause.__cause__
-    return " ".join(text.split())

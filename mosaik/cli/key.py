@@ -13,6 +13,7 @@ from mosaik.cli.options import group_access_option, json_option
 from mosaik.cli.output import format_fields, print_json, print_lines
 from mosaik.errors import ConfigError
 from mosaik.groups.key import GroupKey
+from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import (
     EdDsaSigningKey,
     Es256SigningKey,
@@ -25,10 +26,12 @@ from mosaik.tickets import (
     load_signing_key,
     load_verifying_key,
 )
+from mosaik.transport.identity import write_key_file
 
 __all__ = ["key"]
 
 _GROUP: Final = "group"
+_IDENTITY: Final = "identity"
 #: Generators of ticket signing keys, by the value of ``--kind``.
 _KINDS: Final[Mapping[str, Callable[[], SigningKey]]] = {
     "eddsa": EdDsaSigningKey.random,
@@ -51,10 +54,10 @@ def key() -> None:
 @click.argument("path", type=_file)
 @click.option(
     "--kind",
-    type=click.Choice([_GROUP, *_KINDS]),
+    type=click.Choice([_GROUP, _IDENTITY, *_KINDS]),
     default=_GROUP,
     show_default=True,
-    help="A group key, or the algorithm of a ticket signing key.",
+    help="A group key, a client's identity, or the algorithm of a ticket signing key.",
 )
 @click.option("--public", type=_file, help="Also write the public key to this file.")
 def generate(path: Path, kind: str, public: Path | None) -> None:
@@ -63,7 +66,16 @@ def generate(path: Path, kind: str, public: Path | None) -> None:
     Copy a group key to every member. Keep a ticket signing key with the issuer, and give the
     members its public key. The hs* kinds are shared secrets without a public key: any node that can
     verify tickets can also issue them.
+
+    A client or an operator needs an identity if the group requires tickets. Its peer id is printed.
     """
+    if kind == _IDENTITY:
+        if public is not None:
+            raise click.UsageError("an identity has no public key file; omit --public")
+        secret = SecretKey.generate()
+        write_key_file(path, secret)
+        click.echo(f"{path}: wrote an identity; issue its tickets with --peer {secret.peer.hex()}")
+        return
     if (kind == _GROUP or kind.startswith("hs")) and public is not None:
         raise click.UsageError(f"a {kind} key has no public key; omit --public")
     if kind == _GROUP:

@@ -21,18 +21,24 @@ from mosaik.errors import ConfigError
 if TYPE_CHECKING:
     from rich.progress import Progress
 
+    from mosaik.groups.status import GroupReport
+
 __all__ = [
     "QUARANTINED",
     "ProgressBar",
     "confirm",
     "format_components",
     "format_count",
+    "format_error",
     "format_fields",
+    "format_members",
+    "format_problems",
     "format_size",
     "format_suspect",
     "format_table",
     "print_json",
     "print_lines",
+    "print_result",
     "print_warning",
     "printable",
     "progress_bar",
@@ -55,6 +61,14 @@ def print_json(value: object) -> None:
 def print_lines(lines: Iterable[str]) -> None:
     """Print lines to standard output."""
     click.echo("\n".join(lines))
+
+
+def print_result(value: object, text: str, *, as_json: bool) -> None:
+    """Print a command's result as JSON or as text."""
+    if as_json:
+        print_json(value)
+    else:
+        click.echo(text)
 
 
 def print_warning(message: str) -> None:
@@ -102,6 +116,43 @@ def format_fields(fields: Iterable[tuple[str, object]], *, indent: int = 2) -> l
         )
         for number, part in enumerate(parts or [""]):
             lines.append(f"{'':{indent}}{'' if number else name:<{width}}  {part}".rstrip())
+    return lines
+
+
+def format_error(error: BaseException) -> str:
+    """Format an error on one line, followed by the causes that its message does not include."""
+    text = str(error) or type(error).__name__
+    cause = error.__cause__
+    while cause is not None:
+        if str(cause) and str(cause) not in text:
+            text += f" ({cause})"
+        cause = cause.__cause__
+    return " ".join(text.split())
+
+
+def format_members(report: GroupReport) -> list[str]:
+    """Format the members of a group as a table. A dash stands for an unknown value."""
+    rows = [
+        (
+            member.peer[:10],
+            "leader" if member.is_leader else member.role,
+            ("up" if member.bonded else "unreachable") + (", volatile" if member.volatile else ""),
+            printable(member.addresses[0]) if member.addresses else "-",
+            printable(member.version or "-"),
+            member.machine_version or "-",
+            "-" if member.lag is None else f"{member.lag:,}",
+        )
+        for member in report.members
+    ]
+    return format_table([("MEMBER", "ROLE", "STATE", "ADDRESS", "VERSION", "CODE", "LAG"), *rows])
+
+
+def format_problems(report: GroupReport) -> list[str]:
+    """Format each problem of a group with its remedy, after an empty line."""
+    lines: list[str] = []
+    for problem in report.problems:
+        text = printable(f"{problem.severity}: {problem.message} {problem.remedy}")
+        lines += ["", *wrap(text, _WIDTH, subsequent_indent="  ", break_on_hyphens=False)]
     return lines
 
 

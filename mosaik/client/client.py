@@ -11,12 +11,12 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik._util.loops import require_loop
-from mosaik._util.secret_file import KeyFile
 from mosaik._util.validation import Seconds, seconds
 from mosaik.client.batch import combine
 from mosaik.client.connection import Credentials
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.router import Router
+from mosaik.client.settings import check_addresses, load_secret, read_settings, require_instance
 from mosaik.config import Config
 from mosaik.errors import CodecError, ConfigError, FrameTooLarge, GroupTerminated, NoCommands
 from mosaik.groups.clients.outcomes import OutcomeCodec
@@ -34,10 +34,8 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.position import Applied
-from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
-from mosaik.transport.address import HostPort
+from mosaik.primitives.ticket import Ticket
 from mosaik.transport.contract import Transport
-from mosaik.transport.identity import Identity
 from mosaik.transport.tls import TlsTransport
 
 if TYPE_CHECKING:
@@ -106,20 +104,16 @@ class Client(Generic[C, Q, R]):
     ) -> None:
         if not name:
             raise ConfigError("the network has no name; pass the members' network name")
-        _require_instance("key", key, GroupKey, "GroupKey.from_file(path)")
-        _require_instance("machine", machine, StateMachine, "KeyValue()")
+        require_instance("key", key, GroupKey, "GroupKey.from_file(path)")
+        require_instance("machine", machine, StateMachine, "KeyValue()")
         self._name = str(name)
-        self._bootstrap = _check_addresses(bootstrap, is_tcp=transport is None)
+        self._bootstrap = check_addresses(bootstrap, is_tcp=transport is None)
         self._timeout = seconds("timeout", timeout, least=0.001)
         self._exactly_once = exactly_once
         self._has_random_identity = identity is None
-        if identity is None:
-            identity = SecretKey.from_bytes(os.urandom(32))  # The simulator seeds `urandom`.
-        elif not isinstance(identity, SecretKey):
-            identity = Identity.from_key_file(identity).secret
         self._credentials = Credentials(
             network=name if isinstance(name, Digest) else Digest(name),
-            secret=identity,
+            secret=load_secret(identity),
             key=key,
             machine=machine,
             tickets=tickets if callable(tickets) else lambda: tickets,
@@ -167,23 +161,9 @@ class Client(Generic[C, Q, R]):
             IdentityError: The identity file cannot be used.
         """
         config = Config.load(path)
-        network, group, identity = config.network, config.group, config.clients.identity_file
-        if network.name is None or group.key_file is None:
-            raise ConfigError("a client needs the settings [network] name and [group] key_file")
-        shared = network.allow_group_access
-        own = network.advertise
-        if not own and network.listen and HostPort.parse(network.listen).port:
-            own = (network.listen,)
+        settings = read_settings(config)
         return cls(
-            network.name,
-            bootstrap=(*own, *network.bootstrap),
-            key=GroupKey.from_file(group.key_file, allow_group_access=shared),
-            machine=create_machine(group.machine) if machine is None else machine,
-            timeout=config.clients.timeout,
-            identity=identity
-            and Identity.from_key_file(identity, allow_group_access=shared).secret,
-            tickets=lambda: _read_ticket(group.ticket_file),
-            validators=_configured_validators(config),
+            **settings, machine=create_machine(config.group.machine) if machine is None else machine
         )
 
     def _clone(self) -> Self:
@@ -445,41 +425,3 @@ class Client(Generic[C, Q, R]):
         member = self.member
         state = "not connected" if member is None else f"connected to {member.short}"
         return f"<Client {self._name!r} {'closed' if self._is_closed else state}>"
-
-
-def _require_instance(name: str, value: object, cls: type[object], example: str) -> None:
-    if not isinstance(value, cls):
-        given = f"the class {value.__name__}" if isinstance(value, type) else type(value).__name__
-        raise ConfigError(
-            f"{name} must be a {cls.__name__} instance, such as {example}, not {given}"
-        )
-
-
-def _check_addresses(bootstrap: Iterable[str], *, is_tcp: bool) -> tuple[str, ...]:
-    if isinstance(bootstrap, str):
-        raise ConfigError(f"bootstrap takes a list of addresses, such as [{bootstrap!r}]")
-    addresses = tuple(bootstrap)
-    if not addresses:
-        raise ConfigError("bootstrap is empty; list the address of at least one member")
-    for address in addresses:
-        if is_tcp and HostPort.parse(address).port == 0:
-            raise ConfigError(f"{address!r} cannot be dialed; specify the member's port")
-    return addresses
-
-
-def _read_ticket(path: str | None) -> list[Ticket]:
-    if path is None:
-        return []
-    from mosaik.tickets import Jwt
-
-    return [Ticket(Jwt.class_, KeyFile(path, "ticket", limit=MAX_TICKET_SIZE).content.strip())]
-
-
-def _configured_validators(config: Config) -> list[TicketValidator]:
-    if not config.group.has_tickets:
-        return []
-    # Imported lazily, because most clients need neither discovery nor tickets.
-    from mosaik.discovery.node_tickets import build_validator
-
-    validator = build_validator(config.group, allow_group_access=config.network.allow_group_access)
-    return [] if validator is None else [validator]

@@ -6,7 +6,7 @@ import asyncio
 import hmac
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
 from mosaik.errors import (
@@ -39,6 +39,7 @@ from mosaik.groups.clients.wire import (
 )
 from mosaik.groups.key import GroupKey
 from mosaik.machines.state_machine import StateMachine
+from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.machine_record import describe_difference
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
@@ -48,7 +49,19 @@ from mosaik.transport.contract import CloseReason, Link, Transport
 if TYPE_CHECKING:
     from mosaik.tickets.validator import TicketValidator
 
-__all__ = ["Connection", "Credentials", "MemberUnavailable", "connect"]
+__all__ = ["Connection", "Credentials", "MemberUnavailable", "authenticate", "connect"]
+
+
+class _Acceptance(Protocol):
+    """The fields that every answer to an accepted `Hello` has."""
+
+    @property
+    def proof(self) -> bytes: ...
+    @property
+    def entry(self) -> bytes: ...
+
+
+W = TypeVar("W", bound=_Acceptance)
 
 #: Seconds for dialling a member, and again for its answer to the handshake.
 _CONNECT_TIMEOUT: Final = 3.0
@@ -65,12 +78,15 @@ _PING: Final = requests_codec.encode(Requests(b"", 0, []))
 
 
 class Credentials(NamedTuple):
-    """What a client presents to a member, and what it requires of the member."""
+    """What a client presents to a member, and what it requires of the member.
+
+    An operator has no machine.
+    """
 
     network: Digest
     secret: SecretKey
     key: GroupKey
-    machine: StateMachine[Any, Any, Any]
+    machine: StateMachine[Any, Any, Any] | None
     tickets: Callable[[], Sequence[Ticket]]
     validators: Sequence[TicketValidator]
 
@@ -176,28 +192,48 @@ async def connect(transport: Transport, address: str, credentials: Credentials) 
     """
     queue = (asyncio.get_running_loop(), address)
     async with _handshakes.setdefault(queue, asyncio.Semaphore(_MAX_HANDSHAKES)):
-        return await _shake_hands(transport, address, credentials)
+        link, welcome, expires = await authenticate(
+            transport, address, credentials, PROTOCOL, answer_codec
+        )
+    try:
+        if credentials.machine is not None:
+            _check_schema(address, welcome, credentials.machine)
+    except BaseException:  # The machine's own code may raise anything.
+        link.close(CloseReason.CANCELLED, "the client ended the handshake")
+        raise
+    return Connection(link, address, welcome, expires)
 
 
-async def _shake_hands(transport: Transport, address: str, credentials: Credentials) -> Connection:
+async def authenticate(
+    transport: Transport,
+    address: str,
+    credentials: Credentials,
+    protocol: str,
+    answers: Codec[W | Refusal],
+) -> tuple[Link, W, float]:
+    """Dial a member, and exchange the proofs of the key and the tickets. The errors are `connect`'s.
+
+    Returns:
+        The link, the member's answer, and the Unix time at which the member's tickets expire.
+    """
     network, secret, key, machine, _, validators = credentials
     entry = _own_entry(credentials)
-    link = await transport.dial(address, PROTOCOL, timeout=_CONNECT_TIMEOUT)
+    link = await transport.dial(address, protocol, timeout=_CONNECT_TIMEOUT)
     try:
         proof = prove(key, link, secret.peer, network, by_client=True)
-        link.send(hello_codec.encode(Hello(proof, machine.signature(), machine.version, entry.raw)))
-        answer = await _receive_answer(link, address)
+        signature, version = (b"", 1) if machine is None else (machine.signature(), machine.version)
+        link.send(hello_codec.encode(Hello(proof, signature, version, entry.raw)))
+        answer = await _receive_answer(link, address, answers)
         expected = prove(key, link, secret.peer, network, by_client=False)
         if not hmac.compare_digest(answer.proof, expected):
             raise DialError(f"{address} did not prove the group key", DialCause.WRONG_PEER)
         if isinstance(answer, Refusal):
             raise _refusal_error(address, answer, secret)
         expires = _check_member(link, address, answer, validators)
-        _check_schema(address, answer, machine)
     except BaseException:  # includes cancellation
         link.close(CloseReason.CANCELLED, "the client ended the handshake")
         raise
-    return Connection(link, address, answer, expires)
+    return link, answer, expires
 
 
 def _own_entry(credentials: Credentials) -> SignedPeerEntry:
@@ -213,9 +249,9 @@ def _own_entry(credentials: Credentials) -> SignedPeerEntry:
         raise ConfigError(f"the client's tickets cannot be used: {error}") from error
 
 
-async def _receive_answer(link: Link, address: str) -> Welcome | Refusal:
+async def _receive_answer(link: Link, address: str, answers: Codec[W | Refusal]) -> W | Refusal:
     try:
-        return answer_codec.decode(await link.receive(_CONNECT_TIMEOUT))
+        return answers.decode(await link.receive(_CONNECT_TIMEOUT))
     except TimeoutError as error:
         raise DialError(f"{address} did not answer the handshake", DialCause.TIMEOUT) from error
     except CodecError as error:
@@ -227,7 +263,8 @@ async def _receive_answer(link: Link, address: str) -> Welcome | Refusal:
             ) from error
         if error.code == CloseReason.INVALID_PROTOCOL:
             raise DialError(
-                f"{address} has joined no group, or its version of mosaik does not speak {PROTOCOL}"
+                f"{address} has joined no group, or its version of mosaik does not speak "
+                f"{link.protocol}"
             ) from error
         raise DialError(f"{address} closed the connection: {error.reason}") from error
 
@@ -251,7 +288,7 @@ def _check_schema(address: str, welcome: Welcome, machine: StateMachine[Any, Any
 
 
 def _check_member(
-    link: Link, address: str, welcome: Welcome, validators: Sequence[TicketValidator]
+    link: Link, address: str, welcome: _Acceptance, validators: Sequence[TicketValidator]
 ) -> float:
     """Check the member's tickets, and return the Unix time at which they expire."""
     if not validators:

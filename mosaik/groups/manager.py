@@ -16,6 +16,7 @@ from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.wire import PROTOCOL
 from mosaik.groups.builder import KeyStage
 from mosaik.groups.clients.acceptor import ClientAcceptor
+from mosaik.groups.clients.operator_wire import OPERATOR_PROTOCOL
 from mosaik.groups.clients.wire import PROTOCOL as CLIENT_PROTOCOL
 from mosaik.groups.config import ConsensusConfig, GroupConfig, Observer
 from mosaik.groups.group import Group
@@ -69,6 +70,7 @@ class Groups:
         self._clients = ClientAcceptor(node, clients or ClientsSection(), self._active.values)
         self._closed = False
         node.accept(CLIENT_PROTOCOL, self._clients.accept)
+        node.accept(OPERATOR_PROTOCOL, self._clients.accept)
         node.accept(PROTOCOL, self._acceptor.accept)
 
     def with_key(self, key: GroupKey) -> KeyStage:

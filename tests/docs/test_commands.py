@@ -16,7 +16,7 @@ from tests.docs.test_blocks import name
 
 #: A command in a console block or in inline code.
 SHOWN = re.compile(
-    r"(?:^ *\$ |`)(mosaik (?:log|node|storage|key|ticket|demo|simulate|recover)\b[^`\n]*)",
+    rf"(?:^ *\$ |`)(mosaik (?:{'|'.join(cli.list_commands(click.Context(cli)))})\b[^`\n]*)",
     re.MULTILINE,
 )
 

@@ -388,7 +388,8 @@ def test_node_report_fits_80_columns() -> None:
     )
     report = NodeReport(peer=PEER.hex(), pid=1, version="1", addresses=("a:1",), group=group)
     text = "\n".join(_lines(report))
-    assert "7070707070 (this)  cdcdcdcdcd.1  voter  yes        yes" in text
+    assert "replica    cdcdcdcdcd.1" in text
+    assert "7070707070  leader  up" in text
     assert "8 to 9 (corrupt" in text
     assert "does not vote or replicate" in text
     assert "3 NOT_ALLOWED" in text

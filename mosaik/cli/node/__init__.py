@@ -14,7 +14,9 @@ from mosaik.cli.options import GROUP_ACCESS_HELP, config_option
 __all__ = ["node"]
 
 _COMMANDS: Final = {
-    "inspect": LazyCommand("mosaik.cli.node.status:inspect", "Show the status of a running node."),
+    "inspect": LazyCommand(
+        "mosaik.cli.node.status:inspect", "Show the details of one running node."
+    ),
     "backup": LazyCommand(
         "mosaik.cli.node.status:backup", "Back up a running node's log to a file."
     ),

@@ -14,9 +14,10 @@ from mosaik.cli.output import (
     QUARANTINED,
     format_components,
     format_fields,
+    format_members,
+    format_problems,
     format_size,
     format_suspect,
-    format_table,
     print_json,
     print_lines,
     progress_bar,
@@ -46,16 +47,20 @@ def _data_dir(config_file: str | None, data_dir: Path | None) -> Path:
 @config_option
 @_data_dir_option
 @json_option
-def inspect(config_file: str | None, data_dir: Path | None, as_json: bool) -> None:
-    """Show the status of a running node.
+def inspect(config_file: str | None, data_dir: Path | None, as_json: bool) -> int:
+    """Show the details of one running node.
 
-    Prints its role, leader, term and indices, its store, and the members of its group.
+    Prints its role, leader, term and indices, its store, and the members of its group. It uses
+    the socket in the data directory, and needs no key. For the group as a whole, use `mosaik status`.
+
+    Exits with status 1 if the node is not part of a quorum.
     """
     report = asyncio.run(inspect_node(_data_dir(config_file, data_dir)))
     if as_json:
         print_json(report)
     else:
         print_lines(_lines(report))
+    return 0 if report.group.has_quorum else 1
 
 
 @click.command()
@@ -83,10 +88,12 @@ def backup(file: str, config_file: str | None, data_dir: Path | None, as_json: b
 
 def _lines(report: NodeReport) -> list[str]:
     group = report.group
+    own = [f"{m.store[:10]}.{m.incarnation}" for m in group.members if m.peer == report.peer]
     lines = [
         f"node {report.peer[:10]}",
         *format_fields(
             [
+                ("replica", own[0] if own else "not a member"),
                 ("pid", report.pid),
                 ("version", report.version),
                 ("addresses", ", ".join(report.addresses)),
@@ -97,15 +104,7 @@ def _lines(report: NodeReport) -> list[str]:
         *format_fields(_group_fields(group)),
         "",
     ]
-    rows = [("MEMBER", "REPLICA", "ROLE", "CONNECTED", "LEADER", "STORAGE", "CODE")]
-    for member in group.members:
-        marker = " (this)" if member.peer == report.peer else ""
-        connected, leader = ("yes" if flag else "no" for flag in (member.bonded, member.is_leader))
-        store = f"{member.store[:10]}.{member.incarnation}"
-        kind = "volatile" if member.volatile else "durable"
-        name, code = f"{member.peer[:10]}{marker}", str(member.machine_version or "unknown")
-        rows.append((name, store, member.role, connected, leader, kind, code))
-    return [*lines, *format_table(rows)]
+    return [*lines, *format_members(group), *format_problems(group)]
 
 
 def _group_fields(group: GroupReport) -> list[tuple[str, object]]:

@@ -13,6 +13,8 @@ from mosaik._util.logging import RateLimitedLog
 from mosaik.config import ClientsSection
 from mosaik.errors import CodecError, LinkClosed
 from mosaik.groups._host import HostNode
+from mosaik.groups.clients.operator_service import OperatorService
+from mosaik.groups.clients.operator_wire import OPERATOR_PROTOCOL
 from mosaik.groups.clients.service import ClientService, refuse
 from mosaik.groups.clients.wire import Hello, Refusal, RefusalCause, hello_codec, prove
 from mosaik.groups.runtime.lifecycle import RunningGroup
@@ -47,6 +49,7 @@ class ClientAcceptor:
         self._groups = groups
         #: A group gets its service when its first client connects.
         self._services: dict[RunningGroup, ClientService] = {}
+        self._operators = OperatorService(node, allow_admin=limits.allow_admin)
         self._half_open: dict[Link, asyncio.Task[None]] = {}
 
     def accept(self, link: Link) -> None:
@@ -87,6 +90,9 @@ class ClientAcceptor:
             return
         proof = prove(key, link, me, network, by_client=False)
         groups = [running for running in groups if running.config.key == key]
+        if link.protocol == OPERATOR_PROTOCOL:
+            self._operators.admit(link, hello, proof, groups)
+            return
         family = [
             each for each in groups if each.config.components["machine"] == hello.machine.hex()
         ]
@@ -124,6 +130,7 @@ class ClientAcceptor:
         """Close the unfinished handshakes, and wait for the services. Call it after the groups end."""
         for link in self._half_open:
             link.close(CloseReason.CANCELLED, "the node is shutting down")
+        await self._operators.close()
         await asyncio.gather(
             *self._half_open.values(), *(service.task for service in self._services.values())
         )

@@ -68,14 +68,16 @@ class OutcomeCodec:
             raise CodecError(f"the client cannot decode the result; {_REMEDY}")
         return result
 
-    def encode_error(self, error: BaseException) -> bytes:
+    @staticmethod
+    def encode_error(error: BaseException) -> bytes:
         """Encode an error. One that mosaik does not define becomes a `QueryError` that names it."""
         name, message = type(error).__name__, str(error)[:_MAX_MESSAGE]
         if getattr(errors, name, None) is not type(error):
             name, message = QueryError.__name__, f"the query raised {name}: {message}"
         return _error_codec.encode((name, message.encode(errors="replace").decode()))
 
-    def decode_error(self, data: bytes) -> MosaikError:
+    @staticmethod
+    def decode_error(data: bytes) -> MosaikError:
         """Decode an error.
 
         Raises:

@@ -28,11 +28,12 @@ from mosaik.groups.clients.wire import (
 from mosaik.groups.runtime.apply import SLICE
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, SignedPeerEntry
 from mosaik.tickets.validator import watch
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["ClientService", "refuse"]
+__all__ = ["ClientService", "read_entry", "refuse"]
 
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 
@@ -44,6 +45,15 @@ def refuse(link: Link, refusal: Refusal) -> None:
     """Send a refusal to a client that has proved the key, and close the link."""
     link.send(answer_codec.encode(refusal))
     link.close(CloseReason.NOT_ALLOWED, refusal.reason)
+
+
+def read_entry(link: Link, hello: Hello, network: Digest) -> PeerEntry:
+    """Return the client's entry with its tickets, or raise `CodecError` if it is not the client's."""
+    # The link has authenticated the peer, so the entry's signature would prove nothing more.
+    entry = SignedPeerEntry.peek(hello.entry)
+    if entry.peer != link.remote or entry.network != network:
+        raise CodecError("the entry belongs to another peer or another network")
+    return entry
 
 
 class ClientService:
@@ -86,7 +96,7 @@ class ClientService:
             CodecError: The client's entry is invalid.
         """
         running, limits = self._running, self._group.limits
-        entry = self._read_entry(link, hello)
+        entry = read_entry(link, hello, running.node.network_id)
         try:
             expires = running.config.authorize_peer(entry, time.time()).seconds
         except InvalidTicket as error:
@@ -125,13 +135,6 @@ class ClientService:
 
         link.on_frame = connection.on_frame
         link.on_close = on_close
-
-    def _read_entry(self, link: Link, hello: Hello) -> PeerEntry:
-        # The link has authenticated the peer, so the entry's signature would prove nothing more.
-        entry = SignedPeerEntry.peek(hello.entry)
-        if entry.peer != link.remote or entry.network != self._running.node.network_id:
-            raise CodecError("the entry belongs to another peer or another network")
-        return entry
 
     # -- scheduling ---------------------------------------------------------------------------------
 

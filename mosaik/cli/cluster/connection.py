@@ -1,0 +1,160 @@
+"""The connection options of the commands for a running cluster, and their exit statuses."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from enum import IntEnum
+from functools import wraps
+from typing import Any, Final
+
+import click
+
+from mosaik.cli.config import load_config
+from mosaik.cli.options import GROUP_ACCESS_HELP, config_option, group_option
+from mosaik.cli.output import format_error, print_warning
+from mosaik.client import Client
+from mosaik.client.settings import Settings, read_settings
+from mosaik.errors import (
+    AdminDisabled,
+    ConfigError,
+    DialError,
+    InvalidTicket,
+    LeaseLost,
+    LockUnavailable,
+    MachineMismatch,
+    MosaikError,
+    OutcomeUnknown,
+    UnknownMember,
+    WrongKey,
+)
+from mosaik.machines import KeyValue
+from mosaik.operator.remote import Operator
+from mosaik.operator.search import UNREACHABLE_REMEDY
+
+__all__ = ["Exit", "with_client", "with_operator"]
+
+#: A command's body. It takes the connection and its own options, and may return an exit status.
+_Body = Callable[..., Awaitable[int | None]]
+
+
+class Exit(IntEnum):
+    """The exit statuses. docs/reference/cli.md lists them, and scripts depend on the numbers."""
+
+    OK = 0
+    FAILED = 1
+    UNREACHABLE = 3
+    DENIED = 4
+    NOT_FOUND = 5
+    OUTCOME_UNKNOWN = 6
+    # These four share their range with the statuses of the command that `mosaik lock` runs.
+    LOCK_UNAVAILABLE = 75
+    LOCK_LOST = 76
+    CANNOT_RUN = 126
+    NO_SUCH_PROGRAM = 127
+
+
+_STATUSES: Final[dict[type[MosaikError], Exit]] = {
+    DialError: Exit.UNREACHABLE,
+    WrongKey: Exit.DENIED,
+    InvalidTicket: Exit.DENIED,
+    AdminDisabled: Exit.DENIED,
+    UnknownMember: Exit.NOT_FOUND,
+    OutcomeUnknown: Exit.OUTCOME_UNKNOWN,
+    LockUnavailable: Exit.LOCK_UNAVAILABLE,
+    LeaseLost: Exit.LOCK_LOST,
+}
+
+_OPTIONS: Final = (
+    config_option,
+    click.option(
+        "--bootstrap", metavar="HOST:PORT", multiple=True, help="Address of a member; repeatable."
+    ),
+    click.option("--network", metavar="NAME", help="Name of the members' network."),
+    click.option("--key-file", metavar="FILE", help="Group key file."),
+    click.option("--identity-file", metavar="FILE", help="Your key, if tickets are required."),
+    click.option("--ticket-file", metavar="FILE", help="The ticket for that key."),
+    click.option("--allow-group-access", is_flag=True, help=GROUP_ACCESS_HELP),
+    click.option(
+        "--timeout",
+        metavar="SECONDS",
+        type=click.FloatRange(0.001, 86_400),
+        default=5.0,
+        envvar="MOSAIK_CLIENTS__TIMEOUT",
+        help="How long to wait for a member or a leader.  [default: 5]",
+    ),
+)
+#: The setting that each option overrides.
+_SETTINGS: Final = {
+    "bootstrap": "network.bootstrap",
+    "network": "network.name",
+    "key_file": "group.key_file",
+    "identity_file": "clients.identity_file",
+    "ticket_file": "group.ticket_file",
+    "allow_group_access": "network.allow_group_access",
+    "timeout": "clients.timeout",
+}
+
+
+def with_operator(body: _Body) -> Callable[..., int]:
+    """Give a command the connection options, and call it with an `Operator` as its first argument."""
+
+    async def run(settings: Settings, group: str | None, **options: Any) -> int | None:
+        async with Operator(**settings, group=group or "") as operator:
+            return await body(operator, **options)
+
+    return group_option(_command(body, run))
+
+
+def with_client(body: _Body) -> Callable[..., int]:
+    """Give a command the connection options, and call it with a connected `KeyValue` client."""
+
+    async def run(settings: Settings, **options: Any) -> int | None:
+        try:
+            async with Client(**settings, machine=KeyValue()) as client:
+                return await body(client, **options)
+        except DialError as error:
+            raise DialError(f"{error}. {UNREACHABLE_REMEDY}") from None
+        except MachineMismatch:
+            raise MachineMismatch(
+                "`mosaik kv` and `mosaik lock` need a key that belongs to exactly one KeyValue "
+                "group; `mosaik status` shows the machine of this key's group"
+            ) from None
+
+    return _command(body, run)
+
+
+def _command(
+    body: _Body, run: Callable[..., Coroutine[Any, Any, int | None]]
+) -> Callable[..., int]:
+    @wraps(body)
+    def command(config_file: str | None, **options: Any) -> int:
+        overrides = {setting: options.pop(name) or None for name, setting in _SETTINGS.items()}
+        try:
+            return asyncio.run(run(_load_settings(config_file, overrides), **options)) or Exit.OK
+        except MosaikError as error:
+            print_warning(format_error(error))
+            return _STATUSES.get(type(error), Exit.FAILED)
+
+    decorated: Callable[..., int] = command
+    for option in reversed(_OPTIONS):
+        decorated = option(decorated)
+    return decorated
+
+
+def _load_settings(config_file: str | None, overrides: dict[str, Any]) -> Settings:
+    config = load_config(config_file, overrides)
+    network = config.network
+    required = {
+        "--bootstrap": network.bootstrap or network.advertise or network.listen,
+        "--network": network.name,
+        "--key-file": config.group.key_file,
+    }
+    if missing := [option for option, value in required.items() if not value]:
+        raise ConfigError(
+            f"no cluster to connect to; pass a node's file with --config, or {', '.join(missing)}"
+        )
+    settings = read_settings(config)
+    if overrides["network.bootstrap"]:
+        settings["bootstrap"] = network.bootstrap  # Not also the address of the file's own node.
+    return settings

@@ -1,0 +1,148 @@
+"""``mosaik kv``: read, write and watch the keys of a `KeyValue` group."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import sys
+from typing import Any, Final
+
+import click
+
+from mosaik.cli.cluster.connection import Exit, with_client
+from mosaik.cli.options import json_option
+from mosaik.cli.output import print_result, print_warning, printable
+from mosaik.client import Client
+from mosaik.coordination import KV
+from mosaik.errors import QueryOffline
+from mosaik.machines.key_value.limits import MAX_VALUE_BYTES
+
+__all__ = ["kv"]
+
+_prefix_option: Final = click.option(
+    "--prefix", is_flag=True, help="Match all keys that start with KEY."
+)
+
+
+@click.group()
+def kv() -> None:
+    """Read, write and watch the keys of a KeyValue group.
+
+    Reads are linearizable, and each write is applied exactly once. With --json, each key or event is
+    one line, and a value that is not UTF-8 appears as value_base64.
+    """
+
+
+@kv.command()
+@with_client
+@click.argument("key")
+@_prefix_option
+@json_option
+async def get(client: Client[Any, Any, Any], key: str, prefix: bool, as_json: bool) -> int:
+    """Print the value of KEY.
+
+    A file or a pipe gets the exact bytes. With --prefix, each line holds a key, a tab and the escaped
+    value. Without it, the exit status is 5 if the key does not exist.
+    """
+    if prefix:
+        async for each in KV(client).items(key):
+            if as_json:
+                _print_json_line(each.key, each.value, each.revision)
+            else:
+                click.echo(f"{printable(each.key)}\t{_escape(each.value)}")
+        return Exit.OK
+    item = await KV(client).get(key)
+    if item is None:
+        print_warning(f"there is no key {key!r}; `mosaik kv get --prefix ''` lists all keys")
+        return Exit.NOT_FOUND
+    if as_json:
+        _print_json_line(item.key, item.value, item.revision)
+    elif sys.stdout.isatty():
+        click.echo("\n".join(map(_escape, item.value.splitlines())))
+    else:
+        click.echo(item.value, nl=False)
+    return Exit.OK
+
+
+def _read_value(context: click.Context, _argument: click.Parameter, text: str | None) -> bytes:
+    if text is not None or context.resilient_parsing:  # Shell completion must not read.
+        return os.fsencode(text or "")
+    value = sys.stdin.buffer.read(MAX_VALUE_BYTES + 1)
+    if len(value) > MAX_VALUE_BYTES:
+        raise click.BadParameter(f"standard input exceeds the limit of {MAX_VALUE_BYTES:,} bytes")
+    return value
+
+
+@kv.command()
+@with_client
+@click.argument("key")
+@click.argument("value", required=False, callback=_read_value)
+@click.option("--ttl", type=float, metavar="SECONDS", help="Delete the key after this time.")
+@json_option
+async def put(
+    client: Client[Any, Any, Any], key: str, value: bytes, ttl: float | None, as_json: bool
+) -> None:
+    """Set KEY to VALUE, or to the bytes on standard input."""
+    revision = await KV(client).put(key, value, ttl=ttl)
+    print_result({"revision": revision}, f"revision {revision}", as_json=as_json)
+
+
+@kv.command()
+@with_client
+@click.argument("key")
+@_prefix_option
+@json_option
+async def delete(client: Client[Any, Any, Any], key: str, prefix: bool, as_json: bool) -> None:
+    """Delete KEY, and print the number of deleted keys. A missing key is not an error."""
+    if prefix and not key:  # Most likely an unset shell variable.
+        raise click.UsageError("an empty prefix would delete every key; name a prefix")
+    store = KV(client)
+    count = await store.delete_prefix(key) if prefix else int(await store.delete(key))
+    print_result({"deleted": count}, f"deleted {count}", as_json=as_json)
+
+
+@kv.command()
+@with_client
+@click.argument("key")
+@_prefix_option
+@click.option(
+    "--since",
+    type=click.IntRange(0),
+    metavar="REVISION",
+    help="Start after this revision.  [default: now]",
+)
+@json_option
+async def watch(
+    client: Client[Any, Any, Any], key: str, prefix: bool, since: int | None, as_json: bool
+) -> None:
+    """Print each change of KEY until interrupted.
+
+    A line holds the revision, put or delete, the key and the value, separated by tabs. In JSON, the
+    value of a delete is null. The watch continues through outages without missing a change.
+    """
+    events = KV(client).watch(key, exact=not prefix, since=since)
+    while True:
+        try:
+            event = await anext(events)
+        except QueryOffline:
+            print_warning("no quorum can be reached; still waiting")
+            continue
+        if as_json:
+            _print_json_line(event.key, event.value, event.revision)
+        elif event.value is None:
+            click.echo(f"{event.revision}\tdelete\t{printable(event.key)}")
+        else:
+            click.echo(f"{event.revision}\tput\t{printable(event.key)}\t{_escape(event.value)}")
+
+
+def _escape(value: bytes) -> str:
+    return printable(value.decode(errors="backslashreplace"))
+
+
+def _print_json_line(key: str, value: bytes | None, revision: int) -> None:
+    try:
+        content = {"value": None if value is None else value.decode()}
+    except UnicodeDecodeError as error:
+        content = {"value_base64": base64.b64encode(error.object).decode()}
+    click.echo(json.dumps({"key": key, **content, "revision": revision}))

@@ -1,0 +1,213 @@
+"""``mosaik cluster up``: a local cluster to experiment with."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shlex
+import signal
+import sys
+import tempfile
+from contextlib import ExitStack, suppress
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final
+
+import click
+
+from mosaik.cli.output import format_table, print_lines
+from mosaik.client.settings import read_settings
+from mosaik.config import Config
+from mosaik.errors import ConfigError, DialError, GroupError
+from mosaik.groups import GroupKey
+from mosaik.groups.status import GroupReport
+from mosaik.operator.remote import Operator
+from mosaik.testing.processes.ports import free_ports
+
+__all__ = ["cluster"]
+
+#: Seconds that the nodes have to form a group, and between two checks of that.
+_START_TIMEOUT: Final = 60.0
+_POLL_INTERVAL: Final = 0.25
+#: Seconds after which a node that has exited is started again. The failover is visible meanwhile.
+_RESTART_DELAY: Final = 10.0
+#: Seconds that a node has to stop before it is killed.
+_STOP_TIMEOUT: Final = 5.0
+
+_CONFIG: Final = """\
+[network]
+name = "local"
+bootstrap = {addresses}
+
+[storage]
+url = "sqlite"
+
+[group]
+key_file = "group.key"
+
+[consensus]
+bootstrap_expect = {count}
+max_voters = {max_voters}
+"""
+
+
+@click.group()
+def cluster() -> None:
+    """Run a local cluster to experiment with."""
+
+
+@cluster.command()
+@click.option(
+    "--nodes", default=3, show_default=True, type=click.IntRange(1, 9), help="Number of nodes."
+)
+@click.option(
+    "--directory",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Keep the nodes' files in this empty directory.  [default: a temporary one]",
+)
+def up(nodes: int, directory: Path | None) -> None:
+    """Run a KeyValue cluster with dashboards on this machine until Ctrl-C.
+
+    Each node is a process that listens on 127.0.0.1. A node that you kill is started again after ten
+    seconds. At the end, the nodes are stopped and the temporary directory is deleted.
+    """
+    with ExitStack() as cleanup:
+        if directory is None:
+            directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="mosaik-")))
+        directory.mkdir(parents=True, exist_ok=True)
+        if any(directory.iterdir()):
+            raise ConfigError(f"{directory} is not empty; the cluster needs a directory of its own")
+        asyncio.run(_run(directory.absolute(), nodes))
+
+
+class _Node:
+    """One ``mosaik node`` process. ``admin`` is its dashboard's address, if it has one."""
+
+    def __init__(self, config: Path, number: int, address: str, admin: str | None) -> None:
+        self.name = f"node{number}"
+        self.address = address
+        self.admin = admin
+        self.log = config.with_name(f"{self.name}.log")
+        self.process: asyncio.subprocess.Process | None = None
+        self._arguments = [
+            *("--config", str(config), "--data-dir", str(config.with_name(self.name))),
+            *("--listen", address, "--parent", str(os.getpid())),
+            *(("--admin", admin) if admin else ()),
+        ]
+
+    async def start(self) -> asyncio.subprocess.Process:
+        # The user's settings are meant for another cluster.
+        environment = {k: v for k, v in os.environ.items() if not k.startswith("MOSAIK_")}
+        with self.log.open("ab") as log:
+            self.process = await asyncio.create_subprocess_exec(
+                *(sys.executable, "-m", "mosaik", "node", *self._arguments),
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env=environment,
+                start_new_session=True,  # Ctrl-C must reach only the parent, or it would restart them.
+            )
+        return self.process
+
+    async def keep_running(self) -> None:
+        while self.process is not None:
+            status = await self.process.wait()
+            how = (
+                f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
+            )
+            click.echo(f"{self.name} {how}; starting it again in {_RESTART_DELAY:g} s")
+            await asyncio.sleep(_RESTART_DELAY)
+            click.echo(f"{self.name} is running again, with pid {(await self.start()).pid}")
+
+    async def stop(self) -> None:
+        if self.process is not None:
+            with suppress(ProcessLookupError, TimeoutError):
+                self.process.terminate()
+                await asyncio.wait_for(self.process.wait(), _STOP_TIMEOUT)
+            with suppress(ProcessLookupError):
+                self.process.kill()
+            await self.process.wait()
+
+
+async def _run(directory: Path, count: int) -> None:
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(2 * count)]
+    config = directory / "mosaik.toml"
+    GroupKey.generate().write_file(directory / "group.key")
+    config.write_text(
+        _CONFIG.format(
+            addresses=json.dumps(addresses[:count]), count=count, max_voters=max(count, 5)
+        )
+    )
+    has_dashboard = all(map(find_spec, ("starlette", "uvicorn", "prometheus_client")))
+    nodes = [
+        _Node(config, n + 1, addresses[n], addresses[count + n] if has_dashboard else None)
+        for n in range(count)
+    ]
+    serving = asyncio.create_task(_serve(config, nodes))
+    for signum in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        asyncio.get_running_loop().add_signal_handler(signum, serving.cancel)
+    try:
+        with suppress(asyncio.CancelledError):
+            await serving
+    finally:
+        await asyncio.gather(*(node.stop() for node in nodes))
+    click.echo("stopped the cluster")
+
+
+async def _serve(config: Path, nodes: list[_Node]) -> None:
+    click.echo(f"starting the nodes in {config.parent}")
+    for node in nodes:
+        await node.start()
+    async with Operator(**read_settings(Config.load(config, environ={}))) as operator:
+        report = await _wait_until_formed(operator, nodes)
+    print_lines(_instructions(config, nodes, report))
+    await asyncio.gather(*(node.keep_running() for node in nodes))
+
+
+async def _wait_until_formed(operator: Operator, nodes: list[_Node]) -> GroupReport:
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + _START_TIMEOUT
+    while loop.time() < deadline:
+        for node in nodes:
+            if node.process is not None and node.process.returncode is not None:
+                last_line = node.log.read_text(errors="replace").strip().rpartition("\n")[2]
+                raise GroupError(f"{node.name} failed to start: {last_line}")
+        with suppress(DialError):
+            report = await operator.status()
+            if report.online and sum(each.bonded for each in report.members) == len(nodes):
+                return report
+        await asyncio.sleep(_POLL_INTERVAL)
+    raise GroupError(
+        f"the nodes did not form a group within {_START_TIMEOUT:g} s; pass --directory to keep their logs"
+    )
+
+
+def _instructions(config: Path, nodes: list[_Node], report: GroupReport) -> list[str]:
+    members = {address: each for each in report.members for address in each.addresses}
+    rows: list[tuple[object, ...]] = [("NODE", "MEMBER", "ROLE", "PID", "ADDRESS", "DASHBOARD")]
+    for node in nodes:
+        member, pid = members[node.address], node.process and node.process.pid
+        role = "leader" if member.is_leader else member.role
+        url = f"http://{node.admin}/" if node.admin else "-"
+        rows.append((node.name, member.peer[:10], role, pid, node.address, url))
+    # A follower's page stays up when the user kills the leader.
+    admin = min(nodes, key=lambda node: members[node.address].is_leader).admin
+    dashboard = f"http://{admin}/" if admin else "off; pip install 'mosaik-raft[admin]'"
+    return [
+        "",
+        *format_table(rows),
+        "",
+        f"Dashboard: {dashboard}",
+        "",
+        "Try this in another terminal:",
+        "",
+        f"  export MOSAIK_CONFIG={shlex.quote(str(config))}",
+        "  mosaik status",
+        "  mosaik kv put greeting hello",
+        "  mosaik kv get greeting",
+        "  mosaik lock backup -- printenv MOSAIK_LOCK_TOKEN",
+        *(["  mosaik leader transfer"] if len(nodes) > 1 else []),
+        "",
+        "Kill a node's process to see a failure. Press Ctrl-C to stop the cluster.",
+    ]

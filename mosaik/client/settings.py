@@ -1,0 +1,105 @@
+"""The connection settings that `Client` and `Operator` share: their validation and configuration."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, TypedDict
+
+from mosaik._util.secret_file import KeyFile
+from mosaik.config import Config
+from mosaik.errors import ConfigError
+from mosaik.groups.key import GroupKey
+from mosaik.primitives.peer import SecretKey
+from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
+from mosaik.transport.address import HostPort
+from mosaik.transport.identity import Identity
+
+if TYPE_CHECKING:
+    from mosaik.tickets.validator import TicketValidator
+
+__all__ = ["Settings", "check_addresses", "load_secret", "read_settings", "require_instance"]
+
+
+class Settings(TypedDict):
+    """The arguments of `Client` and `Operator` that a configuration provides."""
+
+    name: str
+    bootstrap: Sequence[str]
+    key: GroupKey
+    timeout: float
+    identity: SecretKey | None
+    tickets: Callable[[], Sequence[Ticket]]
+    validators: Sequence[TicketValidator]
+
+
+def read_settings(config: Config) -> Settings:
+    """Return the connection settings of a configuration, reading the key files that it names.
+
+    Raises:
+        ConfigError: A setting is missing or invalid.
+        IdentityError: The identity file cannot be used.
+    """
+    network, group, path = config.network, config.group, config.clients.identity_file
+    if network.name is None or group.key_file is None:
+        raise ConfigError("a client needs the settings [network] name and [group] key_file")
+    shared = network.allow_group_access
+    own = network.advertise
+    if not own and network.listen and HostPort.parse(network.listen).port:
+        own = (network.listen,)
+    return Settings(
+        name=network.name,
+        bootstrap=(*own, *network.bootstrap),
+        key=GroupKey.from_file(group.key_file, allow_group_access=shared),
+        timeout=config.clients.timeout,
+        identity=Identity.from_key_file(path, allow_group_access=shared).secret if path else None,
+        tickets=lambda: _read_ticket(group.ticket_file),
+        validators=_configured_validators(config),
+    )
+
+
+def load_secret(identity: SecretKey | str | os.PathLike[str] | None) -> SecretKey:
+    """Return the given key, the key in the given file, or a new random key for None."""
+    if identity is None:
+        return SecretKey.from_bytes(os.urandom(32))  # The simulator seeds `urandom`.
+    return identity if isinstance(identity, SecretKey) else Identity.from_key_file(identity).secret
+
+
+def require_instance(name: str, value: object, cls: type[object], example: str) -> None:
+    """Raise `ConfigError` unless an argument is an instance of a class."""
+    if not isinstance(value, cls):
+        given = f"the class {value.__name__}" if isinstance(value, type) else type(value).__name__
+        raise ConfigError(
+            f"{name} must be a {cls.__name__} instance, such as {example}, not {given}"
+        )
+
+
+def check_addresses(bootstrap: Iterable[str], *, is_tcp: bool) -> tuple[str, ...]:
+    """Return the bootstrap addresses, or raise `ConfigError` if they cannot be dialed."""
+    if isinstance(bootstrap, str):
+        raise ConfigError(f"bootstrap takes a list of addresses, such as [{bootstrap!r}]")
+    addresses = tuple(bootstrap)
+    if not addresses:
+        raise ConfigError("bootstrap is empty; list the address of at least one member")
+    for address in addresses:
+        if is_tcp and HostPort.parse(address).port == 0:
+            raise ConfigError(f"{address!r} cannot be dialed; specify the member's port")
+    return addresses
+
+
+def _read_ticket(path: str | None) -> list[Ticket]:
+    if path is None:
+        return []
+    from mosaik.tickets import Jwt
+
+    return [Ticket(Jwt.class_, KeyFile(path, "ticket", limit=MAX_TICKET_SIZE).content.strip())]
+
+
+def _configured_validators(config: Config) -> list[TicketValidator]:
+    if not config.group.has_tickets:
+        return []
+    # Imported lazily, because most clients need neither discovery nor tickets.
+    from mosaik.discovery.node_tickets import build_validator
+
+    validator = build_validator(config.group, allow_group_access=config.network.allow_group_access)
+    return [] if validator is None else [validator]

@@ -1,0 +1,145 @@
+"""The commands for a running cluster, called in this process against an embedded member."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+from click.shell_completion import ShellComplete
+
+from mosaik import Group, GroupKey, Network
+from mosaik.cli import main
+from mosaik.cli.app import cli
+from mosaik.machines import Counter, KeyValue
+from mosaik.testing.processes.ports import free_ports
+from mosaik.tickets import Es256SigningKey, Jwt
+from tests.client.member import ALONE, KEY
+
+
+class Shell(NamedTuple):
+    """A working directory whose ``mosaik.toml`` is the file of a running `KeyValue` member."""
+
+    network: Network
+    group: Group[Any, Any, Any]
+    capture: pytest.CaptureFixture[bytes]
+
+    async def raw(self, line: str, status: int = 0) -> bytes:
+        """Return the output of a command, or its one line of error."""
+        assert await asyncio.to_thread(main, line.split()) == status, self.capture.readouterr()
+        out, err = self.capture.readouterr()
+        assert status in (0, 2) or (out, err.count(b"\n")) == (b"", 1)
+        return err if status else out
+
+    async def run(self, line: str, status: int = 0) -> str:
+        return (await self.raw(line, status)).decode()
+
+    async def json(self, line: str) -> Any:
+        return json.loads(await self.raw(f"{line} --json"))
+
+
+@pytest.fixture
+async def shell(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsysbinary: pytest.CaptureFixture[bytes]
+) -> AsyncIterator[Shell]:
+    monkeypatch.chdir(tmp_path)
+    KEY.write_file("group.key")
+    async with Network("app") as network:
+        Path("mosaik.toml").write_text(
+            f'[network]\nname = "app"\nlisten = "{network.addresses[0]}"\n'
+            '[group]\nkey_file = "group.key"\nmachine = "not_installed_here:Machine"\n'
+        )
+        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
+        async with builder.with_state_machine(KeyValue()).join() as group:
+            await group.when().online()
+            yield Shell(network, group, capsysbinary)
+
+
+async def test_administration_commands_print_tables_and_json(shell: Shell) -> None:
+    peer, address = shell.network.peer, shell.network.addresses[0]
+    status = await shell.run("status")
+    assert status.startswith(f"group {shell.group.id.short} (KeyValue, version 1): healthy\n")
+    assert f"{peer.short}  leader  up, volatile  {address}" in status
+    assert await shell.run("member list") in status
+    assert (await shell.json("status"))["has_quorum"]
+    assert [each["peer"] for each in await shell.json("member list")] == [peer.hex()]
+    assert await shell.run(f"leader transfer {address}") == f"the leader is {peer.short}\n"
+    assert (await shell.json("snapshot"))[peer.hex()]["index"] == shell.group.applied
+    assert peer.short in await shell.run(f"snapshot {peer.short}")
+    assert await shell.json("upgrade") == {"machine_version": 1}
+    assert (await shell.json("reconfigure query_timeout=2.5 max_voters=3"))["max_voters"] == 3
+    assert shell.group.settings.query_timeout == 2.5
+
+
+async def test_each_failure_has_its_exit_status_and_one_line(shell: Shell) -> None:
+    GroupKey.generate().write_file("other.key")
+    Path("empty.toml").touch()
+    closed = f"127.0.0.1:{free_ports(1)[0]}"
+    for line, status, message in [
+        (f"member remove {shell.network.peer.short}", 1, "is the only voter"),
+        ("status --config empty.toml --network app", 1, "or --bootstrap, --key-file"),
+        ("reconfigure election_timeot=3", 2, "did you mean election_timeout?"),
+        ("reconfigure election_timeout=3s", 2, "election_timeout=NUMBER"),
+        (f"status --bootstrap {closed}", 3, "Check that the nodes are running"),
+        (f"kv get a --bootstrap {closed} --timeout 0.2", 3, "Check that the nodes are running"),
+        ("status --network other", 3, "network"),
+        ("status --key-file other.key", 4, "use the members' key file"),
+        ("kv get a --key-file other.key", 4, "use the members' key file"),
+        ("member remove xyz", 5, f"the members are {shell.network.peer.short}"),
+        ("kv get a", 5, "there is no key 'a'"),
+    ]:
+        assert message in await shell.run(line, status), line
+
+
+async def test_kv_keeps_bytes_exact_and_escapes_them_in_lists(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    binary = b"\xff\x1b[2J\n"
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(binary)))
+    assert await shell.run("kv put a/1") == "revision 1\n"
+    assert await shell.json("kv put a/2 größe") == {"revision": 2}
+    assert await shell.raw("kv get a/1") == binary
+    assert await shell.json("kv get a/2") == {"key": "a/2", "value": "größe", "revision": 2}
+    assert (await shell.json("kv get a/1"))["value_base64"] == "/xtbMkoK"
+    assert await shell.run("kv get --prefix a/") == "a/1\t\\xff\\x1b[2J\\n\na/2\tgröße\n"
+    assert await asyncio.to_thread(main, ["kv", "delete", "--prefix", ""]) == 2
+    assert await shell.run("kv delete a") == "deleted 0\n"
+    assert await shell.run("kv delete --prefix a") == "deleted 2\n"
+
+
+async def test_operator_gets_an_identity_and_a_ticket_with_the_commands_alone(shell: Shell) -> None:
+    issuer, key = Es256SigningKey.random(), GroupKey.generate()
+    issuer.write_file("issuer.key")
+    key.write_file("guarded.key")
+    builder = shell.network.groups().with_key(key).with_consensus_config(ALONE)
+    builder = builder.require_ticket(Jwt.key_set("issuer", issuer.verifying_key()))
+    async with builder.with_state_machine(Counter()).join() as group:
+        await group.when().online()
+        assert "Present a ticket" in await shell.run("status --key-file guarded.key", 4)
+        peer = (await shell.run("key generate --kind identity me.key")).split()[-1]
+        ticket = await shell.run(f"ticket issue --key issuer.key --peer {peer} --expires-in 1h")
+        Path("me.ticket").write_text(ticket)
+        options = "--key-file guarded.key --identity-file me.key --ticket-file me.ticket"
+        assert (await shell.json(f"status {options}"))["machine"] == "Counter"
+        assert "exactly one KeyValue group" in await shell.run(f"kv get a {options}", 1)
+
+
+@pytest.mark.parametrize(
+    ("words", "incomplete", "expected"),
+    [
+        ([], "st", ["status", "storage"]),
+        (["member"], "r", ["remove"]),
+        (["kv", "put", "key"], "--tt", ["--ttl"]),
+        (["reconfigure"], "max_v", ["max_voters="]),
+    ],
+)
+def test_shell_completes_commands_options_and_settings(
+    words: list[str], incomplete: str, expected: list[str]
+) -> None:
+    completions = ShellComplete(cli, {}, "mosaik", "").get_completions(words, incomplete)
+    assert [each.value for each in completions] == expected

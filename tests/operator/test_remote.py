@@ -1,0 +1,266 @@
+"""`Operator` against embedded members: its operations, their refusals, and who may use them."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+
+from mosaik import Group, GroupKey, Operator
+from mosaik.client.connection import authenticate
+from mosaik.config import ClientsSection
+from mosaik.errors import (
+    AdminDisabled,
+    ConfigError,
+    DialError,
+    GroupError,
+    InvalidTicket,
+    LinkClosed,
+    NoQuorum,
+    OutcomeUnknown,
+    UnknownMember,
+    WrongKey,
+)
+from mosaik.groups.clients import operator_service
+from mosaik.groups.clients import operator_wire as wire
+from mosaik.machines import Counter, NoOp
+from mosaik.operator import remote
+from mosaik.primitives.peer import SecretKey
+from mosaik.primitives.ticket import Ticket
+from mosaik.transport.contract import CloseReason, Link
+from tests.client.member import ALONE, KEY, Member, member
+from tests.groups.bonds.test_admission import CLASS, DatedValidator
+from tests.groups.fakes import FakeNode, FakeStore, World, fast
+from tests.waiting import until
+
+#: No election may happen unless a test causes one, also on a loaded machine.
+STABLE = fast(bootstrap_expect=3, election_timeout=1.0, max_missed_heartbeats=100)
+
+
+class Trio:
+    """Three voters. ``nodes`` starts with the leader."""
+
+    def __init__(self, world: World, groups: dict[FakeNode, Group[Any, Any, Any]]) -> None:
+        self.world = world
+        self.groups = groups
+        self.nodes = sorted(groups, key=lambda node: not groups[node].is_leader)
+
+    def operator(self, through: FakeNode, timeout: float = 10) -> Operator:
+        world, addresses = self.world, through.transport.addresses
+        return Operator(
+            world.network, bootstrap=addresses, key=KEY, timeout=timeout, transport=world.hub.bind
+        )
+
+    async def crash(self, node: FakeNode) -> None:
+        node.crash()
+        others = [group for each, group in self.groups.items() if not each.crashed]
+        await until(lambda: not any(group.bonds().contains_peer(node.peer) for group in others))
+
+
+@pytest.fixture
+async def trio() -> AsyncIterator[Trio]:
+    world = World()
+    groups: dict[FakeNode, Group[Any, Any, Any]] = {}
+    for _ in range(3):
+        node = await world.node()
+        builder = node.groups.with_key(KEY).with_consensus_config(STABLE)
+        groups[node] = builder.with_state_machine(Counter()).with_log_storage(FakeStore()).join()
+    await asyncio.gather(*(group.when().online() for group in groups.values()))
+    yield Trio(world, groups)
+    for node in groups:
+        node.crash()
+    await world.close()
+
+
+@asynccontextmanager
+async def operator_of(node: Member, **options: Any) -> AsyncGenerator[Operator]:
+    defaults: dict[str, Any] = {"bootstrap": node.network.addresses, "key": KEY}
+    async with Operator("app", transport=node.hub.bind, **(defaults | options)) as operator:
+        yield operator
+
+
+async def test_operator_finds_the_leader_and_moves_leadership(trio: Trio) -> None:
+    leader, follower, other = trio.nodes
+    async with trio.operator(follower) as operator:
+        assert await operator.transfer_leadership(leader.peer) == leader.peer
+        term = trio.groups[leader].term
+        assert (await operator.status()).term == term
+        assert await operator.transfer_leadership(other.peer.hex()[:12].upper()) == other.peer
+        assert trio.groups[other].is_leader
+        assert await operator.transfer_leadership(follower.transport.addresses[0]) == follower.peer
+        chosen = await operator.transfer_leadership()
+        assert [node.peer for node in (leader, other) if trio.groups[node].is_leader] == [chosen]
+
+
+async def test_only_a_stopped_member_is_removed_and_only_with_a_quorum(trio: Trio) -> None:
+    leader, follower, dead = trio.nodes
+    async with trio.operator(leader) as operator:
+        for running in (leader, dead):
+            with pytest.raises(GroupError, match=r"is still running .*; stop it first"):
+                await operator.remove(running.peer)
+        await trio.crash(dead)
+        with pytest.raises(GroupError, match=rf"would lose the quorum.*{dead.peer.short}"):
+            await operator.remove(follower.peer)
+        with pytest.raises(GroupError, match="is unreachable"):
+            await operator.transfer_leadership(dead.peer)
+        assert len((await operator.status()).members) == 3
+
+        assert await operator.remove(dead.transport.addresses[0]) == dead.peer
+        remaining = {each.peer for each in (await operator.status()).members}
+        assert remaining == {leader.peer.hex(), follower.peer.hex()}
+        with pytest.raises(UnknownMember, match=leader.peer.short):
+            await operator.remove(dead.peer)
+
+
+async def test_without_a_quorum_status_works_and_changes_are_not_attempted(trio: Trio) -> None:
+    survivor, *others = trio.nodes
+    for node in others:
+        await trio.crash(node)
+    last = trio.groups[survivor].log_position
+    async with trio.operator(survivor, timeout=0.001) as operator:
+        assert not (await operator.status()).has_quorum
+        for change in (
+            lambda: operator.remove(others[0].peer),
+            operator.transfer_leadership,
+            operator.upgrade,
+            lambda: operator.reconfigure(query_timeout=3),
+        ):
+            with pytest.raises(NoQuorum, match="2 of 3 voters cannot be reached"):
+                await change()
+        with pytest.raises(DialError, match=f"{others[0].peer.short} cannot be reached from here"):
+            await operator.snapshot(others[0].peer)
+    assert trio.groups[survivor].log_position == last
+
+
+async def test_operator_needs_no_machine_to_reconfigure_snapshot_and_upgrade() -> None:
+    async with member(Counter()) as node, operator_of(node) as operator:
+        index = await node.group.execute(Counter.Increment(1))
+        assert (await operator.snapshot(node.network.peer)).index >= index
+        assert await operator.upgrade() == 1
+        settings = await operator.reconfigure(query_timeout=7.5, max_voters=3)
+        assert settings["query_timeout"] == node.group.settings.query_timeout == 7.5
+        assert settings["max_voters"] == 3
+        for name, value, message in [
+            ("bootstrap_delay", 1, "cannot be reconfigured"),
+            ("election_timeout", -1, "election_timeout"),
+            ("max_voters", 2.5, "max_voters"),
+            ("query_timeout", float("nan"), "finite"),
+        ]:
+            with pytest.raises(ConfigError, match=message):
+                await operator.reconfigure(**{name: value})
+        with pytest.raises(GroupError, match="only voter"):
+            await operator.remove(node.network.peer)
+        with pytest.raises(UnknownMember):
+            await operator.resolve("")
+
+
+async def test_member_without_allow_admin_serves_only_the_status() -> None:
+    limits = ClientsSection(allow_admin=False, max_clients=0)
+    async with member(Counter(), limits) as node, operator_of(node) as operator:
+        peer = node.network.peer
+        assert (await operator.status()).has_quorum
+        for change in (
+            lambda: operator.remove(peer),
+            lambda: operator.snapshot(peer),
+            lambda: operator.reconfigure(query_timeout=3),
+            operator.transfer_leadership,
+            operator.upgrade,
+        ):
+            with pytest.raises(AdminDisabled, match="allow_admin"):
+                await change()
+
+
+async def test_wrong_key_and_unreachable_cluster_raise_without_waiting() -> None:
+    async with member(Counter()) as node, asyncio.timeout(30):
+        addresses = ["nowhere", *node.network.addresses]
+        other = GroupKey.generate()
+        async with operator_of(node, key=other, bootstrap=addresses, timeout=60) as operator:
+            with pytest.raises(WrongKey):
+                await operator.upgrade()
+        async with operator_of(node, bootstrap=["nowhere"], timeout=60) as operator:
+            with pytest.raises(DialError, match=r"no member is reachable: .*nowhere"):
+                await operator.upgrade()
+
+
+async def test_groups_that_share_a_key_are_selected_by_id_and_check_their_own_tickets() -> None:
+    secret = SecretKey.generate()
+    ticket = Ticket(CLASS, f"{secret.peer.hex()} 0 {time.time() + 1000}".encode())
+    async with member(Counter(), validator=DatedValidator()) as node:
+        guarded = node.group.id
+        async with operator_of(node) as operator:
+            with pytest.raises(InvalidTicket, match="Present a ticket for the peer"):
+                await operator.status()
+        builder = node.network.groups().with_key(KEY).with_consensus_config(ALONE)
+        async with builder.with_state_machine(NoOp()).join() as open_group:
+            await open_group.when().online()
+            for choice, error, message in [
+                ("", ConfigError, rf"several groups .*{open_group.id.short} \(NoOp\)"),
+                ("x", ConfigError, "no group at"),
+                (guarded, InvalidTicket, "Present a ticket"),
+            ]:
+                async with operator_of(node, group=choice) as operator:
+                    with pytest.raises(error, match=message):
+                        await operator.status()
+            async with operator_of(
+                node, group=guarded, identity=secret, tickets=[ticket]
+            ) as operator:
+                assert (await operator.status()).group == guarded.hex()
+            async with operator_of(node, group=open_group.id.short) as operator:
+                assert (await operator.status()).machine == "NoOp"
+
+                # An operator that ignores the greeting gets no further.
+                link = await greeted_link(node, operator)
+                link.send(
+                    wire.request_codec.encode(wire.OperatorRequest(guarded, wire.GetStatus()))
+                )
+                with pytest.raises(LinkClosed) as closed:
+                    await link.receive(10)
+                assert closed.value.code == CloseReason.NOT_ALLOWED
+
+
+async def greeted_link(node: Member, operator: Operator) -> Link:
+    address = node.network.addresses[0]
+    credentials = operator._credentials._replace(secret=SecretKey.generate())
+    transport = node.hub.bind(credentials.secret, credentials.network)
+    protocol, codec = wire.OPERATOR_PROTOCOL, wire.greeting_codec
+    return (await authenticate(transport, address, credentials, protocol, codec))[0]
+
+
+async def test_member_limits_its_operators_and_closes_on_an_invalid_request(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(operator_service, "_MAX_OPERATORS", 1)
+    async with member(Counter()) as node, operator_of(node) as operator:
+        link = await greeted_link(node, operator)
+        with pytest.raises(DialError, match="at most 1 operators"):
+            await operator.status()
+        link.send(b"\xc1")
+        with pytest.raises(LinkClosed) as closed:
+            await link.receive(10)
+        assert closed.value.code == CloseReason.PROTOCOL_VIOLATION
+        assert (await operator.status()).has_quorum
+
+
+async def test_slow_change_outlasts_the_timeout_and_an_interrupted_one_is_unknown(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    started: list[object] = []
+
+    async def never_finish(_: object, operation: object, sender: object) -> None:
+        started.append(operation)
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(operator_service, "perform", never_finish)
+    monkeypatch.setattr(operator_service, "KEEP_ALIVE_INTERVAL", 0.01)
+    monkeypatch.setattr(remote, "KEEP_ALIVE_INTERVAL", 0.01)
+    async with member(Counter()) as node, operator_of(node, timeout=0.3) as operator:
+        upgrading = asyncio.create_task(operator.upgrade())
+        assert not (await asyncio.wait([upgrading], timeout=0.6))[0]
+        await node.network.groups().close()
+        with pytest.raises(OutcomeUnknown, match="check `mosaik status`"):
+            await upgrading
+    assert started == [wire.Upgrade()], "the request is not repeated"
