@@ -6,6 +6,7 @@ signed, versioned `PeerEntry`. Any peer can relay the entry, because the signatu
 
 from __future__ import annotations
 
+from functools import lru_cache
 from itertools import pairwise
 from typing import Annotated, Any, Final, NamedTuple, Self
 
@@ -308,6 +309,7 @@ class SignedPeerEntry:
         return f"SignedPeerEntry({self.entry.peer.short}, version={tuple(self.entry.version)})"
 
 
+@lru_cache(maxsize=16)  # An entry arrives by several routes, and a long one is slow to decode.
 def _decode_signed(raw: bytes) -> tuple[_WireSigned, PeerEntry]:
     signed = _wire_signed.decode(raw)
     return signed, _decode_entry(signed.entry)

@@ -37,7 +37,7 @@ from mosaik.transport.multiplex import Multiplexer, Stream
 __all__ = ["PeeredGroup", "Peering"]
 
 #: Seconds, per listed group, between two changes of the groups in this node's entry.
-_PAUSE_PER_GROUP: Final = 0.0005
+_PAUSE_PER_GROUP: Final = 0.001
 #: The bytes that one group adds to an entry.
 _GROUP_BYTES: Final = 34
 #: Two connections with one peer that form within this many seconds were dialled simultaneously.

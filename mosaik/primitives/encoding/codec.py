@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import inspect
@@ -109,6 +109,40 @@ def _chained(first: Convert | None, second: Convert | None) -> Convert:
     return first or second or (lambda value: value)
 
 
+class _Analysis(NamedTuple):
+    """What a codec derives from its type."""
+
+    info: inspect.Type
+    decode: Convert
+    to_wire: Convert | None
+    to_canonical: Convert | None
+    unknown: type[Any] | None
+
+
+def _analyse(of: Any, _spelling: str = "") -> _Analysis:
+    wire = wire_type(of)
+    decode: Convert = msgspec.msgpack.Decoder(wire, dec_hook=_from_plain).decode
+    # msgspec accepts any class here and fails only on the first value, so check the classes now.
+    info = inspect.type_info(wire)
+    unknown = next(_unsupported_classes(info), None)
+    check_since(of)
+    convert = to_wire(info)
+    return _Analysis(info, decode, convert, convert and to_wire(info, canonical=True), unknown)
+
+
+#: The analysis takes milliseconds, and many groups have the same types. The type's `repr` is part of
+#: the key, because unions with the same members in another order are equal.
+_analyse_cached: Final = lru_cache(maxsize=128)(_analyse)
+
+
+def _analysis_of(of: Any) -> _Analysis:
+    try:
+        hash(of)
+    except TypeError:
+        return _analyse(of)
+    return _analyse_cached(of, repr(of))
+
+
 class Codec(Generic[T]):
     """Encodes and decodes values of one type.
 
@@ -142,15 +176,7 @@ class Codec(Generic[T]):
         self.of = of
         self.limit = limit
         try:
-            wire = wire_type(of)
-            decode: Convert = msgspec.msgpack.Decoder(wire, dec_hook=_from_plain).decode
-            # msgspec accepts any class here and fails only on the first value, so check the classes
-            # now.
-            self._info = inspect.type_info(wire)
-            unknown = next(_unsupported_classes(self._info), None)
-            check_since(of)
-            self._to_wire = to_wire(self._info)
-            self._to_canonical = self._to_wire and to_wire(self._info, canonical=True)
+            self._info, decode, self._to_wire, self._to_canonical, unknown = _analysis_of(of)
         except (TypeError, NameError) as error:
             raise CodecError(f"{of!r} cannot be encoded: {error}") from error
         except KeyError as error:  # msgspec 0.22, for an attrs field without an annotation

@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from hashlib import blake2s
 from pathlib import Path
 from typing import Annotated, Final, Literal
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -26,6 +27,7 @@ from mosaik.errors import (
     UnexpectedStore,
 )
 from mosaik.storage.contract import LogIdentity
+from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.url import StorageURL
 
 __all__ = ["Manifest", "ManifestEntry", "same_location", "without_secrets"]
@@ -69,6 +71,23 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     reset: bool
 
 
+class _Listing:
+    """The file names of one manifest, shared by its open logs so that each does not list the others.
+
+    Attributes:
+        stamp: The inode and modification time of the directory for which `names` is complete.
+        names: The names. Some of the files may have been removed.
+    """
+
+    def __init__(self) -> None:
+        self.stamp: tuple[int, int] | None = None
+        self.names: frozenset[str] = frozenset()
+        self.lock: Final = ForkSafeLock()
+
+
+_listings: Final[WeakValueDictionary[Path, _Listing]] = WeakValueDictionary()
+
+
 class Manifest:
     """The manifest of one data directory.
 
@@ -78,6 +97,7 @@ class Manifest:
     def __init__(self, data_dir: Path) -> None:
         self.data_dir: Final = data_dir
         self._directory: Final = data_dir / _DIRECTORY
+        self._listing: Final = _listings.setdefault(self._directory, _Listing())
         self._prefix: Final = StorageURL.from_path("", data_dir.absolute()).text() + "/"
 
     def get(self, identity: LogIdentity) -> ManifestEntry | None:
@@ -107,7 +127,7 @@ class Manifest:
         path = self._path(entry.key, entry.machine)
         draft = path.with_suffix(".tmp")
         entry = msgspec.structs.replace(entry, url=entry.url.replace(self._prefix, _DATA_DIR, 1))
-        with _translate_errors(path, "written"):
+        with _translate_errors(path, "written"), self._adding(path.name):
             make_directory(self._directory)
             with draft.open("wb") as file:
                 file.write(msgspec.json.encode(entry) + b"\n")
@@ -147,12 +167,34 @@ class Manifest:
         return self._directory / f"{key[:32]}-{digest}.json"
 
     def _files(self, prefix: str) -> list[Path]:
-        with _translate_errors(self._directory, "read"):
-            try:
-                paths = sorted(self._directory.iterdir())
-            except FileNotFoundError:
+        listing = self._listing
+        with _translate_errors(self._directory, "read"), listing.lock:
+            if (stamp := self._stamp()) is None:
                 return []
-        return [path for path in paths if path.suffix == ".json" and path.name.startswith(prefix)]
+            if stamp != listing.stamp:
+                listing.names = frozenset(path.name for path in self._directory.iterdir())
+                listing.stamp = stamp
+            names = sorted([name for name in listing.names if name.startswith(prefix)])
+        return [self._directory / name for name in names if name.endswith(".json")]
+
+    @contextmanager
+    def _adding(self, name: str) -> Generator[None]:
+        """Keep the listing complete while the block creates or replaces a file."""
+        listing = self._listing
+        with listing.lock:
+            known, listing.stamp = listing.stamp, None
+            is_complete = known is not None and known == self._stamp()
+            yield
+            if is_complete:
+                listing.names |= {name}
+                listing.stamp = self._stamp()
+
+    def _stamp(self) -> tuple[int, int] | None:
+        try:
+            status = self._directory.stat()
+        except FileNotFoundError:
+            return None
+        return status.st_ino, status.st_mtime_ns
 
     def _read(self, path: Path) -> ManifestEntry | None:
         with _translate_errors(path, "read"):

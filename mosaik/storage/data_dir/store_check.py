@@ -353,8 +353,8 @@ def _may_hold(store: Store, identity: LogIdentity) -> bool:
     try:
         # Only an `EngineStore` can answer without reading the record of every log.
         with suppress(ConfigError):
-            if as_engine_store(store).has_log(identity.group):
-                return True
+            engine_store = as_engine_store(store)
+            return engine_store.has_log(identity.group) or engine_store.has_key(identity.key)
         return any(stored.key == identity.key for stored in store.logs())
     except CorruptEntry:
         # Opening the log reports the error, and creates no log beside an unreadable one.

@@ -42,9 +42,7 @@ def check_unlisted_logs(
     own = probe.watermark if probe is not None else None
     found = f"this node is configured with {url}, which holds no log of this group"
     option = f"--data-dir {quote(str(manifest.data_dir))}"
-    for path, remote, groups in _watermarks(manifest.data_dir, identity.peer):
-        if own is not None and path.resolve() == own.resolve():
-            continue
+    for path, remote, groups in _watermarks(manifest.data_dir, identity.peer, own):
         recorded = manifest.entries()
         if remote:
             # The server cannot be asked, and the group's id may have changed since. So the first durable
@@ -73,9 +71,13 @@ def check_unlisted_logs(
             )
 
 
-def _watermarks(data_dir: Path, peer: bytes) -> Iterator[tuple[Path, bool, set[bytes]]]:
-    """Yield this node's watermarks: path, whether the store is on a server, and the groups with entries."""
+def _watermarks(
+    data_dir: Path, peer: bytes, own: Path | None
+) -> Iterator[tuple[Path, bool, set[bytes]]]:
+    """Yield the node's other watermarks: path, whether the store is remote, and the groups with entries."""
     for path in sorted([*data_dir.glob("*.watermark"), *data_dir.glob("*/mosaik.watermark")]):
+        if own is not None and path.resolve() == own.resolve():
+            continue
         if path.name.endswith(".mosaik.watermark"):
             # This is an application's `Storage`. Those were introduced after the manifest.
             continue

@@ -48,6 +48,9 @@ class LogCatalog:
         self._engine = engine
         self._watermark = watermark
         self._url = url
+        #: For each key fingerprint, the groups that have or once had a log. Read on first use, so
+        #: that adding a log does not read the records of all others.
+        self._by_key: dict[bytes, list[bytes]] | None = None
 
     def groups(self) -> list[bytes]:
         """Return the group ids of the stored logs, then those of lost logs that still have a mark."""
@@ -93,6 +96,23 @@ class LogCatalog:
             reason = f"group {short(group)}: {error.reason}"
             raise CorruptEntry(error.index, reason, url=self._url) from error
 
+    def with_key(self, key: bytes) -> list[LogIdentity]:
+        """Return the identities of the logs with this key fingerprint; raises like `identity`."""
+        if self._by_key is None:
+            identities = [self.identity(group) for group in self.groups()]
+            self._by_key = {}
+            for identity in identities:
+                self.expect(identity)
+        records = [self.find(group) for group in self._by_key.get(key, ())]
+        return [each.identity for each in records if each is not None and each.identity.key == key]
+
+    def expect(self, identity: LogIdentity) -> None:
+        """Make `with_key` look for a log. Call this before writing the log's first record."""
+        if self._by_key is not None:
+            groups = self._by_key.setdefault(bytes(identity.key), [])
+            if identity.group not in groups:
+                groups.append(bytes(identity.group))
+
     def segments(self, group: bytes) -> ReadSegments:
         """Return a reader of a log's segments."""
         return partial(self._engine.segments, group)
@@ -113,17 +133,17 @@ class LogCatalog:
 
     def find_former_id(self, identity: LogIdentity) -> bytes | None:
         """Return the id under which an earlier version stored this group's log, if it did."""
-        groups = (key for key in self.groups() if is_former_identity(self.identity(key), identity))
-        return next(groups, None)
+        stored = self.with_key(identity.key)
+        return next((each.group for each in stored if is_former_identity(each, identity)), None)
 
     def find_unused(self, identity: LogIdentity) -> bytes | None:
         """Return the id of an unused log with this key and machine, but other parameters or validators."""
         if self.find(identity.group) is not None:
             return None
         machine = identity.components.get("machine")
-        for group in self.groups():
-            stored = self.identity(group)
-            if stored.key == identity.key and stored.components.get("machine") == machine:
+        for stored in self.with_key(identity.key):
+            if stored.components.get("machine") == machine:
+                group = stored.group
                 empty = self.mark(group) == Mark() and self._engine.last_segment(group) is None
                 return group if empty and is_unused(self.get(group)) else None
         return None
@@ -136,13 +156,11 @@ class LogCatalog:
                 beside it would hide that the group's settings have changed.
             StorageFull: The store has as many logs as its watermark can hold.
         """
-        groups = self.groups()
-        for group in groups:
-            check_components(identity, self.identity(group), self._url)
-        if len(groups) >= MAX_LOGS:
-            raise StorageFull(
-                f"the store holds {len(groups)} logs, which is the limit", url=self._url
-            )
+        for stored in self.with_key(identity.key):
+            check_components(identity, stored, self._url)
+        known = sum(map(len, (self._by_key or {}).values()))  # This includes deleted logs.
+        if known >= MAX_LOGS and (count := len(self.groups())) >= MAX_LOGS:
+            raise StorageFull(f"the store holds {count} logs, which is the limit", url=self._url)
 
     # -- Repair ------------------------------------------------------------------------------------
 

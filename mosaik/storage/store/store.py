@@ -290,6 +290,12 @@ class EngineStore:
                     self._mark_poisoned(error)
                     raise
 
+    def has_key(self, key: bytes) -> bool:
+        """Return True if the store holds a log with this key fingerprint; raises like `logs`."""
+        with self._lock, self.translate_errors():
+            self._require_usable()
+            return bool(self.catalog.with_key(key))
+
     def has_log(self, group: bytes) -> bool:
         """Return True if the store holds this group's log.
 
@@ -361,6 +367,7 @@ class EngineStore:
                 )
             moved = replace(record, identity=plain_identity(identity), snapshot=snapshot)
             meta = log_record.encode(moved)
+            self.catalog.expect(identity)
             # Segments without a record are not a log yet. An interrupted move may have left some.
             self.transact(engine, [Change(log=new, drop=True)])
             for segments in all_segments(self.catalog.segments(old)):
@@ -466,6 +473,7 @@ class EngineStore:
 
     def _create_log(self, engine: Engine, identity: LogIdentity) -> LogRecord:
         self.catalog.check_new_log(identity)
+        self.catalog.expect(identity)
         record = new_log_record(identity, self.record.store)
         meta = log_record.encode(record)
         # An interrupted move may have left segments without a record.

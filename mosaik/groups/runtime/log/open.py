@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
+from weakref import WeakValueDictionary
 
 from mosaik.consensus import RecoveredState
 from mosaik.errors import (
@@ -54,6 +56,19 @@ T = TypeVar("T")
 #: Limits on the most recent entries that the core starts with in memory.
 _NEWEST_BYTES: Final = 256 * 1024
 _NEWEST_ENTRIES: Final = 1024
+
+
+_turns: Final[WeakValueDictionary[tuple[int, int], asyncio.Lock]] = WeakValueDictionary()
+
+
+def _turn_on(writer: Writer) -> asyncio.Lock:
+    """Return the lock under which the groups of one store submit slow jobs to its writer thread.
+
+    That thread works in order. If a thousand groups start or elect at once, their jobs would otherwise
+    hold up all writes for longer than an election timeout.
+    """
+    key = id(asyncio.get_running_loop()), id(writer.shared_store)
+    return _turns.setdefault(key, asyncio.Lock())
 
 
 def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
@@ -135,6 +150,7 @@ class OpenedLog:
     ) -> None:
         self._store_check = store_check
         self._term_recorded = store_check is None
+        self._recording: asyncio.Task[None] | None = None
         self._writer = writer
         self._log = log
         self.identity = identity
@@ -166,7 +182,13 @@ class OpenedLog:
             # Record the first new term. From then on, any earlier copy of the store is detectably stale.
             self._term_recorded = hard.term != self.recovered.hard_state.term
             if self._term_recorded:
-                self._record_progress()
+                self._recording = asyncio.create_task(self._record_term(), name="mosaik manifest")
+
+    async def _record_term(self) -> None:
+        assert self._store_check is not None
+        async with _turn_on(self._writer):
+            with suppress(StorageError):  # The entry is only a lower bound.
+                await self._writer.call(partial(self._store_check.refresh, self._log))
 
     def _record_progress(self) -> None:
         if self._store_check is not None:
@@ -215,6 +237,8 @@ class OpenedLog:
 
     async def close(self) -> None:
         """Finish the submitted operations and release the store."""
+        if self._recording is not None:
+            self._recording.cancel()
         with suppress(StorageClosed):
             self._record_progress()
             self._writer.run(self._release, lambda _: None)
@@ -391,7 +415,8 @@ async def open_log(
         raise earliest
 
     try:
-        return await writer.call(work)
+        async with _turn_on(writer):
+            return await writer.call(work)
     except BaseException:  # Close the store on cancellation too.
         await writer.close()
         raise
