@@ -260,7 +260,9 @@ class Group(Generic[C, Q, R]):
 
     def _execute(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
         pending: Pending[Any] = Pending(loop=self._loop)
-        if not self._driver.pipeline.join_last(command, payload, pending):
+        if self._driver.pipeline.join_last(command, payload, pending):
+            self._driver.wake()
+        else:
             self._driver.propose(ExecuteCalls(command, payload, pending))
         return pending
 

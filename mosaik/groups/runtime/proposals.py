@@ -36,6 +36,11 @@ fail with `Offline`.
 They leave with the next command, in its batch and ahead of it. If none comes, they leave
 `MAX_DEFERRAL` after the batches in flight have been applied.
 
+**Under load, batches are filled.** Each batch costs every member a fixed amount of work, as much as
+dozens of commands. Results arrive a few at a time, so callers that submit again at once would make the
+batches ever smaller. While at least `BUSY_COMMANDS` are in flight, the queue therefore waits until it
+holds as many commands or a full batch, for `MAX_FILL_DELAY` at most. Two batches still overlap.
+
 **Silence leaves the outcome unknown.** Batches in flight fail with `OutcomeUnknown` when their
 leader has not replied, or has not been the leader, for ``timeout`` seconds. They also fail when
 nothing is applied for several timeouts, for example because most disks are full. That limit is
@@ -66,7 +71,14 @@ from mosaik.groups.runtime.request import (
 )
 from mosaik.groups.services.activity import Activity
 
-__all__ = ["MAX_DEFERRAL", "Dispatcher", "LeaderTerm", "ProposalPipeline"]
+__all__ = [
+    "BUSY_COMMANDS",
+    "MAX_DEFERRAL",
+    "MAX_FILL_DELAY",
+    "Dispatcher",
+    "LeaderTerm",
+    "ProposalPipeline",
+]
 
 #: Limits on one node's commands in flight. The excess waits in this node's memory, not the leader's.
 MAX_INFLIGHT_COMMANDS: Final = 16 * 1024
@@ -81,6 +93,11 @@ _MAX_BYTES_UNANSWERED: Final = MAX_BATCH_BYTES
 MAX_DEFERRAL: Final = 0.01
 #: More of them are worth a batch of their own.
 _MAX_DEFERRED_COMMANDS: Final = 32
+
+#: With fewer commands in flight, a batch is sent at once, however small it is.
+BUSY_COMMANDS: Final = 32
+#: With more, the seconds for which it may wait for further commands.
+MAX_FILL_DELAY: Final = 0.02
 
 #: Accepted batches fail after this many timeouts in which nothing is applied.
 _STALL_TIMEOUTS: Final = 5
@@ -173,6 +190,8 @@ class ProposalPipeline:
         self._retry_at = float("inf")
         #: When the deferral of the queued commands ends; None if it has not begun.
         self._deferred_until: float | None = None
+        #: When the wait for a fuller batch ends; None if it has not begun.
+        self._filling_until: float | None = None
         #: The token of the batch whose reply timeout is running. Setting it to 0 restarts the timeout.
         self._awaited_token = 0
         #: The leader and term of the batches in flight, and since when it has not been the current one.
@@ -306,7 +325,10 @@ class ProposalPipeline:
             self._hold.reason = reason
         if (self._hold.reason and self._must_wait(leadership, now)) or leadership is None:
             return False
-        if self._queue[0].is_paused or (may_defer and self._defer(now)):
+        if self._queue[0].is_paused:
+            return False
+        if may_defer and self._defer(now):
+            self._filling_until = now  # Otherwise a forwarded command could overtake them.
             return False
         if self._sent and self._sent[-1].must_fail:
             return False  # The queued commands will fail with that batch.
@@ -315,6 +337,8 @@ class ProposalPipeline:
             or self._inflight_bytes >= MAX_INFLIGHT_BYTES
             or self._bytes_unanswered >= _MAX_BYTES_UNANSWERED
         ):
+            return False
+        if self._inflight_commands >= BUSY_COMMANDS and self._fill(now):
             return False
         if self._validate_first():
             self._send(leadership, now)
@@ -332,6 +356,24 @@ class ProposalPipeline:
         if now >= self._deferred_until:
             return False
         self._retry_at = self._deferred_until
+        return True
+
+    def _fill(self, now: float) -> bool:
+        """Return True if the queued commands should wait for more, because many are in flight."""
+        inflight = self._inflight_commands
+        if self._accepted:
+            inflight -= self._accepted[0].applied_count
+        if (
+            self._queued >= min(inflight, MAX_BATCH_COMMANDS)
+            or self._queued_bytes >= MAX_BATCH_BYTES
+            or any(each.is_urgent for each in self._queue)
+        ):
+            return False
+        if self._filling_until is None:
+            self._filling_until = now + MAX_FILL_DELAY
+        if now >= self._filling_until:
+            return False
+        self._retry_at = self._filling_until
         return True
 
     def _must_wait(self, leadership: LeaderTerm | None, now: float) -> bool:
@@ -387,7 +429,7 @@ class ProposalPipeline:
             self.mark_all_unknown(reason)
 
     def _send(self, leadership: LeaderTerm, now: float) -> None:
-        self._deferred_until = None
+        self._deferred_until = self._filling_until = None
         spans, payloads, size = self._take_batch()
         batch = _Batch(self._next_token, spans, len(payloads), size, now)
         self._next_token += 1

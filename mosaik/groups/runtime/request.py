@@ -96,6 +96,11 @@ class Request(ABC):
         #: Returns True while the request may wait for another one to share its batch.
         self.can_defer: Callable[[], bool] | None = None
 
+    @property
+    def is_urgent(self) -> bool:
+        """True if the request must not wait for further commands to fill its batch."""
+        return False
+
     def validate_more(self) -> bool:
         """Continue the validation. If a command is invalid, fail the request and return False."""
         return True
@@ -181,6 +186,11 @@ class CommandRequest(Request):
         #: The number of commands that a leader has appended.
         self.appended = 0
         self.results: list[Any] = []
+
+    @property
+    def is_urgent(self) -> bool:
+        # The caller of `feed` may submit the next command only when this one has been appended.
+        return self.feed or self.sent > 0
 
     def validate_more(self) -> bool:
         assert self._validate is not None

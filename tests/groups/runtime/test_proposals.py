@@ -13,6 +13,7 @@ from mosaik.errors import CodecError, GroupTerminated, Offline, OutcomeUnknown
 from mosaik.groups.results import AppliedRange, Pending
 from mosaik.groups.runtime.proposals import (
     MAX_DEFERRAL,
+    MAX_FILL_DELAY,
     LeaderTerm,
     ProposalPipeline,
 )
@@ -357,6 +358,7 @@ async def test_long_request_is_validated_over_several_turns_and_keeps_order() ->
         if len(validated) < 2 * VALIDATED_PER_TURN:
             assert len(harness.leader.batches) == 1, "nothing is sent before all are validated"
     assert max(b - a for a, b in pairwise(progress)) == VALIDATED_PER_TURN
+    harness.send(now=MAX_FILL_DELAY)  # The last command does not fill a batch.
     sent = [payload for _, _, payloads in harness.leader.batches for payload in payloads]
     assert sent == [b"before", *(each.encode() for each in commands), b"after"]
 

@@ -9,6 +9,7 @@ import pytest
 
 from mosaik.errors import Offline, OutcomeUnknown, Rejected
 from mosaik.groups.results import Pending
+from mosaik.groups.runtime.proposals import BUSY_COMMANDS, MAX_FILL_DELAY
 from mosaik.groups.runtime.request import (
     MAX_BATCH_BYTES,
     MAX_BATCH_COMMANDS,
@@ -114,3 +115,52 @@ async def test_call_does_not_overtake_a_later_request() -> None:
     execute(harness, b"four")
     harness.send()
     assert harness.leader.batches[0][2] == [b"one", b"two", b"three", b"four"]
+
+
+def busy_harness(inflight: int = BUSY_COMMANDS) -> PipelineHarness:
+    """Return a pipeline with one accepted batch from index 1 on, and one queued command."""
+    harness = PipelineHarness()
+    submit(harness, inflight)
+    harness.accepted(harness.send(), first=1, term=1, applied=0)
+    harness.submit("one")
+    return harness
+
+
+def sizes_after_turn(
+    harness: PipelineHarness, now: float = 0.0, *, may_defer: bool = True
+) -> list[int]:
+    harness.send(now=now, may_defer=may_defer)
+    return [len(batch) for *_, batch in harness.leader.batches[1:]]
+
+
+async def test_small_batch_is_sent_at_once_unless_many_commands_are_in_flight() -> None:
+    assert sizes_after_turn(busy_harness(BUSY_COMMANDS - 1)) == [1]
+    assert sizes_after_turn(busy_harness()) == []
+
+
+async def test_busy_pipeline_sends_when_as_many_are_queued_as_in_flight() -> None:
+    harness = busy_harness()
+    submit(harness, BUSY_COMMANDS - 2)
+    assert sizes_after_turn(harness) == []
+    harness.apply(1, 1)
+    assert sizes_after_turn(harness) == [BUSY_COMMANDS - 1]
+
+
+async def test_busy_pipeline_sends_small_batch_at_its_deadline() -> None:
+    harness = busy_harness()
+    assert sizes_after_turn(harness, 1.0) == []
+    assert harness.pipeline.deadline == 1.0 + MAX_FILL_DELAY
+    assert sizes_after_turn(harness, harness.pipeline.deadline) == [1]
+
+
+async def test_busy_pipeline_does_not_delay_feed() -> None:
+    harness = busy_harness()
+    harness.submit("two", feed=True)
+    assert sizes_after_turn(harness) == [2]
+
+
+async def test_busy_pipeline_sends_deferred_commands_ahead_of_a_forwarded_one() -> None:
+    harness = busy_harness()
+    harness.pipeline.requests()[-1].can_defer = lambda: True
+    assert sizes_after_turn(harness) == []
+    assert sizes_after_turn(harness, may_defer=False) == [1]
