@@ -177,8 +177,6 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
             its state, this is the previous cluster's snapshot until that write is durable.
         pruned_index: The last index that is durably pruned from this cluster's log. A state machine that has
             applied less must be restored from `snapshot`.
-        retain_index: At the leader, the lowest index that a bonded member still needs; 0 if there is none.
-            A member that was offered a snapshot needs the entries after the first one offered.
         timeouts: The timeouts in force; None if they are the declared ones.
         suspect_index: The last index of the suspect tail; 0 if there is none.
     """
@@ -202,7 +200,6 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     bootstrap_progress: BootstrapProgress | None = None
     snapshot: SnapshotRef | None = None
     pruned_index: int = 0
-    retain_index: int = 0
     timeouts: Timeouts | None = None
     suspect_index: int = 0
 
@@ -221,6 +218,8 @@ class Effects(msgspec.Struct, kw_only=True):
         deadline: The latest monotonic time, in seconds, for the next step, even without inputs.
         reset_machine: The replica has erased its log. The state machine must start again from
             empty.
+        is_routine: The step skipped housekeeping. Only the indices of the `View` can have changed:
+            `commit_index`, `applicable_index` and `last_index`.
     """
 
     write: Persist | None = None
@@ -231,3 +230,4 @@ class Effects(msgspec.Struct, kw_only=True):
     events: list[Event] = []
     deadline: float = 0.0
     reset_machine: bool = False
+    is_routine: bool = False

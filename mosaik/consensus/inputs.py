@@ -25,6 +25,7 @@ __all__ = [
     "BootstrapGate",
     "Input",
     "Leave",
+    "OccasionalInput",
     "Persisted",
     "ReadRequest",
     "Received",
@@ -224,20 +225,18 @@ class BootstrapGate(msgspec.Struct, frozen=True):
     record: bytes = b""
 
 
-Input = (
-    Received
-    | Submit
-    | Persisted
-    | WriteRefused
+#: The inputs after which a step always runs its timers; see `mosaik.consensus.settled`.
+OccasionalInput = (
+    WriteRefused
     | Fetched
     | Compact
     | SnapshotReceived
     | Bonded
     | Unbonded
     | InTransit
-    | ReadRequest
     | TransferLeadership
     | Leave
     | ChangeSettings
     | BootstrapGate
 )
+Input = Received | Submit | Persisted | ReadRequest | OccasionalInput

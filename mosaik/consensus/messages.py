@@ -9,7 +9,7 @@ Messages are encoded by tag and field position. Never renumber a tag or reorder 
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -353,7 +353,7 @@ AnyBody = (
 )
 
 
-class Target(NamedTuple):
+class Target(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The store and incarnation that a message is for. An empty store means any replica of the peer."""
 
     store: bytes

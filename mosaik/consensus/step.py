@@ -5,6 +5,7 @@ Theory of operation
 `Consensus.step` has three phases. It handles each input in order. It runs the timers. It then does, once, the
 work that the inputs made necessary together: committing, starting a read round, replicating and writing. A
 driver should therefore collect everything that arrived in one iteration of its loop and step once.
+A replica that only replicates and serves reads skips the timers and most of the last phase; see `settled`.
 
 This module also does all sequencing between the packages. `raft` returns what happened (an election was won,
 the commit index advanced, a heartbeat was sent), and the functions here pass that on to `membership` and
@@ -25,7 +26,9 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any, Final, assert_never
 
-from mosaik.consensus import messages
+from msgspec.structs import replace
+
+from mosaik.consensus import messages, settled
 from mosaik.consensus.effects import Effects, EventKind, View
 from mosaik.consensus.faults import corrupt_tail, rollback, volatile
 from mosaik.consensus.inputs import (
@@ -37,6 +40,7 @@ from mosaik.consensus.inputs import (
     Input,
     InTransit,
     Leave,
+    OccasionalInput,
     Persisted,
     ReadRequest,
     Received,
@@ -89,6 +93,15 @@ _CLUSTER_MESSAGES: Final = (
     messages.LeaveRequest,
     messages.SettingsRequest,
 )
+#: The messages of replication and reads. Any other unsettles the replica.
+_ROUTINE_MESSAGES: Final = frozenset(
+    (
+        messages.AppendEntries,
+        messages.AppendEntriesReply,
+        messages.ReadIndex,
+        messages.ReadIndexReply,
+    )
+)
 
 
 class Consensus:
@@ -109,19 +122,14 @@ class Consensus:
         self, parameters: Parameters, recovered: RecoveredState, rng: random.Random, now: float
     ) -> None:
         self._core = core = Core(parameters, recovered, rng, now)
-        self._view: View | None = None
+        self._deadline = now
         core.set_timeouts(core.recorded_timeouts)
         snapshot.on_start(core, recovered.snapshot)
         corrupt_tail.on_start(core, recovered)
         if core.is_sole_voter:
             core.set_election_timer(now)  # There can be no other leader to wait for.
-
-    @property
-    def view(self) -> View:
-        """The replica's observable state after the last step."""
-        if self._view is None:
-            self._view = _build_view(self._core)
-        return self._view
+        self.view = _build_view(core)
+        """The replica's observable state after the last step. It is replaced, never modified."""
 
     @property
     def replica(self) -> Replica:
@@ -143,6 +151,14 @@ class Consensus:
             for replica, progress in core.leader.progress.items()
             if progress.match_index or progress.replicating or progress.needs_snapshot
         }
+
+    @property
+    def retain_index(self) -> int:
+        """At the leader, the lowest index that a bonded member still needs; 0 if there is none.
+
+        A member that was offered a snapshot needs the entries after the first one offered.
+        """
+        return leader.retain_index(self._core)
 
     def entries(self, first: int, last: int) -> Entries[Any] | None:
         """Return the entries from index ``first`` to ``last``, inclusive.
@@ -167,15 +183,55 @@ class Consensus:
             InternalError: An invariant is broken. The replica must not be stepped again.
         """
         core = self._core
-        self._view = None
         core.begin_step(now, wall_ms)
         for item in inputs:
             _handle(core, item)
-        _run_timers(core)
-        _conclude(core)
-        effects = core.finish()
-        effects.deadline = _next_deadline(core)
+        if core.is_settled and now < self._deadline:
+            effects = _finish_routine_step(core)
+            self.view = _advance_view(core, self.view)
+        else:
+            effects = _finish_full_step(core)
+            self.view = _build_view(core)
+        self._deadline = effects.deadline
         return effects
+
+
+def _finish_routine_step(core: Core) -> Effects:
+    """Commit, start a round for reads, replicate and write. This is `_conclude` for a settled replica."""
+    if core.is_leader:
+        leader.advance_commit(core)
+        if core.reads.queued:
+            read_index.start_queued(core)
+        leader.broadcast(core)
+    if message := core.clock.check():
+        core.report(EventKind.CLOCK_JUMP, message)
+    effects = core.finish()
+    effects.deadline, effects.is_routine = settled.next_deadline(core), True
+    return effects
+
+
+def _finish_full_step(core: Core) -> Effects:
+    core.unsettle()
+    _run_timers(core)
+    _conclude(core)
+    effects = core.finish()
+    effects.deadline = _next_deadline(core)
+    if settled.is_settled(core):
+        core.settle()
+    return effects
+
+
+def _advance_view(core: Core, view: View) -> View:
+    """Return the view after a routine step. It is the same object if nothing has changed."""
+    commit, stable, last = core.commit_index, core.log.stable, core.log.last.index
+    applicable = min(stable, commit)
+    if (
+        view.last_index == last
+        and view.commit_index == commit
+        and view.applicable_index == applicable
+    ):
+        return view
+    return replace(view, commit_index=commit, applicable_index=applicable, last_index=last)
 
 
 def _build_view(core: Core) -> View:
@@ -199,7 +255,6 @@ def _build_view(core: Core) -> View:
         bootstrap_progress=bootstrap.progress(core) if core.is_uninitialized else None,
         snapshot=core.log.stable_snapshot,
         pruned_index=core.log.stable_pruned,
-        retain_index=leader.retain_index(core),
         timeouts=core.timeouts,
         suspect_index=core.suspect,
     )
@@ -212,12 +267,22 @@ def _handle(core: Core, item: Input) -> None:
     match item:
         case Received():
             _receive(core, item.envelope)
-        case Submit():
-            proposals.on_submit(core, item)
         case Persisted():
             core.on_persisted(item.sequence)
-            corrupt_tail.check_repaired(core)
-            follower.acknowledge_persisted(core)
+            if not core.is_leader:
+                corrupt_tail.check_repaired(core)
+                follower.acknowledge_persisted(core)
+        case Submit():
+            proposals.on_submit(core, item)
+        case ReadRequest():
+            read_index.on_read(core, item.token)
+        case _:
+            core.unsettle()
+            _handle_occasional(core, item)
+
+
+def _handle_occasional(core: Core, item: OccasionalInput) -> None:
+    match item:
         case WriteRefused():
             core.on_write_refused(item.sequence)
         case Fetched():
@@ -232,8 +297,6 @@ def _handle(core: Core, item: Input) -> None:
             leader.on_in_transit(core, item.peer)
             if item.inbound:
                 follower.on_in_transit(core, item.peer)
-        case ReadRequest():
-            read_index.on_read(core, item.token)
         case TransferLeadership():
             transfer.on_transfer(core, item)
         case Leave():
@@ -275,6 +338,8 @@ def _receive(core: Core, envelope: Envelope) -> None:
     sender, body = envelope.sender, envelope.body
     if sender.peer not in core.peers or sender.peer == core.me.peer:
         return
+    if type(body) not in _ROUTINE_MESSAGES:
+        core.unsettle()
     if isinstance(body, Status):
         _on_status(core, sender, envelope.cluster_id, body)
     elif core.quarantined:
@@ -292,7 +357,8 @@ def _receive(core: Core, envelope: Envelope) -> None:
         rollback.challenge(core, sender)
     elif (handler := _HANDLERS.get(type(body))) is not None:
         handler(core, sender, body)
-        _take_office_if_elected(core)
+        if not core.is_settled:
+            _take_office_if_elected(core)
 
 
 def _receive_in_quarantine(core: Core, sender: Replica, body: messages.AnyBody) -> None:
@@ -305,7 +371,7 @@ def _receive_in_quarantine(core: Core, sender: Replica, body: messages.AnyBody) 
 
 def _is_addressed_here(core: Core, target: Target) -> bool:
     """Return True if a message is for this store and incarnation, or for any replica of this peer."""
-    return not target.store or target == (core.me.store, core.me.incarnation)
+    return not target.store or (target.store, target.incarnation) == core.me[1:]
 
 
 def _is_from_other_cluster(core: Core, envelope: Envelope) -> bool:
@@ -365,6 +431,8 @@ def _on_install_snapshot(core: Core, sender: Replica, offer: messages.InstallSna
 def _on_leader_message(
     core: Core, sender: Replica, round_: int, result: follower.AppendResult
 ) -> None:
+    if not result.accepted:
+        core.unsettle()
     if result.from_leader:
         election.on_leader_known(core)
         join.on_leader_contact(core)
@@ -380,7 +448,8 @@ def _on_append_entries_reply(
     core: Core, sender: Replica, reply: messages.AppendEntriesReply
 ) -> None:
     leader.on_append_entries_reply(core, sender, reply)
-    read_index.release_confirmed(core)
+    if core.reads.pending:
+        read_index.release_confirmed(core)
 
 
 def _on_bootstrap_reply(core: Core, sender: Replica, reply: messages.BootstrapReply) -> None:

@@ -47,6 +47,7 @@ __all__ = [
     "can_promote",
     "cancel_removals",
     "cancel_replacement",
+    "has_pending_change",
     "has_quorum_without",
     "is_caught_up",
     "next_change",
@@ -99,6 +100,12 @@ def next_change(core: Core) -> None:
     _append_barrier(core)
     if not any(_remove(core, each, _barrier_of(core, each)) for each in _due_for_removal(core)):
         _add_learner(core)
+
+
+def has_pending_change(core: Core) -> bool:
+    """Return True if `next_change` may have something to do, now or after a commit."""
+    state = core.reconfigure
+    return bool(state.joiners or state.removals) or any(_due_for_removal(core))
 
 
 def on_elected(core: Core) -> None:

@@ -14,7 +14,9 @@ follower sends one for each round, and one whenever more entries become durable.
 from __future__ import annotations
 
 from math import inf
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from mosaik.consensus.effects import EventKind
 from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
@@ -44,7 +46,7 @@ __all__ = [
 ]
 
 
-class AppendResult(NamedTuple):
+class AppendResult(msgspec.Struct, frozen=True, gc=False):
     """The outcome of a message with entries, a heartbeat, or the offer of a snapshot.
 
     Attributes:
@@ -158,7 +160,9 @@ def _record_contact(core: Core, message: AppendEntries) -> None:
     if state.first_leader_commit is None:
         state.first_leader_commit = message.leader_commit
     state.leader_round = max(state.leader_round, message.round)
-    state.leader_timeouts = message.timeouts
+    if message.timeouts != state.leader_timeouts:
+        state.leader_timeouts = message.timeouts
+        core.unsettle()
     for replica, position in message.acked_positions:
         if replica != core.me and core.configuration.find(replica) is not None:
             core.record_position(replica, position)
@@ -183,6 +187,8 @@ def on_leader_lost(core: Core) -> None:
 
 def _has_matching_entry(core: Core, prev_log: LogId) -> bool:
     """Return True if the log contains the entry that precedes the message (the consistency check)."""
+    if prev_log == core.log.last:
+        return True
     if prev_log.index < core.log.last_pruned.index:
         return False
     if core.log.term_at(prev_log.index) != prev_log.term:

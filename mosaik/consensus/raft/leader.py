@@ -88,7 +88,7 @@ def track_members(core: Core) -> None:
     members = [member.replica for member in core.configuration.members]
     for replica in members:
         if replica != core.me and replica not in core.leader.progress:
-            core.leader.progress[replica] = Progress(core.log.last_index + 1, last_heard=core.now)
+            core.leader.progress[replica] = Progress(core.log.last.index + 1, last_heard=core.now)
     for replica in [tracked for tracked in core.leader.progress if tracked not in members]:
         del core.leader.progress[replica]
 
@@ -101,7 +101,7 @@ def on_bonded(core: Core, peer: bytes) -> None:
     for replica, progress in core.leader.progress.items():
         if replica.peer == peer:
             match_index = progress.match_index
-            progress.become_probe(match_index + 1 if match_index else core.log.last_index)
+            progress.become_probe(match_index + 1 if match_index else core.log.last.index)
             progress.fetch_index = 0
             core.leader.needs_broadcast = True
 
@@ -117,7 +117,8 @@ def start_round(core: Core) -> int:
     for replica, progress in state.progress.items():
         if core.is_bonded(replica):
             _send_next(core, replica, progress, send_if_empty=True)
-    _update_confirmed_round(core)
+    if len(core.configuration.voters) == 1:
+        _update_confirmed_round(core)  # A sole voter needs no reply.
     return state.round
 
 
@@ -174,6 +175,7 @@ def _send_next(core: Core, replica: Replica, progress: Progress, *, send_if_empt
     if not runs and not send_if_empty:
         return False
     size = _send_append(core, replica, progress, prev_log, runs)
+    progress.prev_log = core.log.last if runs and runs[-1].last == core.log.last.index else prev_log
     return bool(runs) and progress.record_sent(runs[-1].last, size)
 
 
@@ -192,7 +194,7 @@ def _offer_snapshot(core: Core, replica: Replica, progress: Progress) -> None:
 
 def retain_index(core: Core) -> int:
     """Return the lowest unpruned index that a bonded member still needs; 0 if there is none."""
-    lowest = end = core.log.last_index + 1
+    lowest = end = core.log.last.index + 1
     for replica, progress in core.leader.progress.items():
         stored = progress.offered_index or progress.match_index or progress.next_index - 1
         if stored + 1 < lowest and core.is_bonded(replica):
@@ -202,9 +204,9 @@ def retain_index(core: Core) -> int:
 
 def _next_runs(core: Core, progress: Progress) -> list[Run]:
     """Return the entries that may be sent now. Fetch them from the store if they are not in memory."""
-    if progress.probe_sent or progress.fetch_index or _is_window_full(core, progress):
+    if progress.next_index > core.log.last.index:
         return []
-    if progress.next_index > core.log.last_index:
+    if progress.probe_sent or progress.fetch_index or _is_window_full(core, progress):
         return []
     runs = core.log.runs_from(progress.next_index, core.parameters.message_bytes)
     if runs is None:
@@ -227,6 +229,7 @@ def _send_append(
     core: Core, replica: Replica, progress: Progress, prev_log: LogId, runs: list[Run]
 ) -> int:
     """Send one AppendEntries, and return the size of its entries in bytes."""
+    positions = () if runs else _positions_for(core, progress)
     progress.sent_commit = min(core.commit_index, runs[-1].last if runs else prev_log.index)
     records = join_runs(runs)
     core.send(
@@ -237,7 +240,7 @@ def _send_append(
             entries=records,
             leader_commit=core.commit_index,
             round=core.leader.round,
-            acked_positions=() if runs else _known_positions(core),
+            acked_positions=positions,
             time_ms=core.clock.read(core.log.last_time_ms),
             timeouts=_timeouts_for(core, progress),
         ),
@@ -250,6 +253,15 @@ def _timeouts_for(core: Core, progress: Progress) -> Timeouts | None:
     return core.recorded_timeouts if progress.match_index < core.config_index else None
 
 
+def _positions_for(core: Core, progress: Progress) -> tuple[tuple[Replica, Cursor], ...]:
+    """Return the positions for a message without entries. Frequent rounds for reads do not repeat them."""
+    is_recent = core.now < progress.positions_sent_at + core.parameters.heartbeat_interval / 2
+    if is_recent and progress.sent_commit == core.commit_index:
+        return ()
+    progress.positions_sent_at = core.now
+    return _known_positions(core)
+
+
 def _known_positions(core: Core) -> tuple[tuple[Replica, Cursor], ...]:
     """Return the acknowledged positions of all members and the leader, for detecting rollbacks."""
     own = Cursor(core.term, core.log.stable)
@@ -259,8 +271,8 @@ def _known_positions(core: Core) -> tuple[tuple[Replica, Cursor], ...]:
 def _prev_log(core: Core, progress: Progress) -> LogId | None:
     """Return the id of the entry before ``next_index``; None if its checksum is not in memory."""
     index = progress.next_index - 1
-    if progress.fetched_prev is not None and progress.fetched_prev.index == index:
-        return progress.fetched_prev
+    if progress.prev_log is not None and progress.prev_log.index == index:
+        return progress.prev_log
     term = core.log.term_at(index)
     checksum = core.log.checksum_at(index) if index else 0
     if term is None or checksum is None:
@@ -289,7 +301,7 @@ def on_fetched(core: Core, fetched: Fetched) -> None:
         runs = [run for run in runs_of(fetched.entries) if _is_in_log(core, run)]
         if runs and runs[0].first == progress.next_index - 1:
             prev = runs.pop(0)
-            progress.fetched_prev = LogId(prev.term, prev.first, prev.checksums[0])
+            progress.prev_log = LogId(prev.term, prev.first, prev.checksums[0])
             if prev.last > prev.first:
                 runs.insert(0, prev.part(prev.first + 1, prev.last))
         prev_log = _prev_log(core, progress)
@@ -300,7 +312,7 @@ def on_fetched(core: Core, fetched: Fetched) -> None:
         end = runs[-1]
         size = _send_append(core, replica, progress, prev_log, runs)
         if progress.record_sent(end.last, size):
-            progress.fetched_prev = LogId(end.term, end.last, end.checksums[-1])
+            progress.prev_log = LogId(end.term, end.last, end.checksums[-1])
 
 
 def _is_in_log(core: Core, run: Run) -> bool:
@@ -332,14 +344,14 @@ def on_append_entries_reply(core: Core, sender: Replica, reply: AppendEntriesRep
     progress.acked_round = max(progress.acked_round, reply.round)
     if reply.success:
         core.clock.record_wall_clock(sender, reply.wall_ms)
-        match_index = min(reply.match_index, core.log.last_index)
+        match_index = min(reply.match_index, core.log.last.index)
         progress.needs_new_term = not reply.counted and core.log.term_at(match_index) == core.term
         if reply.counted:
             core.record_position(sender, Cursor(reply.term, reply.match_index))
         advanced = progress.acknowledge(match_index, counted=reply.counted)
         if match_index >= core.log.last_pruned.index:
             progress.offered_index = 0
-        if advanced or progress.next_index <= core.log.last_index:
+        if advanced or progress.next_index <= core.log.last.index:
             core.leader.needs_broadcast = True
     elif not progress.replicating or reply.hint.index != progress.next_index - 1:
         _on_rejection(core, progress, reply.hint)
@@ -373,7 +385,7 @@ def _next_index_after_rejection(core: Core, hint: Cursor) -> int:
 
     This skips a whole term per round trip instead of one entry (the optimization in thesis §3.5).
     """
-    index = min(hint.index, core.log.last_index)
+    index = min(hint.index, core.log.last.index)
     term = core.log.term_at(index)
     if term is not None and term > hint.term:
         index = min(index, core.log.last_index_up_to_term(hint.term))

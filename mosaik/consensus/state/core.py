@@ -91,6 +91,9 @@ __all__ = ["ANY_STATUS", "Core"]
 #: The nonce of a status request whose reply need not be newer than the request.
 ANY_STATUS: Final = 1
 
+_NO_POSITION: Final = Cursor(-1, 0)
+_ANY_REPLICA: Final = Target(b"", 0)
+
 
 class Core:
     """The state of one replica. Use `mosaik.consensus.Consensus` to drive it.
@@ -108,6 +111,9 @@ class Core:
         acked_positions: The highest (term, match index) seen from each replica; see `faults.rollback`.
         suspect: The last index of a suspect tail, or 0. A suspect tail is a run of unreadable entries after
             the end of the log that this replica may have acknowledged; see `faults.corrupt_tail`.
+        configuration: The newest configuration in the log, committed or not (thesis §4.1).
+        config_index: Its index.
+        is_settled: Steps may skip housekeeping until the next deadline; see `mosaik.consensus.settled`.
         leader_id: The leader of the current term, if known.
         election_deadline: When the election timer expires; infinite while it is stopped.
         leaderless_since: When this replica last stopped knowing a leader.
@@ -148,6 +154,7 @@ class Core:
         self.quarantined = hard.quarantine
         self.acked_positions = dict(hard.acked_positions)
         self.summary = LogSummary.recover(hard, recovered.configurations, last_index)
+        self._read_configuration()
         self.suspect = recovered.suspect
         self.log = Log(
             recovered.last_pruned,
@@ -162,6 +169,7 @@ class Core:
         # Volatile state of all roles.
         self.commit_index = recovered.last_pruned.index
         self.role = RaftRole.FOLLOWER
+        self.is_leader = self.is_settled = False
         self.leader_id: Replica | None = None
         self.election_deadline = inf
         self.leaderless_since = now
@@ -201,16 +209,6 @@ class Core:
     # -- queries ------------------------------------------------------------------------------------
 
     @property
-    def configuration(self) -> Configuration:
-        """The newest configuration in the log, committed or not (thesis §4.1)."""
-        return self.summary.configuration
-
-    @property
-    def config_index(self) -> int:
-        """The index of the newest configuration."""
-        return self.summary.config_index
-
-    @property
     def settings(self) -> GroupSettings:
         """The group settings in the log, or this replica's own if the log has none."""
         own = self.parameters
@@ -221,10 +219,6 @@ class Core:
         """The timeouts in the newest configuration, if it has any."""
         settings = self.configuration.settings
         return settings.timeouts if settings is not None else None
-
-    @property
-    def is_leader(self) -> bool:
-        return self.role is RaftRole.LEADER
 
     @property
     def is_voter(self) -> bool:
@@ -354,7 +348,7 @@ class Core:
         This is best effort. Positions are persisted with other writes, at most once per heartbeat interval,
         so that an ordinary append need not write the hard state.
         """
-        if position > self.acked_positions.get(replica, Cursor(-1, 0)):
+        if position > self.acked_positions.get(replica, _NO_POSITION):
             self.acked_positions[replica] = position
             self._positions_dirty = True
 
@@ -366,7 +360,7 @@ class Core:
 
     def send_to_peer(self, peer: bytes, body: AnyBody) -> None:
         """Send a message to a peer, whichever replica it currently runs."""
-        self._post(peer, Target(b"", 0), body)
+        self._post(peer, _ANY_REPLICA, body)
 
     def _post(self, peer: bytes, target: Target, body: AnyBody) -> None:
         if peer not in self.peers:
@@ -380,6 +374,7 @@ class Core:
     def announce(self) -> None:
         """Send this replica's status to all bonded peers at the end of the step."""
         self._status_changed = True
+        self.unsettle()
 
     def fetch(self, first: int, last: int) -> None:
         """Ask the store for entries that are no longer in memory."""
@@ -437,16 +432,17 @@ class Core:
             self.leaderless_since = self.now
         if self.is_leader:
             self.follower.on_step_down(self.now)
-        self.role = RaftRole.FOLLOWER
+        self.assume_role(RaftRole.FOLLOWER)
         self.leader_id = leader
         self.candidate.on_step_down()
         self.leader.on_step_down()
         self.reset_election_timer()
 
     def assume_role(self, role: RaftRole) -> None:
-        """Become a pre-candidate, a candidate or the leader. The caller sets up that role's state."""
-        self.role = role
-        if role is RaftRole.LEADER:
+        """Change the role. The caller sets up that role's state."""
+        self.role, self.is_leader = role, role is RaftRole.LEADER
+        self.unsettle()
+        if self.is_leader:
             self.leader_id = self.me
 
     def _forget_leader_match(self) -> None:
@@ -500,7 +496,12 @@ class Core:
             if self.summary.record(entry, self.log.stable):
                 self.mark_dirty()
                 if entry.kind is EntryKind.CONFIG:
+                    self._read_configuration()
                     self._on_configuration()
+
+    def _read_configuration(self) -> None:
+        self.configuration: Configuration = self.summary.configuration
+        self.config_index: int = self.summary.config_index
 
     def _on_configuration(self) -> None:
         members = {member.replica for member in self.configuration.members}
@@ -524,6 +525,7 @@ class Core:
         self.log.truncate(at, new_last)
         self.follower.on_truncate(at)
         self.summary.truncate(at)
+        self._read_configuration()
         self.mark_dirty()
         if self.suspect and self.log.submitted == at - 1:
             # The suspect tail follows an entry that the leader lacks, so it was never committed. If the store
@@ -544,6 +546,7 @@ class Core:
         self.log.install(snapshot, self.commit_index)
         self.follower.on_truncate(self.commit_index + 1)
         self.summary.install(snapshot.metadata)
+        self._read_configuration()
         self.mark_dirty()
         # The store keeps the part of a suspect tail that follows the snapshot, unless it is discarded.
         if not self.suspect:
@@ -605,6 +608,7 @@ class Core:
         self.me = new_id
         self.bind_to_cluster(b"")
         self.summary = LogSummary()
+        self._read_configuration()
         self.acked_positions = {}
         self.suspect = 0
         self.log.reset()
@@ -644,12 +648,21 @@ class Core:
     def begin_step(self, now: float, wall_ms: int) -> None:
         """Set the clocks for a step."""
         self.now = now
-        self.wall_ms = max(wall_ms, 0)
+        self.wall_ms = max(0, wall_ms)
         self.clock.tick(now, self.wall_ms)
+
+    def settle(self) -> None:
+        """Let the next steps skip housekeeping."""
+        self.is_settled = True
+
+    def unsettle(self) -> None:
+        """Make this step run housekeeping."""
+        self.is_settled = False
 
     def mark_dirty(self) -> None:
         """Include the hard state in the next write, and hold later messages until it is durable."""
         self._dirty = True
+        self.unsettle()
         self.outbox.hold_for_next_write()
 
     def on_persisted(self, sequence: int) -> None:
@@ -683,7 +696,7 @@ class Core:
             status = self.status()
             for peer in self.peers:
                 self.send_to_peer(peer, status)
-        if not self.outbox.is_writing and (self._dirty or self.log.has_pending):
+        if (self._dirty or self.log.has_pending) and not self.outbox.is_writing:
             self._start_write()
         effects, self.effects = self.effects, Effects()
         return effects

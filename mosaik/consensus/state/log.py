@@ -100,6 +100,8 @@ class Log:
 
         The last pruned index counts as inside.
         """
+        if index == self.last.index:
+            return self.last.term
         if index == self.last_pruned.index:
             return self.last_pruned.term
         if index == 0:
@@ -288,6 +290,14 @@ class Log:
     def is_reset_pending(self) -> bool:
         """Whether the next write replaces the whole log."""
         return self._reset_to is not None
+
+    @property
+    def is_compacting(self) -> bool:
+        """Whether a snapshot or a prune is not durable yet."""
+        return (
+            self.snapshot is not self.stable_snapshot
+            or self.last_pruned.index != self.stable_pruned
+        )
 
     def cancel_write(self) -> None:
         """Give up the write in flight. The pending reset makes it unnecessary."""

@@ -70,7 +70,7 @@ class LogClock:
         offset = wall_ms - self._ms
         if -SLEW_LIMIT_MS <= offset <= TOLERANCE_MS:
             max_slew = elapsed_ms * _SLEW
-            self._ms += max(-max_slew, min(offset, max_slew))
+            self._ms += max_slew if offset > max_slew else max(offset, -max_slew)
 
     def read(self, last_entry_ms: int) -> int:
         """Return the timestamp for an entry that follows one with ``last_entry_ms``."""
@@ -131,13 +131,14 @@ class LogClock:
         if self._ms is None:
             return None
         offset = self._wall_ms - self._ms
-        jumped = abs(offset - self._offset_ms) > TOLERANCE_MS
-        self._offset_ms = offset
+        previous, self._offset_ms = self._offset_ms, offset
+        if not self._wrong and -TOLERANCE_MS <= offset <= TOLERANCE_MS:
+            return None
+        jumped = abs(offset - previous) > TOLERANCE_MS
         if abs(offset) <= TOLERANCE_MS:
-            recovered = self._wrong and jumped
-            if recovered or abs(offset) < TOLERANCE_MS / 2:
+            if jumped or abs(offset) < TOLERANCE_MS / 2:
                 self._wrong = False
-            return "this node's wall clock agrees with log time again" if recovered else None
+            return "this node's wall clock agrees with log time again" if jumped else None
         if self._wrong and not jumped:
             return None
         self._wrong = True

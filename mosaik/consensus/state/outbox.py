@@ -13,7 +13,7 @@ has replaced.
 from __future__ import annotations
 
 from collections import deque
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -27,7 +27,7 @@ __all__ = ["SendContext", "Outbox"]
 _MAX_HELD: Final = 4096
 
 
-class SendContext(NamedTuple):
+class SendContext(msgspec.Struct, frozen=True, gc=False):
     """The sender's state when a message was created."""
 
     term: int
@@ -87,6 +87,8 @@ class Outbox:
             raise InternalError(f"write {sequence} completed, but {self._in_flight} is in flight")
         self._in_flight = None
         self._durable = sequence
+        if not self._held:
+            return
         waiting, self._held = self._held, deque(maxlen=_MAX_HELD)
         for message in waiting:
             if message.sequence > sequence:

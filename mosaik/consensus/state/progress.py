@@ -43,9 +43,10 @@ class Progress:
         probe_sent: A probe with entries is in flight.
         last_probe: The last index and the entry bytes of that probe; zeros if there is none.
         fetch_index: The first index being fetched from the leader's store for this member; 0 if none.
-        fetched_prev: The entry before ``next_index``, if it had to be fetched from the store.
+        prev_log: The entry before ``next_index``, if it was the last one sent or fetched.
         acked_round: The newest round that the member has acknowledged.
         sent_commit: The commit index that the member can derive from the last message.
+        positions_sent_at: When it was last sent the acknowledged positions of all members.
         needs_new_term: The member has a suspect tail that only an entry of a later term can clear.
         needs_snapshot: The member lacks the last pruned entry, so it is sent offers instead of entries.
         offered_index: The last index of the first snapshot offered to it; 0 once it has caught up with the
@@ -62,9 +63,10 @@ class Progress:
     probe_sent: bool = False
     last_probe: tuple[int, int] = (0, 0)
     fetch_index: int = 0
-    fetched_prev: LogId | None = None
+    prev_log: LogId | None = None
     acked_round: int = 0
     sent_commit: int = 0
+    positions_sent_at: float = -inf
     needs_new_term: bool = False
     needs_snapshot: bool = False
     offered_index: int = 0

@@ -37,8 +37,8 @@ def committed_index(
     """
     if not voters:
         return 0
-    indices = sorted((match.get(voter, 0) for voter in voters), reverse=True)
-    index = indices[len(indices) // 2]
+    indices = sorted([match.get(voter, 0) for voter in voters])
+    index = indices[(len(indices) - 1) // 2]
     return min(index, committed_index(previous_voters, match)) if previous_voters else index
 
 

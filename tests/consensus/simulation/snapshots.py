@@ -104,7 +104,7 @@ class Snapshots:
         def done() -> None:
             process.is_writing = False
             if node.generation == process.generation and node.core is not None:
-                retained = node.core.view.retain_index if self.rng.random() < 0.2 else 0
+                retained = node.core.retain_index if self.rng.random() < 0.2 else 0
                 limit = min(prune_to, retained - 1) if retained else prune_to
                 self.simulation.step(node, (Compact(snapshot, limit),))
 

@@ -72,6 +72,11 @@ class SnapshotHost(Protocol):
         """The group's recorder."""
         ...
 
+    @property
+    def retain_index(self) -> int:
+        """The lowest index that a bonded member still needs from this leader, or 0."""
+        ...
+
     def submit(self, item: Compact | SnapshotReceived) -> None:
         """Pass an input to the core."""
         ...
@@ -334,7 +339,7 @@ class SnapshotManager:
             self._can_take = is_due = False
         if inventory is None or self._applier.is_suspended:
             return
-        self._prune_released(inventory, view)
+        self._prune_released(inventory)
         is_paused = self._retry_timer is not None
         is_due = is_due or (inventory.is_recorded_invalid and self._machine.supports_snapshots)
         if (self._requests or (is_due and not is_paused)) and self._can_record(view):
@@ -472,7 +477,7 @@ class SnapshotManager:
         self._warn_of_results(capture.unavailable)
         may_prune = self.policy.enabled or bool(self._serving)
         self._prune_target = inventory.prune_target(snapshot) if may_prune else 0
-        prune_to = self._prunable(inventory, self._view())
+        prune_to = self._prunable(inventory)
         self._compact(snapshot, prune_to)
         if not await self._wait_for_log(
             lambda: not inventory.is_pending(snapshot) and inventory.pruned_index >= prune_to
@@ -512,10 +517,10 @@ class SnapshotManager:
                     await self._recorded.wait()
         return condition()
 
-    def _prunable(self, inventory: Inventory, view: View) -> int:
+    def _prunable(self, inventory: Inventory) -> int:
         applied_bytes = self._applier.applied_bytes
         return inventory.prunable(
-            self._prune_target, view.retain_index, applied_bytes, self._last_size
+            self._prune_target, self._host.retain_index, applied_bytes, self._last_size
         )
 
     def _compact(self, snapshot: SnapshotRef, prune_to: int) -> None:
@@ -523,10 +528,10 @@ class SnapshotManager:
         if prune_to >= self._prune_target:
             self._prune_target = 0
 
-    def _prune_released(self, inventory: Inventory, view: View) -> None:
+    def _prune_released(self, inventory: Inventory) -> None:
         """Finish a prune that was held back, once the members have caught up."""
         target, recorded = self._prune_target, inventory.recorded
-        if not target or recorded is None or self._prunable(inventory, view) < target:
+        if not target or recorded is None or self._prunable(inventory) < target:
             return
         if any(index_of(each) >= target for each in inventory.valid):
             self._compact(recorded, target)
@@ -539,7 +544,7 @@ class SnapshotManager:
     async def _clean(self, inventory: Inventory) -> None:
         try:
             await self._scan(inventory)
-            await inventory.delete_unused(self._view().retain_index)
+            await inventory.delete_unused(self._host.retain_index)
         except Exception as error:  # noqa: BLE001 - as in `_take`
             inventory.has_garbage = True
             self._pause_after("unused snapshots could not be deleted", error)

@@ -183,7 +183,7 @@ def late_status_is_not_reported_as_rollback() -> None:
         "the latest reply wins",
         edits(
             Core.record_position,
-            "position > self.acked_positions.get(replica, Cursor(-1, 0))",
+            "position > self.acked_positions.get(replica, _NO_POSITION)",
             "True",
         ),
     ),

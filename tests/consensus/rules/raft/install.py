@@ -155,12 +155,12 @@ def snapshot_is_written_with_its_entries() -> None:
 def leader_retains_entries_after_first_offer() -> None:
     transcript = with_download()
     do(transcript, "submit 1 d e", "run 1", "snapshot 1 prune=5", "run 1")
-    assert view_of(transcript, 1).retain_index == 6
+    assert leader.retain_index(core_of(transcript, 1)) == 6
     do(transcript, "download 3", "run 1")
     assert (view_of(transcript, 3).pruned_index, core_of(transcript, 3).commit_index) == (5, 7)
-    assert view_of(transcript, 1).retain_index == 0
+    assert leader.retain_index(core_of(transcript, 1)) == 0
     do(transcript, "crash 3", "submit 1 f", "run 1")
-    assert view_of(transcript, 1).retain_index == 0
+    assert leader.retain_index(core_of(transcript, 1)) == 0
 
 
 @rule(

@@ -97,7 +97,7 @@ def large_message_from_follower_does_not_renew_lease() -> None:
     "a peer that is only receiving does not prove that it still leads",
     bug(
         "an outbound message resets the timer too",
-        edits(step._handle, "if item.inbound:", "if True:"),
+        edits(step._handle_occasional, "if item.inbound:", "if True:"),
     ),
 )
 def large_message_to_leader_does_not_renew_lease() -> None:

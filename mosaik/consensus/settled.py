@@ -1,0 +1,62 @@
+"""When a step may skip the timers and everything else that only a change of state calls for.
+
+Theory of operation
+-------------------
+Nearly all steps of a healthy group replicate commands or confirm reads. The rest of a step is
+*housekeeping*: the timers of elections, heartbeats, joins, removals and recovery, and the checks that
+follow a change of role or configuration. One rule decides whether it runs:
+
+**Housekeeping runs unless the replica is settled and the previous step's deadline is still ahead.**
+
+After housekeeping, `is_settled` says whether the replica has nothing in progress but replication and reads.
+It then stays settled until `Core.unsettle` is called. That happens for every input other than commands,
+reads, completed writes and their messages, and with every change of the hard state or of the status.
+
+Skipping is only an optimization. The consensus simulator runs seeds with and without it, and requires the
+same effects, views and deadlines from every step.
+"""
+
+from __future__ import annotations
+
+from mosaik.consensus.membership import reconfigure
+from mosaik.consensus.state.core import Core
+
+__all__ = ["is_settled", "next_deadline"]
+
+
+def is_settled(core: Core) -> bool:
+    """Return True if housekeeping has nothing to do before `next_deadline`, whatever is committed."""
+    return _is_established(core) and _is_healthy(core) and not _has_requests(core)
+
+
+def _is_established(core: Core) -> bool:
+    """Return True for a member of a committed configuration that has caught up with a leader."""
+    if not core.readiness.catch_up_index or core.config_index > core.commit_index:
+        return False
+    if core.is_leader:
+        return core.is_voter
+    is_heard = core.now < core.follower.last_contact + core.parameters.bootstrap_timeout
+    return core.follower.online and is_heard and core.configuration.find(core.me) is not None
+
+
+def _is_healthy(core: Core) -> bool:
+    is_threatened = core.state_loss.cluster_lost or core.state_loss.check is not None
+    return core.is_store_intact and not is_threatened and not core.is_fenced
+
+
+def _has_requests(core: Core) -> bool:
+    """Return True while a transfer, a change of the members or a compaction is in progress."""
+    return (
+        core.transfer.target is not None
+        or bool(core.leave.tokens or core.leave.forwarded)
+        or (core.is_leader and reconfigure.has_pending_change(core))
+        or core.log.is_compacting
+    )
+
+
+def next_deadline(core: Core) -> float:
+    """Return when the next timer of a settled replica expires."""
+    if core.is_leader:
+        return min(core.leader.heartbeat_deadline, core.leader.announce_deadline)
+    silent_at = core.follower.last_contact + core.parameters.bootstrap_timeout
+    return min(core.election_deadline, silent_at)

@@ -1,0 +1,90 @@
+"""Skipping housekeeping changes nothing: each seed gives the same steps with and without it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import pytest
+from msgspec import structs
+
+from mosaik.consensus import Effects, Input, View, settled, step
+from mosaik.consensus.membership import reconfigure
+from mosaik.consensus.raft import follower
+from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.log import Log
+from tests.consensus.mutants import scenarios
+from tests.consensus.rules.registry import Change, edits, returns
+from tests.consensus.simulation import Scenario, Simulation, Violation
+from tests.consensus.simulation.node import SimNode
+
+
+class Recording(Simulation):
+    """A run that keeps the effects and the view of every step."""
+
+    def __init__(self, seed: int, scenario: Scenario | None) -> None:
+        super().__init__(seed, scenario)
+        self.recorded: list[tuple[str, float, Effects, View]] = []
+        self.routine_steps = 0
+
+    def observe(
+        self, node: SimNode, inputs: Sequence[Input], before: View, effects: Effects
+    ) -> None:
+        assert node.core is not None
+        self.routine_steps += effects.is_routine
+        outcome = structs.replace(effects, is_routine=False)
+        self.recorded.append((node.name, self.now, outcome, node.core.view))
+
+
+def compare(seed: int, scenario: Scenario | None = None) -> float:
+    """Require the same steps from both runs of a seed. Return the share of routine steps."""
+    skipping, complete = Recording(seed, scenario), Recording(seed, scenario)
+    with pytest.MonkeyPatch.context() as patch:
+        returns(settled.is_settled, False).plant(patch)
+        complete.run_fault_phase()
+    assert not complete.routine_steps
+    try:
+        skipping.run_fault_phase()
+    except Violation as violation:
+        raise AssertionError(f"seed {seed}: {violation}") from violation
+    for one, other in zip(skipping.recorded, complete.recorded, strict=True):
+        assert one == other, f"seed {seed}"
+    return skipping.routine_steps / skipping.steps
+
+
+def test_most_steps_of_a_healthy_group_are_routine() -> None:
+    assert compare(0, replace(scenarios.CHURN, faults={"crash": 1}, fault_every=5.0)) > 0.6
+
+
+@pytest.mark.slow
+def test_skipping_housekeeping_changes_no_step() -> None:
+    assert sum(compare(seed) for seed in range(40)) > 40 * 0.2
+
+
+BUGS: dict[str, Change] = {
+    "a timer is ignored": edits(step.Consensus.step, " and now < self._deadline", ""),
+    "an input does not unsettle": edits(step._handle, "core.unsettle()", "pass"),
+    "a message does not unsettle": edits(step._receive, "core.unsettle()", "pass"),
+    "a rejection does not unsettle": edits(step._on_leader_message, "core.unsettle()", "pass"),
+    "the hard state does not unsettle": edits(Core.mark_dirty, "self.unsettle()", "pass"),
+    "new timeouts do not unsettle": edits(follower._record_contact, "core.unsettle()", "pass"),
+    "a pending change is ignored": returns(reconfigure.has_pending_change, False),
+    "a compaction is ignored": returns(Log.is_compacting, False),
+    "an uncommitted configuration is ignored": edits(
+        settled._is_established, " or core.config_index > core.commit_index", ""
+    ),
+    "an unhealthy replica settles": returns(settled._is_healthy, True),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
+def test_comparison_detects_wrongly_skipped_housekeeping(bug: Change) -> None:
+    def compare_seeds() -> None:
+        for seed in range(100):
+            compare(seed)
+
+    with pytest.MonkeyPatch.context() as patch:
+        bug.plant(patch)
+        with pytest.raises(AssertionError, match="seed"):
+            compare_seeds()
