@@ -408,11 +408,11 @@ class Group(Generic[C, Q, R]):
         pending: Pending[R] = Pending(loop=self._loop)
         if level is Consistency.STRONG:
             self._driver.reads.submit(query, pending)
-            self._driver.wake()
+            self._driver.on_request()
         else:
             self._driver.reads.submit_weak(query, pending, self._loop.time())
             if not pending.done():
-                self._driver.wake()  # The turn starts the timer for the query's timeout.
+                self._driver.on_request()  # The turn starts the timer for the query's timeout.
         return pending
 
     async def read_events(self, request: EventRequest) -> EventPage:

@@ -15,16 +15,19 @@ from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log import Log
 from tests.consensus.mutants import scenarios
 from tests.consensus.rules.registry import Change, edits, returns
-from tests.consensus.simulation import Scenario, Simulation, Violation
+from tests.consensus.simulation import Scenario, Simulation
 from tests.consensus.simulation.node import SimNode
+
+Step = tuple[str, float, Effects, View]
 
 
 class Recording(Simulation):
-    """A run that keeps the effects and the view of every step."""
+    """A run that keeps the effects and the view of every step, and compares them with ``expected``."""
 
-    def __init__(self, seed: int, scenario: Scenario | None) -> None:
+    def __init__(self, seed: int, scenario: Scenario | None, expected: list[Step] | None) -> None:
         super().__init__(seed, scenario)
-        self.recorded: list[tuple[str, float, Effects, View]] = []
+        self.expected = expected
+        self.recorded: list[Step] = []
         self.routine_steps = 0
 
     def observe(
@@ -34,21 +37,21 @@ class Recording(Simulation):
         self.routine_steps += effects.is_routine
         outcome = structs.replace(effects, is_routine=False)
         self.recorded.append((node.name, self.now, outcome, node.core.view))
+        if self.expected is not None:
+            at = len(self.recorded) - 1
+            assert self.recorded[at:] == self.expected[at : at + 1], f"seed {self.seed}, step {at}"
 
 
 def compare(seed: int, scenario: Scenario | None = None) -> float:
     """Require the same steps from both runs of a seed. Return the share of routine steps."""
-    skipping, complete = Recording(seed, scenario), Recording(seed, scenario)
+    complete = Recording(seed, scenario, None)
     with pytest.MonkeyPatch.context() as patch:
         returns(settled.is_settled, False).plant(patch)
         complete.run_fault_phase()
     assert not complete.routine_steps
-    try:
-        skipping.run_fault_phase()
-    except Violation as violation:
-        raise AssertionError(f"seed {seed}: {violation}") from violation
-    for one, other in zip(skipping.recorded, complete.recorded, strict=True):
-        assert one == other, f"seed {seed}"
+    skipping = Recording(seed, scenario, complete.recorded)
+    skipping.run_fault_phase()
+    assert skipping.steps == complete.steps
     return skipping.routine_steps / skipping.steps
 
 
@@ -62,7 +65,9 @@ def test_skipping_housekeeping_changes_no_step() -> None:
 
 
 BUGS: dict[str, Change] = {
-    "a timer is ignored": edits(step.Consensus.step, " and now < self._deadline", ""),
+    "a timer is late": edits(
+        step.Consensus.step, "now < self._deadline", "now < self._deadline + 0.01"
+    ),
     "an input does not unsettle": edits(step._handle, "core.unsettle()", "pass"),
     "a message does not unsettle": edits(step._receive, "core.unsettle()", "pass"),
     "a rejection does not unsettle": edits(step._on_leader_message, "core.unsettle()", "pass"),

@@ -464,6 +464,7 @@ class Core:
     def set_election_timer(self, deadline: float) -> None:
         """Make the election timer expire at ``deadline``."""
         self.election_deadline = deadline
+        self.unsettle()
 
     def stop_election_timer(self) -> None:
         self.election_deadline = inf

@@ -14,6 +14,11 @@ The effects of a step are performed in a fixed order:
 3. The write.
 4. Applying committed entries, unless a snapshot must be restored first.
 
+A turn does only what its inputs call for. It looks at the queues of commands and queries only while
+they hold something. The rest is *housekeeping*: snapshots, machine versions, settings and the
+published status. It runs after a step that was not routine (`mosaik.consensus.settled`), after
+`Driver.wake`, while the node catches up, and otherwise with a step about once per heartbeat.
+
 After a failed write, the core is detached and a new one, rebuilt from the store, is attached.
 Pending requests and the applied state survive that, because the outcome of a command is read from
 the log and not from the core.
@@ -25,6 +30,8 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from math import inf
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -60,7 +67,6 @@ from mosaik.consensus import (
 from mosaik.consensus.messages import AppendEntries
 from mosaik.errors import (
     ClusterLost,
-    CorruptEntry,
     GroupTerminated,
     InternalError,
     MosaikError,
@@ -91,6 +97,7 @@ from mosaik.groups.runtime.command_codec import CommandCodec
 from mosaik.groups.runtime.forwarding import ForwardQueue
 from mosaik.groups.runtime.log.io import AsyncLog, LogIO
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
+from mosaik.groups.runtime.log.source import LogSource
 from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
 from mosaik.groups.runtime.reads import ReadQueue
 from mosaik.groups.runtime.request import ExecuteCalls, Outcomes, Request
@@ -103,10 +110,11 @@ from mosaik.groups.runtime.state import GroupState, StatePublisher
 from mosaik.groups.runtime.versions.manager import VersionManager
 from mosaik.groups.services.activity import Activity
 from mosaik.groups.services.timers import LeaderClock
+from mosaik.groups.services.turns import Turns
 from mosaik.groups.services.watchers import Watchers
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import GroupSettings, Timeouts
 
@@ -181,6 +189,7 @@ class Driver:
         self.codec = CommandCodec(machine)
         self.pipeline = ProposalPipeline(self, config.consensus.forward_timeout, self.activity)
         self._loop = asyncio.get_running_loop()
+        self._turns: Final = Turns(self._loop, lambda: self._run_guarded(self._step))
         self.versions: Final = VersionManager(
             machine, bonds, self, auto_upgrade=config.consensus.auto_upgrade
         )
@@ -193,12 +202,13 @@ class Driver:
         self._clock: LeaderClock | None = None
         self._core: Consensus | None = None
         self._log: LogIO | None = None
+        self._source: LogSource
         self._inbox: list[Input] = []
-        self._scheduled = False
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = float("inf")
-        #: The time of the core's next timer.
-        self._core_due = float("inf")
+        #: The time of the core's next timer, and from when on a turn includes housekeeping.
+        self._core_due, self._housekeeping_due = inf, -inf
+        #: False only if no command or query is queued or in flight.
+        self._has_requests = False
+        self._leadership: LeaderTerm | None = None
         self._reply_handlers: dict[int, Callable[[_Reply], None]] = {}
         self._next_token = 1
         self._forwarded = ForwardQueue(self.codec.check_all, self.versions.check_forwarded)
@@ -206,8 +216,6 @@ class Driver:
         self._pending_changes: set[Pending[Done | Refused]] = set()
         #: The cluster id of the core that was detached last.
         self.previous_cluster_id = b""
-        #: The entries up to this index are pruned, or a write that prunes them has been started.
-        self._pruning_index = 0
         self.guard: BootstrapGuard | None = None
         """Decides whether the replica may bootstrap while it has no log."""
         self._gate = BootstrapGate()
@@ -242,10 +250,11 @@ class Driver:
         )
         self._inbox = [Bonded(bond.remote) for bond in self._bonds]
         self.view = core.view
+        self._follow_leader(core.view)
         self._follow_settings(core.view)
-        self._pruning_index = core.view.pruned_index
-        self._core_due = float("-inf")  # Step at once; the step returns the next deadline.
-        self.applier.attach(self)
+        self._source = LogSource(core, self._log, self._on_storage_error)
+        self._core_due = -inf  # Step at once; the step returns the next deadline.
+        self.applier.attach(self._source)
         self.snapshots.poll()
         self.wake()
 
@@ -255,8 +264,8 @@ class Driver:
             self._log.detach()
         if self.view is not None:
             self.previous_cluster_id = self.view.cluster_id
-        self._core = self._log = self.view = self.repair_fetcher.reader = None
-        self._core_due = float("inf")
+        self._core = self._log = self.view = self.repair_fetcher.reader = self._leadership = None
+        self._core_due = inf
         self._inbox = []
         self.applier.detach()
         self.snapshots.detach()
@@ -285,8 +294,7 @@ class Driver:
         self.snapshots.detach(error)
         self.detach()
         self.applier.stop()
-        if self._timer is not None:
-            self._timer.cancel()
+        self._turns.cancel_timer()
         self.pipeline.fail_all(error)
         self.reads.fail_all(error)
         self.watchers.stop(error)
@@ -295,12 +303,12 @@ class Driver:
 
     def _push(self, item: Input) -> None:
         self._inbox.append(item)
-        self.wake()
+        self._turns.request()
 
     def propose(self, request: Request) -> None:
         """Queue this node's commands. Raise `Offline` if the queue is full."""
         self.versions.gate.submit(request, self.pipeline, self.reads)
-        self.wake()
+        self.on_request()
 
     def propose_each(
         self,
@@ -314,7 +322,7 @@ class Driver:
         called within a turn, so it must not raise or propose. See also `Request.can_defer`.
         """
         self.versions.gate.submit_each(payloads, report, can_defer, self.pipeline, self.reads)
-        self.wake()
+        self.on_request()
 
     def append_version(self, record: bytes, on_refused: Callable[[], None]) -> None:
         """Ask the core to append a ``VERSION`` entry."""
@@ -332,11 +340,20 @@ class Driver:
         if self._core is not None:
             self._push(change)
 
+    def on_request(self) -> None:
+        """Schedule a turn for a command or query that was just queued."""
+        self._has_requests = True
+        self._turns.request()
+
     def wake(self) -> None:
-        """Schedule a turn, unless one is scheduled."""
-        if not self._scheduled:
-            self._scheduled = True
-            self._loop.call_soon(self._turn)
+        """Schedule a turn that looks at everything, including housekeeping."""
+        self._housekeeping_due = -inf
+        self.on_request()
+
+    @property
+    def retain_index(self) -> int:
+        """The lowest index that a bonded member still needs from this leader, or 0."""
+        return self._core.retain_index if self._core is not None else 0
 
     def member_peers(self) -> Iterable[PeerId]:
         """Return the members of the latest configuration, or nothing while the log is not open."""
@@ -372,14 +389,14 @@ class Driver:
                 self._push(Received(envelope))
         elif isinstance(message, Forward):
             self._forwarded.add(bond, message)
-            self.wake()
+            self.on_request()
         elif isinstance(message, ForwardAccepted):
             self._on_accepted(bond.remote, message.token, message.first, message.term)
         elif isinstance(message, ForwardRefused):
             self.pipeline.on_refused(
                 bond.remote, message.token, message.reason, retry=message.retry
             )
-            self.wake()
+            self._turns.request()
         elif isinstance(message, Receiving | PartialMessage):
             self.pipeline.on_partial_message(bond.remote)
             self._push(InTransit(bond.remote, inbound=isinstance(message, PartialMessage)))
@@ -414,7 +431,7 @@ class Driver:
         """Return a future for the applied index, once that covers all earlier commits."""
         pending: Pending[int] = Pending(loop=self._loop)
         self.reads.catch_up(pending)
-        self.wake()
+        self.on_request()
         return pending
 
     def pending_results(self) -> list[Pending[Any]]:
@@ -432,13 +449,6 @@ class Driver:
         return token
 
     # -- one turn -----------------------------------------------------------------------------------
-
-    def _turn(self) -> None:
-        self._scheduled = False
-        # If the loop stalled past the timer, leave the step to the timer, which fires after the
-        # loop has read its sockets. Otherwise peers whose messages are waiting would appear silent.
-        if self._loop.time() < self._timer_at:
-            self._run_guarded(self._step)
 
     def _run_guarded(self, work: Callable[[], None]) -> None:
         """Run ``work``, and end the group if it raises."""
@@ -458,50 +468,62 @@ class Driver:
             log.exception("%s: ended by a bug in mosaik; please report it", self._name)
 
     def _step(self) -> None:
-        turn_start = time.perf_counter()
-        now, wall_ms = self._loop.time(), time.time_ns() // 1_000_000
-        self.reads.expire(now)
-        leadership = self._leadership()
-        self._collect_inputs(leadership, now)
-        core, log_io = self._core, self._log
+        turn_start, now = time.perf_counter(), self._loop.time()
+        if self._has_requests:
+            self._collect_inputs(self._leadership, now)
+        core, log_io, keeps_house = self._core, self._log, now >= self._housekeeping_due
         # A turn that only forwards commands to another node does not need a step.
         if core is not None and log_io is not None and (self._inbox or now >= self._core_due):
-            self.versions.require_compatible(core.view)
-            inputs = self._with_gate(self._take_inbox())
-            effects = core.step(inputs, now, wall_ms)
+            inputs = self._take_inbox()
+            if keeps_house:
+                self.versions.require_compatible(core.view)
+                inputs = self._with_gate(inputs)
+            effects = core.step(inputs, now, time.time_ns() // 1_000_000)
             self._core_due = effects.deadline
-            self._perform_effects(core, log_io, effects)
-            if self.guard is not None:
-                self.guard.after_step(core.view)
-            before, leadership = leadership, self._leadership()
-            if leadership != before and self.pipeline.has_queued:
-                self.wake()
-        if self._can_admit_forwarded():
-            self.wake()
-        self.versions.poll()
-        self.snapshots.poll()
-        apply_at = self.pipeline.apply_from(leadership, now)
+            keeps_house = keeps_house or not effects.is_routine
+            self._perform_effects(log_io, effects)
+            if keeps_house:
+                self._follow_view(core.view, log_io, effects, now)
+            elif core.view is not self.view:
+                self.view = core.view
+                self._publisher.on_progress(core.view)
+        if keeps_house:
+            self.versions.poll()
+            self.snapshots.poll()
+            self._update_clock()
+        apply_at = self.pipeline.apply_from(self._leadership, now) if self._has_requests else now
         if apply_at > now:
-            self._arm(apply_at)
-        elif self.view is not None:
+            self._turns.request_by(apply_at)
+        elif self.view is not None and self.view.applicable_index > self.applier.applied:
             self.applier.advance(self.digests.limit(self.view.applicable_index), turn_start)
-        read_at = self.reads.due(leadership)
-        if read_at <= now:
-            self.wake()
-        else:
-            self._arm(read_at)
-        self._arm(min(self._core_due, self.pipeline.deadline, self.reads.deadline))
-        self._poll_clock()
+        if self._has_requests:
+            self._schedule_requests(now)
+        if self._clock is not None:
+            self._turns.request_by(self._clock.poll())
+        if self._core_due < self._turns.timer_at:
+            self._turns.request_by(self._core_due)
 
-    def _poll_clock(self) -> None:
+    def _schedule_requests(self, now: float) -> None:
+        """Schedule the next turn that the unfinished commands and queries need."""
+        has_commands, has_reads = not self.pipeline.is_idle, not self.reads.is_idle
+        has_forwarded = self._forwarded.has_queued
+        self._has_requests = has_commands or has_reads or has_forwarded
+        if has_commands:
+            self._turns.request_by(self.pipeline.deadline)
+        if has_forwarded and self._can_admit_forwarded():
+            self._turns.request()
+        if has_reads and (read_at := self.reads.due(self._leadership)) <= now:
+            self._turns.request()
+        elif has_reads:
+            self._turns.request_by(min(read_at, self.reads.deadline))
+
+    def _update_clock(self) -> None:
         """Run the machine's timers if this node is the leader, from the start in each new term."""
         view, timers = self.view, self._machine_timers
         if timers is None or view is None or not view.is_leader or self.applier.is_suspended:
             self._stop_clock()
-            return
-        if self._clock is None or self._clock.term != view.term:
+        elif self._clock is None or self._clock.term != view.term:
             self._clock = LeaderClock(timers, view.term, self._propose)
-        self._arm(self._clock.poll())
 
     def _stop_clock(self) -> None:
         if self._clock is not None:
@@ -512,12 +534,6 @@ class Driver:
         pending: Pending[Any] = Pending(loop=self._loop)
         self.propose(ExecuteCalls(command, self.codec.encode_checked(command), pending))
         return pending
-
-    def _leadership(self) -> LeaderTerm | None:
-        view = self.view
-        if view is None or view.leader is None:
-            return None
-        return LeaderTerm(view.leader.peer, view.term, view.cluster_id)
 
     def _with_gate(self, inputs: list[Input]) -> list[Input]:
         """Prepend the bootstrap gate if it changed, so that the core never acts on a stale one."""
@@ -530,12 +546,12 @@ class Driver:
     def _take_inbox(self) -> list[Input]:
         """Take this turn's inputs. Leave the rest if verifying their entries would stall the loop."""
         inbox, size = self._inbox, 0
-        for count, item in enumerate(inbox):
+        for count, item in enumerate(inbox if len(inbox) > 1 else ()):
             if isinstance(item, Received) and isinstance(item.envelope.body, AppendEntries):
                 size += len(item.envelope.body.entries)
             if size > _STEP_BYTES and count:
                 self._inbox = inbox[count:]
-                self.wake()
+                self._turns.request()
                 return inbox[:count]
         self._inbox = []
         return inbox
@@ -544,14 +560,18 @@ class Driver:
         """Turn local commands, forwarded commands and strong queries into inputs."""
         write_error = self._log.write_error if self._log is not None else ""
         accepts = self.view is not None and self.view.is_leader and not write_error
+        has_reads, has_forwarded = not self.reads.is_idle, self._forwarded.has_queued
+        if has_reads:
+            self.reads.expire(now)
         # A forwarded command must not overtake those that were deferred before it arrived.
-        may_defer = accepts and not self._forwarded.has_queued
-        if self.pipeline.advance(leadership, now, write_error, may_defer=may_defer):
-            self.wake()
-        if self._can_admit_forwarded():
+        if not self.pipeline.is_idle and self.pipeline.advance(
+            leadership, now, write_error, may_defer=accepts and not has_forwarded
+        ):
+            self._turns.request()
+        if has_forwarded and self._can_admit_forwarded():
             for bond, forward in self._forwarded.admit(leadership if accepts else None):
                 self._submit_forwarded(bond, forward)
-        if self.reads.due(leadership) <= now:
+        if has_reads and self.reads.due(leadership) <= now:
             if self._core is None:
                 self.reads.reject_queued("the store is being opened")
             else:
@@ -560,9 +580,7 @@ class Driver:
                 self._inbox.append(ReadRequest(token))
 
     def _can_admit_forwarded(self) -> bool:
-        """Return True if forwarded commands are queued, and can be appended or refused now."""
-        if not self._forwarded.has_queued:
-            return False
+        """Return True if the queued forwarded commands can be appended or refused now."""
         core, log_io = self._core, self._log
         if core is None or log_io is None or log_io.write_error or not core.view.is_leader:
             return True
@@ -589,7 +607,7 @@ class Driver:
                 self._on_accepted(self.peer, token, result.first, result.term)
             elif isinstance(result, Refused):
                 self.pipeline.on_refused(self.peer, token, result.reason, retry=True)
-                self.wake()
+                self._turns.request()
 
         self._inbox.append(Submit(self._register(on_reply), payloads))
         return True
@@ -597,7 +615,7 @@ class Driver:
     def _on_accepted(self, leader: PeerId, token: int, first: int, term: int) -> None:
         self.pipeline.on_accepted(leader, token, first, term, self.applier.applied)
         if self.pipeline.has_queued:
-            self.wake()  # The next batch may now fit the in-flight limits.
+            self._turns.request()  # The next batch may now fit the in-flight limits.
 
     def _on_read_reply(self, result: _Reply) -> None:
         if isinstance(result, ReadReady):
@@ -605,24 +623,9 @@ class Driver:
         elif isinstance(result, Refused):
             self.reads.on_refused(result.token, result.reason)
 
-    def _arm(self, deadline: float) -> None:
-        # Only ever move the timer earlier. An early timer costs one idle step, whereas rescheduling
-        # would cost time in every turn.
-        if deadline >= self._timer_at:
-            return
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer_at = deadline
-        self._timer = self._loop.call_at(deadline, self._on_timer)
-
-    def _on_timer(self) -> None:
-        self._timer, self._timer_at = None, float("inf")
-        if not self._scheduled:
-            self._turn()
-
     # -- effects ------------------------------------------------------------------------------------
 
-    def _perform_effects(self, core: Consensus, log_io: LogIO, effects: Effects) -> None:
+    def _perform_effects(self, log_io: LogIO, effects: Effects) -> None:
         if effects.reset_machine:
             self._on_cluster_ended(effects.events)
         for event in effects.events:
@@ -637,19 +640,33 @@ class Driver:
         if effects.send:
             self._send(effects)
         if effects.write is not None:
-            self._note_pruning(effects.write.batch)
+            self._source.on_write(effects.write.batch)
             # Defer the write until the links have flushed, in the next iteration of the loop.
             # Otherwise the writer thread takes the GIL first and delays the messages to the
             # followers.
             self._loop.call_soon(log_io.write, effects.write)
         for fetch in effects.fetch:
-            self._fetch(log_io, fetch)
-        view = self.view = core.view
+            log_io.read(fetch.first, fetch.last, fetch.limit, partial(self._on_fetched, fetch))
+
+    def _follow_view(self, view: View, log_io: LogIO, effects: Effects, now: float) -> None:
+        """Pass on everything that a step may have changed, and set the time of the next housekeeping."""
+        self.view = view
+        is_steady = 0 < view.catch_up_index <= self.applier.applied and not log_io.blocker
+        self._housekeeping_due = now + self.consensus.heartbeat_interval / 2 if is_steady else -inf
+        self._follow_leader(view)
         self._follow_settings(view)
         self._publisher.publish(view, write_blocker=log_io.blocker)
         self.transfers.after_step(view)
         if effects.download is not None:
             self.transfers.on_offer(effects.download.peer, effects.download.snapshot)
+        if self.guard is not None:
+            self.guard.after_step(view)
+
+    def _follow_leader(self, view: View) -> None:
+        before, leader = self._leadership, view.leader
+        self._leadership = LeaderTerm(leader.peer, view.term, view.cluster_id) if leader else None
+        if self._leadership != before and self.pipeline.has_queued:
+            self._turns.request()
 
     def _follow_settings(self, view: View) -> None:
         """Give the rest of the runtime the settings that the core has put into force."""
@@ -709,6 +726,7 @@ class Driver:
         self._set_suspended(is_suspended=True)
 
     def _set_suspended(self, *, is_suspended: bool) -> None:
+        self._housekeeping_due = -inf
         self.reads.is_suspended = is_suspended
         self.watchers.on_state_replaced(is_suspended=is_suspended)
         self._stop_clock()
@@ -737,11 +755,11 @@ class Driver:
         self.reads.on_applied(index)
         self.watchers.on_applied()
         self._publisher.on_applied(index, self.applier.version)
-        self.snapshots.poll()
+        self.snapshots.on_applied()
         if self._clock is not None:
-            self._arm(self._clock.poll())
+            self._turns.request_by(self._clock.poll())
         if self.pipeline.has_queued:
-            self.wake()
+            self._turns.request()
 
     # -- the log ------------------------------------------------------------------------------------
 
@@ -761,37 +779,5 @@ class Driver:
         if self.view is not None and self.view.is_leader:
             self._push(TransferLeadership(self._register(lambda result: None)))
 
-    def _note_pruning(self, batch: WriteBatch[Any]) -> None:
-        if batch.reset_to is not None:
-            self._pruning_index = batch.reset_to.index
-        self._pruning_index = max(self._pruning_index, batch.prune_to or 0)
-
-    def _fetch(self, log_io: LogIO, fetch: Fetch) -> None:
-        def on_entries(entries: list[Entry[Any]]) -> None:
-            self._push(Fetched(fetch.first, entries))
-
-        log_io.read(fetch.first, fetch.last, fetch.limit, on_entries)
-
-    def entries(self, first: int, last: int) -> Sequence[Entry[Any]] | None:
-        """Return entries from the core's memory; see `EntrySource`."""
-        return self._core.entries(first, last) if self._core is not None else None
-
-    def fetch(
-        self, first: int, last: int, limit: int, done: Callable[[list[Entry[Any]]], None]
-    ) -> None:
-        """Read entries from the store; see `EntrySource`."""
-
-        def on_entries(entries: list[Entry[Any]]) -> None:
-            if entries and entries[0].index == first:
-                done(entries)
-            elif first <= self._pruning_index:
-                done([])  # A snapshot replaces them.
-            else:
-                self._on_storage_error(
-                    CorruptEntry(first, "the entry is committed but missing from the store")
-                )
-
-        if first <= self._pruning_index:
-            done([])
-        elif self._log is not None:
-            self._log.read(first, last, limit, on_entries)
+    def _on_fetched(self, fetch: Fetch, entries: Sequence[Entry[Any]]) -> None:
+        self._push(Fetched(fetch.first, entries))

@@ -211,6 +211,11 @@ class ProposalPipeline:
         return self._queued + self._inflight_commands
 
     @property
+    def is_idle(self) -> bool:
+        """True if `advance` has nothing to do, now or at a deadline."""
+        return not (self._queue or self._sent or self._accepted or self._returned)
+
+    @property
     def has_queued(self) -> bool:
         """True if some commands wait to be sent."""
         return bool(self._queued)

@@ -94,6 +94,11 @@ class ReadQueue:
         self.is_suspended = False
         """True while the machine is being restored. No query runs meanwhile."""
 
+    @property
+    def is_idle(self) -> bool:
+        """True if no query needs a round or can expire."""
+        return not (self._queued or self._held or self._batches)
+
     def due(self, leadership: object) -> float:
         """Return the event loop's time at which the next round with this leader is due."""
         if self._queued:

@@ -167,10 +167,9 @@ class StatePublisher:
         if leader is not self._leader:
             self._leader = leader
             state.leader.set(PeerId.from_bytes(leader.peer) if leader is not None else None)
-        state.term, state.last_view, state.write_blocker = view.term, view, write_blocker
-        self._record_step(view)
-        # A core that was rebuilt from the store relearns the commit index; do not regress meanwhile.
-        state.commit_index = max(state.commit_index, view.commit_index)
+        state.term, state.write_blocker = view.term, write_blocker
+        self._record_role(view)
+        self.on_progress(view)
         state.voter.set(view.is_voter)
         connected = view.online and view.bootstrapped and not write_blocker
         self._catch_up_index = view.catch_up_index if connected else 0
@@ -179,9 +178,24 @@ class StatePublisher:
             # A rebuilt core does not know that the quorum was lost, so it never reports it
             # restored.
             state.quorum_lost.set(False)
-        state.log.set(Cursor(view.last_term, view.last_index))
 
-    def _record_step(self, view: View) -> None:
+    def on_progress(self, view: View) -> None:
+        """Update the indices. That is enough after a routine step."""
+        state = self._state
+        state.last_view = view
+        if state.log.value != (view.last_term, view.last_index):
+            state.log.set(Cursor(view.last_term, view.last_index))
+        if view.is_leader:
+            self._commit_timer.start(view.last_index)
+            self._commit_timer.finish(view.commit_index)
+        # A core that was rebuilt from the store relearns the commit index; do not regress meanwhile.
+        if view.commit_index > state.commit_index:
+            state.commit_index = view.commit_index
+            state.commit_history.add(view.commit_index)
+        if view.applicable_index > state.applied.value and state.online.value:
+            self._apply_timer.start(view.applicable_index)
+
+    def _record_role(self, view: View) -> None:
         if view.term != self._campaign_term and (view.is_leader or view.role == "candidate"):
             self._campaign_term = view.term
             self._activity.counters.elections += 1
@@ -192,13 +206,6 @@ class StatePublisher:
         elif view.cluster_id != self._cluster_id and view.bootstrapped:
             self._cluster_id, cluster = view.cluster_id, short(view.cluster_id)
             self._activity.record("joined", f"joined cluster {cluster}", cluster=cluster)
-        if view.is_leader:
-            self._commit_timer.start(view.last_index)
-            self._commit_timer.finish(view.commit_index)
-        if view.commit_index > self._state.commit_index:
-            self._state.commit_history.add(view.commit_index)
-        if view.applicable_index > self._state.applied.value and self._state.online.value:
-            self._apply_timer.start(view.applicable_index)
 
     def _record_leader(self, view: View) -> None:
         (previous, previous_term), self._leadership = self._leadership, (view.leader, view.term)
@@ -241,15 +248,19 @@ class StatePublisher:
         self._set_applied(index, machine_version)
 
     def _set_applied(self, index: int, machine_version: int) -> None:
-        self._state.machine_version.set(machine_version)
-        self._state.applied.set(Index(index))
-        self._update_online()
+        state = self._state
+        if machine_version != state.machine_version.value:
+            state.machine_version.set(machine_version)
+        state.applied.set(Index(index))
+        if not state.online.value or index < self._catch_up_index:
+            self._update_online()
 
     def on_machine_reset(self) -> None:
         """Reset the indices. The log that is applied next may belong to another cluster."""
         self._state.commit_index = self._catch_up_index = 0
         self._state.commit_history = CommitHistory()
         self.on_restored(0, 1)
+        self._update_online()
 
     def set_suspended(self, *, is_suspended: bool) -> None:
         """Report the node as offline while its machine is being restored."""

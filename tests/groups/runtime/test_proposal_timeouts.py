@@ -160,7 +160,7 @@ async def test_driver_reads_sockets_before_timeouts_after_loop_stall() -> None:
     driver._step = step  # type: ignore[method-assign]  # records each turn
     loop.add_reader(ours, read)
     theirs.send(b"x")
-    time.sleep(max(0.0, driver._timer_at - loop.time()) + 0.01)  # Stall the event loop.
+    time.sleep(max(0.0, driver._turns.timer_at - loop.time()) + 0.01)  # Stall the event loop.
     driver.wake()
     await until(lambda: len(happened) > 1)
     assert happened[0] == "a message"

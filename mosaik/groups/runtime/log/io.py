@@ -78,7 +78,9 @@ class LogIO:
         self._on_blocked = on_blocked
         self._on_error = on_error
         self._detached = False
-        self._stall_timer: asyncio.TimerHandle
+        #: The loop time at which the write in progress counts as stalled; None if there is no write.
+        self._stalls_at: float | None = None
+        self._stall_timer: asyncio.TimerHandle | None = None
         #: The sequence number of the refused write, and the timer for its retry.
         self._retry: tuple[int, asyncio.TimerHandle] | None = None
         self._pause = _MIN_BACKOFF
@@ -91,25 +93,30 @@ class LogIO:
     def detach(self) -> None:
         """Ignore all further completions and writes."""
         self._detached = True
+        if self._stall_timer is not None:
+            self._stall_timer.cancel()
 
     def write(self, write: Persist) -> None:
         """Make a step's batch durable. If the disk is full, have the core retry after a pause."""
         if self._detached:
             return
-
-        # One timer is enough, because the core has at most one write in progress.
-        self._stall_timer = self._loop.call_later(WRITE_STALL_TIMEOUT, self._on_stall)
-
+        # One timer serves all writes: setting and cancelling one for each would cost more.
+        self._stalls_at = self._loop.time() + WRITE_STALL_TIMEOUT
+        if self._stall_timer is None:
+            self._stall_timer = self._loop.call_at(
+                self._stalls_at, self._on_stall_timer, self._stalls_at
+            )
         started_at = time.monotonic()
 
         def done(error: WriteOutcome) -> None:
-            self._stall_timer.cancel()
+            self._stalls_at = None
             if self._detached:
                 return
             if error is None:
                 self._activity.sync_latency.observe(time.monotonic() - started_at)
                 self._pause, self._full_since = _MIN_BACKOFF, None
-                self._clear_blocked()
+                if self.write_error:
+                    self._clear_blocked()
                 self._on_persisted(write.sequence)
             elif isinstance(error, StorageFull):
                 self._on_full(write, error)
@@ -137,12 +144,23 @@ class LogIO:
             timer.cancel()
             self._on_refused(sequence)
 
+    def _on_stall_timer(self, set_for: float) -> None:
+        self._stall_timer = None
+        if self._stalls_at is None:
+            return
+        is_stalled = self._stalls_at <= set_for
+        if is_stalled:
+            self._stalls_at = self._loop.time() + WRITE_STALL_TIMEOUT
+        self._stall_timer = self._loop.call_at(
+            self._stalls_at, self._on_stall_timer, self._stalls_at
+        )
+        if is_stalled:
+            self._on_stall()
+
     def _on_stall(self) -> None:
-        if not self._detached:
-            self._set_blocked(
-                "store_stalled", f"a write has not returned for {WRITE_STALL_TIMEOUT:g} s"
-            )
-            self._stall_timer = self._loop.call_later(WRITE_STALL_TIMEOUT, self._on_stall)
+        self._set_blocked(
+            "store_stalled", f"a write has not returned for {WRITE_STALL_TIMEOUT:g} s"
+        )
 
     def _set_blocked(self, blocker: str, reason: str) -> None:
         if not self.write_error:
@@ -153,11 +171,8 @@ class LogIO:
         self._on_blocked(blocker)
 
     def _clear_blocked(self) -> None:
-        if self.write_error:
-            self.write_error = self.blocker = ""
-            self._activity.record(
-                "store_writable", "the store accepts writes again", logging.WARNING
-            )
+        self.write_error = self.blocker = ""
+        self._activity.record("store_writable", "the store accepts writes again", logging.WARNING)
 
     def read(
         self, first: int, last: int, limit: int, on_entries: Callable[[list[Entry[Any]]], None]

@@ -289,6 +289,18 @@ class SnapshotManager:
 
     # -- choosing a job -----------------------------------------------------------------------------
 
+    def on_applied(self) -> None:
+        """Call `poll` if the entries that were just applied can have made a job due."""
+        applier, policy = self._applier, self.policy
+        if (
+            applier.applied - self._last_index >= policy.entries
+            or applier.applied_bytes - self._last_bytes >= policy.size
+            or self._last_index < max(self._wanted_index, self._full_index)
+            or self._digests.point is not None
+            or self._requests
+        ):
+            self.poll()
+
     def poll(self) -> None:
         """Start the job that is due, if any."""
         view, inventory = self._host.view, self.inventory

@@ -197,7 +197,16 @@ def leader_follows_hint_beyond_next_index() -> None:
 )
 def prune_overtakes_fetch() -> None:
     transcript = group(1, 2, 3, more="tail=2")
-    do(transcript, "crash 3", "submit 1 a b c d e f", "run 1", "start 3", "bond all", "deliver")
+    do(
+        transcript,
+        "crash 3",
+        "submit 1 a b c",
+        "submit 1 d e f",
+        "run 1",
+        "start 3",
+        "bond all",
+        "deliver",
+    )
     assert core_of(transcript, 1).leader.progress[core_of(transcript, 3).me].fetch_index
     do(transcript, "snapshot 1", "deliver", "run 1", "download 3", "run 1")
     assert core_of(transcript, 3).commit_index == 8

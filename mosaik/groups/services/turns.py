@@ -1,0 +1,60 @@
+"""When a driver runs: in the next iteration of the event loop, or at a deadline."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from math import inf
+
+__all__ = ["Turns"]
+
+
+class Turns:
+    """The scheduler of one function. Any number of requests lead to one call.
+
+    Args:
+        loop: The event loop.
+        turn: The function.
+    """
+
+    __slots__ = ("_is_requested", "_loop", "_timer", "_turn", "timer_at")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, turn: Callable[[], None]) -> None:
+        self._loop = loop
+        self._turn = turn
+        self._is_requested = False
+        self._timer: asyncio.TimerHandle | None = None
+        self.timer_at = inf
+        """The loop time at which the timer fires."""
+
+    def request(self) -> None:
+        """Run a turn in the next iteration of the loop."""
+        if not self._is_requested:
+            self._is_requested = True
+            self._loop.call_soon(self._run)
+
+    def request_by(self, deadline: float) -> None:
+        """Run a turn no later than ``deadline``, in loop time."""
+        # Only ever move the timer earlier. An early timer costs one idle turn, whereas rescheduling
+        # would cost time in every turn.
+        if deadline < self.timer_at:
+            self.cancel_timer()
+            self.timer_at = deadline
+            self._timer = self._loop.call_at(deadline, self._on_timer)
+
+    def cancel_timer(self) -> None:
+        """Do not run the turn that `request_by` has scheduled."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _on_timer(self) -> None:
+        self._timer, self.timer_at = None, inf
+        if not self._is_requested:
+            self._run()
+
+    def _run(self) -> None:
+        self._is_requested = False
+        # If the loop stalled past the timer, leave the turn to the timer, which fires after the
+        # loop has read its sockets. Otherwise peers whose messages are waiting would appear silent.
+        if self._loop.time() < self.timer_at:
+            self._turn()
