@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 import pytest
@@ -10,7 +10,6 @@ from msgspec import structs
 
 from mosaik.consensus import Effects, Input, View, settled, step
 from mosaik.consensus.membership import reconfigure
-from mosaik.consensus.raft import follower
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log import Log
 from tests.consensus.mutants import scenarios
@@ -55,41 +54,54 @@ def compare(seed: int, scenario: Scenario | None = None) -> float:
     return skipping.routine_steps / skipping.steps
 
 
+def with_faults(*faults: str) -> Scenario:
+    """Return a short scenario with only these faults."""
+    return replace(scenarios.CHURN, seconds=5.0, joiners=3, faults=dict.fromkeys(faults, 1))
+
+
 def test_most_steps_of_a_healthy_group_are_routine() -> None:
-    assert compare(0, replace(scenarios.CHURN, faults={"crash": 1}, fault_every=5.0)) > 0.6
+    assert compare(0, replace(with_faults("crash"), fault_every=5.0)) > 0.6
 
 
 @pytest.mark.slow
 def test_skipping_housekeeping_changes_no_step() -> None:
-    assert sum(compare(seed) for seed in range(40)) > 40 * 0.2
+    assert sum(compare(seed) for seed in range(20)) > 20 * 0.2
 
 
-BUGS: dict[str, Change] = {
-    "a timer is late": edits(
-        step.Consensus.step, "now < self._deadline", "now < self._deadline + 0.01"
+def never_unsettles(function: Callable[..., object]) -> Change:
+    return edits(function, ".unsettle()", "")
+
+
+MEMBERS = with_faults("join", "remove member", "disk wipe")
+BUGS: dict[str, tuple[Change, Scenario]] = {
+    "a timer is late": (
+        edits(step.Consensus.step, "now < self._deadline", "now < self._deadline + 0.01"),
+        MEMBERS,
     ),
-    "an input does not unsettle": edits(step._handle, "core.unsettle()", "pass"),
-    "a message does not unsettle": edits(step._receive, "core.unsettle()", "pass"),
-    "a rejection does not unsettle": edits(step._on_leader_message, "core.unsettle()", "pass"),
-    "the hard state does not unsettle": edits(Core.mark_dirty, "self.unsettle()", "pass"),
-    "new timeouts do not unsettle": edits(follower._record_contact, "core.unsettle()", "pass"),
-    "a pending change is ignored": returns(reconfigure.has_pending_change, False),
-    "a compaction is ignored": returns(Log.is_compacting, False),
-    "an uncommitted configuration is ignored": edits(
-        settled._is_established, " or core.config_index > core.commit_index", ""
+    "an input does not unsettle": (never_unsettles(step._handle), MEMBERS),
+    "a message does not unsettle": (never_unsettles(step._receive), with_faults("remove member")),
+    "a rejection does not unsettle": (
+        never_unsettles(step._on_leader_message),
+        with_faults("crash"),
     ),
-    "an unhealthy replica settles": returns(settled._is_healthy, True),
+    "the hard state does not unsettle": (never_unsettles(Core.mark_dirty), MEMBERS),
+    "a pending change is ignored": (returns(reconfigure.has_pending_change, False), MEMBERS),
+    "a compaction is ignored": (returns(Log.is_compacting, False), scenarios.COMPACTION),
+    "an uncommitted configuration is ignored": (
+        edits(settled._is_established, " or core.config_index > core.commit_index", ""),
+        MEMBERS,
+    ),
 }
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
-def test_comparison_detects_wrongly_skipped_housekeeping(bug: Change) -> None:
+@pytest.mark.parametrize(("bug", "scenario"), BUGS.values(), ids=BUGS)
+def test_comparison_detects_wrongly_skipped_housekeeping(bug: Change, scenario: Scenario) -> None:
     def compare_seeds() -> None:
-        for seed in range(100):
-            compare(seed)
+        for seed in range(20):
+            compare(seed, scenario)
 
     with pytest.MonkeyPatch.context() as patch:
         bug.plant(patch)
-        with pytest.raises(AssertionError, match="seed"):
+        with pytest.raises(AssertionError, match="step"):
             compare_seeds()

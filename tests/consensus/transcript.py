@@ -244,7 +244,7 @@ class Transcript(Simulation):
     def _campaign(self, words: list[str]) -> None:
         node = self._one(words[0])
         assert node.core is not None
-        node.core._core.election_deadline = self.now
+        node.core._core.set_election_timer(self.now)
         self.step(node, ())
 
     def _tick(self, words: list[str]) -> None:

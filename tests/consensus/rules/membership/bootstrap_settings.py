@@ -170,5 +170,6 @@ def leader_records_settings_in_older_log() -> None:
     core = core_of(transcript, 1)
     older = type(core.configuration)(core.configuration.members)
     core.summary.configs[-1] = (core.config_index, older)
+    core._read_configuration()
     do(transcript, "node 2", "bond all", "run 1")
     assert core_of(transcript, 2).configuration.settings == GroupSettings(5, False)

@@ -105,7 +105,7 @@ def restart_continues_after_snapshot() -> None:
 )
 def prune_fetches_checksum() -> None:
     transcript = group(1, 2, 3, more="tail=2")
-    do(transcript, "submit 1 a b c d e f", "run 1", "snapshot 1 prune=3", "run 1")
+    do(transcript, "submit 1 a b c", "submit 1 d e f", "run 1", "snapshot 1 prune=3", "run 1")
     assert view_of(transcript, 1).pruned_index == 3
 
 

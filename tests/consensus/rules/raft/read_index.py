@@ -73,9 +73,10 @@ def stale_message_confirms_no_round() -> None:
     assert leader.is_leader
     assert leader.leader.round < before.round
     (late,) = inject(transcript, 1, 2, before)
+    do(transcript, "read 1", "drop all")
     inject(transcript, 2, 1, late)
-    lines = do(transcript, "read 1", "drop all", "tick 0.3")
-    assert not [line for line in lines if READ in line]
+    do(transcript, "tick 0.3")
+    assert leader.reads.pending
     assert [line for line in do(transcript, "deliver") if READ in line]
 
 

@@ -144,7 +144,7 @@ def heartbeat_does_not_repeat_probe() -> None:
     "a member that missed the election is probed at the end of the log, because it usually lacks little",
     bug(
         "it is sent the whole log",
-        edits(leader.on_bonded, "if match_index else core.log.last_index", ""),
+        edits(leader.on_bonded, "if match_index else core.log.last.index", ""),
     ),
 )
 def returning_member_is_probed_at_last_entry() -> None:
