@@ -20,7 +20,8 @@ export class Chart {
 
   /**
    * @param card The element that contains the chart's `svg` and `.legend`.
-   * @param options.series The lines: `key` in a point, `label`, `tone` (a CSS class) and `filled`.
+   * @param options.series The lines: `key` in a point, `label`, `tone` (a CSS class) and `isMain`. The main
+   *     line is filled and always shown. Another line is shown only if it has a value above zero.
    * @param options.formatValue Formats a value for the legend.
    * @param options.formatTick Formats a value for the axis.
    * @param options.minTop The least value at the top of the axis.
@@ -51,20 +52,20 @@ export class Chart {
   #draw() {
     if (!this.#size.width) return;
     const { points, marks } = this.#data;
-    const { series, formatTick } = this.#options;
+    const series = this.#options.series.filter(({ key, isMain }) => isMain || points.some((point) => point[key] > 0));
     const scale = this.#scale();
     const pointed = this.#pointerX === null ? null : nearest(points, scale, this.#pointerX);
     const isEmpty = !points.some((point) => series.some(({ key }) => isKnown(point[key])));
     update(
       this.#canvas,
-      svg("g", {}, valueAxis(scale, formatTick)),
+      svg("g", {}, valueAxis(scale, this.#options.formatTick)),
       svg("g", {}, timeAxis(scale)),
       series.map((each) => line(points, each, scale)).reverse(),
       svg("g", {}, verticalMarks(marks, scale)),
       pointed && vertical(scale.x(pointed.time), scale, "cursor"),
       isEmpty && label((scale.left + scale.right) / 2, (scale.top + scale.bottom) / 2 - 8, "middle", "No activity yet"),
     );
-    this.#describe(pointed ?? points.at(-1) ?? {});
+    this.#describe(series, pointed ?? points.at(-1) ?? {});
   }
 
   #scale() {
@@ -83,8 +84,8 @@ export class Chart {
     };
   }
 
-  #describe(point) {
-    const { series, formatValue } = this.#options;
+  #describe(series, point) {
+    const { formatValue } = this.#options;
     const values = series.map((each) => ({ ...each, text: formatValue(point[each.key] ?? null) }));
     update(
       this.#card.querySelector(".legend"),
@@ -114,12 +115,12 @@ function timeAxis(scale) {
   const labels = [];
   for (let time = Math.ceil((scale.now - scale.span) / step) * step; time < scale.now; time += step) {
     const x = scale.x(time);
-    if (x < scale.right - 12) labels.push(label(x, scale.bottom + 18, "middle", clock(time)));
+    if (x > scale.left + 12 && x < scale.right - 12) labels.push(label(x, scale.bottom + 18, "middle", clock(time)));
   }
   return labels;
 }
 
-function line(points, { key, tone, filled }, scale) {
+function line(points, { key, tone, isMain }, scale) {
   const runs = [[]];
   for (const point of points) {
     if (isKnown(point[key])) runs.at(-1).push([scale.x(point.time), scale.y(point[key])]);
@@ -129,11 +130,16 @@ function line(points, { key, tone, filled }, scale) {
   // "h0" makes a run of one point visible as a dot.
   const stroke = drawn.map((run) => `M${run.join("L")}h0`).join("");
   const area = drawn.map((run) => `M${run.join("L")}V${scale.bottom}H${run[0][0]}Z`).join("");
-  return svg("g", { class: tone }, filled && svg("path", { class: "area", d: area }), svg("path", { class: "series", d: stroke }));
+  return svg(
+    "g",
+    { class: tone },
+    isMain && svg("path", { class: "area", d: area }),
+    svg("path", { class: "series", d: stroke }),
+  );
 }
 
 function verticalMarks(marks, scale) {
-  let labelledX = -Infinity;
+  let labelledX = scale.left - 10;
   return marks
     .filter(({ time }) => time > scale.now - scale.span)
     .map(({ time, label: text }) => {
@@ -157,10 +163,10 @@ function nearest(points, scale, x) {
   return points.reduce((best, point) => (distance(point) < distance(best) ? point : best), points[0]);
 }
 
-/** Round up to 1, 2 or 5 times a power of ten. */
+/** Round up to 1, 2, 2.5 or 5 times a power of ten. */
 function roundUp(value) {
   const power = 10 ** Math.floor(Math.log10(value));
-  return power * [1, 2, 5, 10].find((factor) => power * factor >= value);
+  return power * [1, 2, 2.5, 5, 10].find((factor) => power * factor >= value);
 }
 
 function isKnown(value) {

@@ -20,7 +20,7 @@ const activity = new History();
 const charts = [
   new Chart(element("throughput"), {
     series: [
-      { key: "applied", label: "Applied", tone: "accent", filled: true },
+      { key: "applied", label: "Applied", tone: "accent", isMain: true },
       { key: "failed", label: "Failed", tone: "amber" },
     ],
     formatValue: count,
@@ -82,6 +82,7 @@ async function poll() {
 
 function showNotices(notices) {
   update(element("health"), notices.map(noticeView));
+  element("health").className = notices[0].severity;
   const prefix = { critical: "Critical · ", warning: "Warning · " }[notices[0].severity] ?? "";
   const title = `${prefix}${data ? `${data.node.network} · ` : ""}mosaik`;
   if (document.title !== title) document.title = title;

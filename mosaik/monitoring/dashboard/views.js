@@ -4,8 +4,16 @@ import { html, svg } from "./dom.js";
 import { age, bytes, capitalized, count, counted, moment, shortId } from "./format.js";
 
 const SEVERITY_ORDER = ["critical", "warning", null];
-const EVENT_TONES = { warning: "warning", error: "critical" };
-const GOOD_EVENTS = new Set(["quorum_restored", "member_connected", "joined", "bootstrapped"]);
+const LEVEL_TONES = { info: "neutral", warning: "warning", error: "critical" };
+const EVENT_TONES = {
+  leader_elected: "accent",
+  leader_lost: "warning",
+  member_connected: "ok",
+  member_disconnected: "warning",
+  quorum_lost: "critical",
+  quorum_restored: "ok",
+  snapshot_taken: "teal",
+};
 
 export function nodeView(node) {
   const item = (name, value, attributes = {}) => html("span", {}, `${name} `, html("b", attributes, value));
@@ -47,9 +55,9 @@ export function figuresView(group) {
   const leader = group.leader && html("span", { class: "id", title: group.leader }, shortId(group.leader));
   const leases = group.leases === null ? "" : `, ${counted(group.leases, "lease")}`;
   return [
-    figure("Leader", leader ?? "None", `this node is ${group.role === "leader" ? "the" : "a"} ${group.role}`, !leader && "critical"),
+    figure("Leader", leader ?? "None", `this node: ${group.role}`, !leader && "critical"),
     figure("Voters connected", `${connected} of ${voters.length}`, voters.length ? `the quorum is ${quorum}` : "not a member yet", votersTone),
-    figure("Term", count(group.term), counted(group.activity.counters.leader_changes, "leader change")),
+    figure("Term", count(group.term), `${counted(group.activity.counters.leader_changes, "leader")} seen`),
     figure("Commit index", count(group.commit_index), `${count(Math.max(group.commit_index - group.applied, 0))} not yet applied`),
     figure("Pending commands", count(group.pending), "through this node"),
     figure("Clients", count(group.clients), counted(group.watchers, "watcher") + leases),
@@ -137,14 +145,23 @@ function fact(name, ...value) {
 }
 
 export function timelineView(group) {
-  return group.events.toReversed().map(({ time, kind, level, message }) => {
-    const usual = kind === "leader_elected" ? "accent" : GOOD_EVENTS.has(kind) ? "ok" : "neutral";
-    return html(
+  // A busy group takes many snapshots. Only the newest is listed, so that they do not bury the elections.
+  const snapshot = group.events.findLast(({ kind }) => kind === "snapshot_taken");
+  const events = group.events.filter((event) => event.kind !== "snapshot_taken" || event === snapshot);
+  return events.reverse().map(({ time, kind, level, message }) =>
+    html(
       "li",
       {},
       html("time", { datetime: new Date(time * 1000).toISOString() }, moment(time, group.time)),
-      html("span", { class: `rail dot ${EVENT_TONES[level] ?? usual}` }),
-      html("p", {}, capitalized(message)),
-    );
-  });
+      html("span", { class: `rail dot ${EVENT_TONES[kind] ?? LEVEL_TONES[level]}` }),
+      html("p", {}, sentence(message)),
+    ),
+  );
+}
+
+/** Capitalize a message, unless it starts with an id, and set its ids as ids. */
+function sentence(message) {
+  const parts = message.split(/\b([0-9a-f]{10})\b/);
+  parts[0] = capitalized(parts[0]);
+  return parts.map((part, position) => (position % 2 ? html("span", { class: "id" }, part) : part));
 }
