@@ -17,7 +17,7 @@ from pathlib import Path
 
 import msgspec
 
-from bench import machines, many_groups, snapshots
+from bench import machines, many_groups, monitoring, snapshots
 from bench.baseline import compare as baseline
 from bench.chart import draw, draw_disk_usage
 from bench.clients import crowd, locks, startup
@@ -152,6 +152,11 @@ def _many_groups(options: argparse.Namespace) -> Report:
     return run_async(many_groups.run(options.stores[-1], seconds=options.seconds))
 
 
+def _monitoring(options: argparse.Namespace) -> Report:
+    measured = monitoring.run(options.stores[-1], runs=options.runs, seconds=options.seconds)
+    return Report.of_tables(run_async(measured))
+
+
 PARTS = {
     "storage": _storage,
     "groups": _groups,
@@ -161,6 +166,7 @@ PARTS = {
     "snapshots": _snapshots,
     "clients": _clients,
     "many-groups": _many_groups,
+    "monitoring": _monitoring,
 }
 
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import shutil
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
+from typing import Any, cast
 
 from playwright.async_api import Browser, async_playwright
 
-__all__ = ["chromium", "find_chromium"]
+__all__ = ["chromium", "cpu_seconds", "find_chromium"]
 
 
 def find_chromium() -> str | None:
@@ -27,3 +28,11 @@ async def chromium() -> AsyncGenerator[Browser]:
         ) as browser,
     ):
         yield browser
+
+
+async def cpu_seconds(browser: Browser) -> float:
+    """Return the CPU time that the browser's running processes have used."""
+    session = await browser.new_browser_cdp_session()
+    reply = cast("dict[str, Any]", await session.send("SystemInfo.getProcessInfo"))  # pyright: ignore[reportUnknownMemberType]  # playwright uses a bare dict
+    await session.detach()
+    return float(sum(each["cpuTime"] for each in reply["processInfo"]))

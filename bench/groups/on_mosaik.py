@@ -29,16 +29,21 @@ class Mosaik:
     has_reads = True
     cluster: Cluster
 
-    def __init__(self, storage: str) -> None:
+    def __init__(self, storage: str, *, admin: bool = False) -> None:
         self.name = f"mosaik {mosaik.__version__}, {storage}"
         self.pids: list[int] = []
         self.addresses: list[str] = []
         self._storage = storage
+        self._admin = admin
 
     async def start(self, directory: Path, routes: Sequence[Route]) -> None:
         """Start three nodes, and wait until they are online."""
         self.cluster = Cluster(
-            directory, storage=self._storage, network=NETWORK, machine="mosaik.machines:KeyValue"
+            directory,
+            storage=self._storage,
+            network=NETWORK,
+            machine="mosaik.machines:KeyValue",
+            admin=self._admin,
         )
         self.addresses = [each.public for each in routes[:3]]
         for node, route in zip(self.cluster, routes, strict=False):

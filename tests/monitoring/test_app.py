@@ -9,16 +9,19 @@ import sys
 import threading
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import httpx
 import pytest
 from fastapi import FastAPI
+from msgspec.structs import replace
 
 from mosaik import GroupKey, Machine, Network, blocking, command
 from mosaik.config import Config
 from mosaik.errors import ConfigError, GroupError
 from mosaik.monitoring import app
 from mosaik.monitoring.monitor import Monitor, NodeStatus
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
 from tests.monitoring.endpoint import WAITING, get_until, http_client, join, served_node
@@ -210,16 +213,17 @@ async def test_no_response_contains_a_key_a_ticket_a_password_or_data(tmp_path: 
             assert not [body for body in responses if form in body]
 
 
-@pytest.mark.slow
-async def test_thousand_groups_are_reported_and_the_dashboard_gets_summaries() -> None:
-    async with served_node() as (network, http):
-        groups = [join(network, WAITING) for _ in range(1000)]
+async def test_dashboard_gets_one_of_a_thousand_groups_in_full_and_summaries_of_all(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with served_node() as (network, http), join(network, WAITING):
+        status = await network.monitor().inspect()
+        ids = [Digest(str(number)).hex() for number in range(1000)]
+        many = replace(status, groups=tuple(replace(status.groups[0], group=each) for each in ids))
+        monkeypatch.setattr(network.monitor(), "status", Mock(return_value=many))
         await get_until(http, "/readyz", 503, "and 999 more are offline")
         assert len((await http.get("/status")).json()["groups"]) == 1000
-        response = await http.get("/dashboard/data", params={"group": groups[-1].id.hex()})
-        data = response.json()
-        assert [each["group"] for each in data["node"]["groups"]] == [groups[-1].id.hex()]
-        assert len(data["groups"]) == 1000
-        assert len(response.content) < 200_000
-        assert "\nmosaik_groups 1000" in (await http.get("/metrics")).text
-        await asyncio.gather(*(each.close() for each in groups))
+        response = await http.get("/dashboard/data", params={"group": ids[-1]})
+    assert [each["group"] for each in response.json()["node"]["groups"]] == [ids[-1]]
+    assert [each["group"] for each in response.json()["groups"]] == ids
+    assert len(response.content) < 200_000

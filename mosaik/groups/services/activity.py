@@ -216,6 +216,10 @@ class Activity:
     def remember(self, kind: str, message: str, level: int = logging.INFO) -> None:
         """Add an event to the timeline only. The caller logs it, with the text of its error."""
         sequence = self.events[-1].sequence + 1 if self.events else 1
+        if kind == "snapshot_taken":
+            # Keep only the newest. A busy group's snapshots would push its elections out.
+            for earlier in [each for each in self.events if each.kind == kind]:
+                self.events.remove(earlier)
         name = logging.getLevelName(min(level, logging.ERROR)).lower()
         self.events.append(
             EventReport(sequence=sequence, time=time.time(), kind=kind, level=name, message=message)

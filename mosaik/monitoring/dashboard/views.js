@@ -131,6 +131,7 @@ export function logView(group) {
       { class: "facts" },
       fact("Log", log ? entries : "the store is not open"),
       fact("Snapshot", snapshot ? `up to ${count(snapshot.index)} (${bytes(snapshot.size)})` : "none yet"),
+      fact("Uncommitted", counted(Math.max(last - committed, 0), "entry", "entries")),
       fact("Applied index", count(group.applied), group.restoring && " (restoring a snapshot)"),
       log && fact("Store", html("span", { title: log.url }, `${log.engine}, sync: ${log.sync}`)),
       group.transfers.map(({ direction, peer, transferred, size }) =>
@@ -145,10 +146,7 @@ function fact(name, ...value) {
 }
 
 export function timelineView(group) {
-  // A busy group takes many snapshots. Only the newest is listed, so that they do not bury the elections.
-  const snapshot = group.events.findLast(({ kind }) => kind === "snapshot_taken");
-  const events = group.events.filter((event) => event.kind !== "snapshot_taken" || event === snapshot);
-  return events.reverse().map(({ time, kind, level, message }) =>
+  return group.events.toReversed().map(({ time, kind, level, message }) =>
     html(
       "li",
       {},

@@ -1,0 +1,165 @@
+"""The dashboard in a real Chromium."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+import pytest_asyncio
+from playwright.async_api import Browser, ConsoleMessage, Page, expect
+from starlette.applications import Starlette
+from starlette.routing import Mount
+
+from bench.browser import chromium, find_chromium
+from mosaik import Network
+from mosaik.machines import Map
+from mosaik.monitoring.server import AdminServer
+from mosaik.testing import Cluster
+from mosaik.transport.address import HostPort
+from tests.monitoring.endpoint import WAITING, join
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.skipif(find_chromium() is None, reason="Chromium is not installed"),
+]
+expect.set_options(timeout=30_000)
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def browser() -> AsyncIterator[Browser]:
+    async with chromium() as browser:
+        yield browser
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def page(browser: Browser) -> AsyncIterator[Page]:
+    """A page that must raise no error, break no content policy, and request only its own origin."""
+    errors: list[str] = []
+    origins: set[str] = set()
+
+    def on_console(message: ConsoleMessage) -> None:
+        if not re.match(r"Failed to load resource: (net::ERR_|.* 503)", message.text):
+            errors.append(message.text)
+
+    async with await browser.new_page() as page:
+        page.on("console", on_console)
+        page.on("pageerror", lambda error: errors.append(str(error)))
+        page.on("request", lambda request: origins.add(urlsplit(request.url).netloc))
+        yield page
+        assert errors == []
+        assert origins == {urlsplit(page.url).netloc}
+
+
+@pytest.mark.alone
+async def test_page_shows_a_killed_leader_a_lost_quorum_and_its_own_node_stopping(
+    page: Page, tmp_path: Path
+) -> None:
+    async with Cluster(
+        tmp_path, storage="lmdb", consensus={"bootstrap_delay": 0.3}, admin=True
+    ) as cluster:
+        await cluster.wait_online()
+        leader = await cluster.leader()
+        shown, other = (node for node in cluster if node is not leader)
+        await page.goto(shown.admin_url)
+        health = page.get_by_role("status")
+        row = page.get_by_role("row").filter(has_text=leader.peer.short)
+        await expect(health).to_contain_text("stays available if 1 of them fails")
+        await expect(row).to_contain_text(re.compile(f"Leader.*Connected.*{leader.address}"))
+
+        killed_at = time.monotonic()
+        await leader.kill()
+        await page.wait_for_function("() => members.textContent.includes('Unreachable')")
+        assert time.monotonic() - killed_at < 2
+        await expect(row).to_contain_text("Unreachable")
+        await expect(health).to_contain_text(f"mosaik member remove {leader.peer.short}")
+        successor = await cluster.leader()
+        elected = rf"{successor.peer.short}\)? is the leader in term {successor.leader_term}"
+        await expect(page.locator("#timeline")).to_contain_text(re.compile(elected))
+
+        await other.kill()
+        await expect(health).to_contain_text("The group has no quorum")
+        await expect(page).to_have_title(re.compile("^Critical"))
+
+        await shown.kill()
+        await expect(health).to_contain_text(f"This node ({shown.peer.short}) stopped answering")
+        await shown.start()
+        await expect(health).to_contain_text("The group has no quorum")
+
+
+async def test_charts_and_log_extent_follow_the_commands(page: Page) -> None:
+    async with Network("test", admin="127.0.0.1:0") as network, join(network) as group:
+
+        async def load() -> None:
+            while True:
+                await asyncio.gather(group.execute(Map.Insert("a", "b")), asyncio.sleep(0.02))
+
+        await group.when().online()
+        await page.goto(f"http://{network.admin_address}/")
+        loading = asyncio.create_task(load())
+        try:
+            await expect(page.locator("#throughput")).to_contain_text(re.compile(r"Applied[1-9]"))
+            await expect(page.locator("#latency")).to_contain_text(re.compile(r"Commit[\d.]+ .?s"))
+        finally:
+            loading.cancel()
+        last = await group.execute(Map.Insert("a", "b"))
+        await expect(page.locator("#log")).to_contain_text(f"1 to {last.index:,} ")
+
+        await page.set_viewport_size({"width": 320, "height": 640})
+        assert await page.evaluate("document.documentElement.scrollWidth") == 320
+        light = await page.evaluate("getComputedStyle(document.body).backgroundColor")
+        await page.emulate_media(color_scheme="dark")
+        await expect(page.locator("body")).not_to_have_css("background-color", light)
+
+
+async def test_mounted_page_shows_names_as_text_and_selects_among_groups(page: Page) -> None:
+    async with Network("<i>markup</i>") as network:
+        app = Starlette(routes=[Mount("/ops/raft", network.admin_app())])
+        server = await AdminServer.start(app, HostPort("127.0.0.1", 0))
+        try:
+            await page.goto(f"http://{server.address}/ops/raft")
+            health, links = page.get_by_role("status"), page.locator("#groups").get_by_role("link")
+            await expect(health).to_contain_text("This node has joined no group")
+            await expect(page.get_by_role("banner")).to_contain_text("<i>markup</i>")
+            async with join(network) as online, join(network, WAITING) as waiting:
+                await expect(health).to_contain_text("1 other group has a problem")
+                await expect(links).to_contain_text([waiting.id.short, online.id.short])
+                await page.get_by_role("searchbox").fill(waiting.id.short)
+                await expect(links).to_have_count(1)
+                await links.press("Enter")
+                await expect(health).to_contain_text("waiting to bootstrap")
+        finally:
+            await server.close()
+
+
+async def test_history_derives_rates_and_percentiles_and_leaves_a_gap_at_a_restart(
+    page: Page,
+) -> None:
+    def report(time: float, applied: int, counts: list[int]) -> dict[str, object]:
+        counters = {"entries_applied": applied, "proposals_rejected": 0, "proposals_unknown": 0}
+        histograms = {
+            f"{name}_latency": {"bounds": [1, 3], "counts": counts}
+            for name in ("commit", "sync", "apply")
+        }
+        return {"group": "a", "time": time, "activity": {"counters": counters, **histograms}}
+
+    reports = [
+        report(0, 100, [500, 0, 0]),
+        report(2, 300, [598, 2, 0]),
+        report(3, 300, [598, 2, 0]),
+        report(4, 0, [0, 0, 0]),
+        report(5, 7, [0, 0, 1]),
+    ]
+    script = """async (reports) => {
+        const history = new (await import("./dashboard/history.js")).History();
+        reports.forEach((report) => history.add(report));
+        return history.points.map((point) => [point.applied ?? null, point.commit ?? null]);
+    }"""
+    async with Network("test", admin="127.0.0.1:0") as network:
+        await page.goto(f"http://{network.admin_address}/")
+        assert await page.evaluate(script, reports) == [[100, 2], [0, None], [None, None], [7, 3]]
