@@ -74,6 +74,7 @@ nav:
           - how-to/administer-a-cluster.md
           - how-to/operate-a-node.md
           - how-to/monitor.md
+          - how-to/use-the-dashboard.md
           - how-to/upgrade-an-application.md
           - how-to/change-timeouts.md
           - how-to/manage-snapshots.md

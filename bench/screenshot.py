@@ -50,9 +50,10 @@ async def main() -> None:
             for node, page in pages.items():
                 await page.goto(node.admin_url)
             await asyncio.sleep(9)
-            await first.restart()
-            await asyncio.sleep(14)
+            await first.kill()
             page = pages[await cluster.leader()]  # Only the leader measures the commit latency.
+            await first.start()
+            await asyncio.sleep(14)
             await page.wait_for_selector("#health.ok")
             picture = await page.screenshot(full_page=True)
             load.cancel()

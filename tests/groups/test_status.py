@@ -75,6 +75,7 @@ async def test_problems_escalate_as_voters_crash(world: World) -> None:
     report = await report_with(leader, lambda each: not each.has_quorum)
     assert codes(report) == ["no_quorum", "member_unreachable", "member_unreachable"]
     assert "1 of 3 voters available, 2 needed" in report.problems[0].message
+    assert "member remove" not in report.problems[1].remedy
     with pytest.raises(OutcomeUnknown):
         await uncommitted
     with pytest.raises(Offline):
@@ -232,6 +233,14 @@ async def test_each_step_is_logged_once_with_fields(
     elected = records[-2]
     assert (elected["group"], elected["leader"]) == (group.id.short, node.peer.short)
     assert elected["term"] == group.term
+
+
+def test_snapshots_do_not_push_an_election_out_of_the_timeline() -> None:
+    activity = Activity(Digest("group"))
+    activity.remember("leader_elected", "message")
+    for _ in range(MAX_EVENTS):
+        activity.remember("snapshot_taken", "message")
+    assert [each.sequence for each in activity.events] == [1, MAX_EVENTS + 1]
 
 
 def test_timeline_keeps_only_the_newest_events() -> None:

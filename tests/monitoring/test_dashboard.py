@@ -107,8 +107,8 @@ async def test_charts_and_log_extent_follow_the_commands(page: Page) -> None:
             await expect(page.locator("#latency")).to_contain_text(re.compile(r"Commit[\d.]+ .?s"))
         finally:
             loading.cancel()
-        last = await group.execute(Map.Insert("a", "b"))
-        await expect(page.locator("#log")).to_contain_text(f"1 to {last.index:,} ")
+        await group.execute(Map.Insert("a", "b"))
+        await expect(page.locator("#log")).to_contain_text(f"1 to {group.applied:,} ")
 
         await page.set_viewport_size({"width": 320, "height": 640})
         assert await page.evaluate("document.documentElement.scrollWidth") == 320

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from msgspec.structs import replace
+
 from mosaik.consensus import View
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.state import LAG_SECONDS
@@ -17,6 +19,7 @@ from mosaik.primitives.ids import short
 
 __all__ = ["CATALOG", "find_problems", "own_problems", "problem"]
 
+_RECONNECT: Final = "Start it or repair the network."
 _RESET: Final = "Stop the node, run `mosaik log reset`, and start it again as a new member."
 
 #: The severity, message and remedy of each problem, by its code.
@@ -99,8 +102,7 @@ CATALOG: Final = {
     "member_unreachable": (
         "warning",
         "The {role} {member} is unreachable from this node.",
-        "Start it or repair the network. If it is permanently lost, "
-        "run `mosaik member remove {short}`.",
+        _RECONNECT + " If it is permanently lost, run `mosaik member remove {short}`.",
     ),
     "member_unhealthy": (
         "warning",
@@ -208,7 +210,9 @@ def _member_problems(
     if peer in report.diverged:
         yield problem("diverged", peer, member=name, index=report.diverged[peer])
     if not member.bonded:
-        yield problem("member_unreachable", peer, role=member.role, member=name, short=brief)
+        found = problem("member_unreachable", peer, role=member.role, member=name, short=brief)
+        # Without a quorum, no member can be removed.
+        yield found if report.has_quorum else replace(found, remedy=_RECONNECT)
     elif codes := _reported_codes(running, member):
         problems = ", ".join(codes).replace("_", " ")
         yield problem("member_unhealthy", peer, role=member.role, member=name, problems=problems)
