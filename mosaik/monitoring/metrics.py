@@ -29,7 +29,6 @@ try:
         Metric,
     )
     from prometheus_client.registry import Collector
-    from prometheus_client.utils import floatToGoString
 except ImportError as error:
     raise ConfigError(
         "metrics need prometheus_client; install it with: pip install 'mosaik-raft[metrics]'"
@@ -276,7 +275,7 @@ def _counter(name: str, help_text: str, label: str, samples: Mapping[str, int]) 
 
 
 def _histogram(name: str, help_text: str, histogram: Histogram) -> Metric:
-    bounds = [*map(floatToGoString, histogram.bounds), "+Inf"]
+    bounds = [*map(str, histogram.bounds), "+Inf"]
     buckets = list(zip(bounds, accumulate(histogram.counts), strict=True))
     return HistogramMetricFamily(f"mosaik_{name}_seconds", help_text, buckets, histogram.sum)
 

@@ -31,7 +31,7 @@ from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.services.activity import Latencies
 from mosaik.groups.status import ActivityReport, GroupReport, Histogram, Problem, build_report
 from mosaik.groups.status.problems import problem
-from mosaik.groups.status.roster import Roster
+from mosaik.groups.status.roster import Roster, Totals
 
 __all__ = ["Monitor", "NodeStatus"]
 
@@ -122,7 +122,9 @@ class Monitor:
             await PeerStatuses.wait(replies)
         reports: list[GroupReport] = []
         await _in_slices(groups, lambda each: reports.append(build_report(each)))
-        return self._complete(reports)
+        totals, running = self._roster.partial_totals()
+        await _in_slices(running, totals.add)
+        return self._complete(reports, totals)
 
     def status(self, timeout: float = 1.0, *, ask_members: bool = True) -> NodeStatus:
         """Return the node's status to any thread.
@@ -146,7 +148,7 @@ class Monitor:
     async def close(self) -> None:
         """Stop measuring, and release the waiting threads. `Network` calls this when it closes."""
         self._timer.cancel()
-        self._complete([])
+        self._build_now()
         with self._lock:
             self._is_closed = True
         for task in self._tasks:
@@ -159,7 +161,13 @@ class Monitor:
     def _status_now(self) -> NodeStatus:
         if self._is_closed:
             return replace(self._last, groups=(), problems=(problem("node_closed"),))
-        return self._complete([build_report(each) for each in self._roster.groups()])
+        return self._build_now()
+
+    def _build_now(self) -> NodeStatus:
+        totals, running = self._roster.partial_totals()
+        for each in running:
+            totals.add(each)
+        return self._complete([build_report(each) for each in self._roster.groups()], totals)
 
     def _request(self, *, ask_members: bool) -> Future[NodeStatus]:
         with self._lock:
@@ -187,7 +195,7 @@ class Monitor:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-    def _complete(self, reports: list[GroupReport]) -> NodeStatus:
+    def _complete(self, reports: list[GroupReport], totals: Totals) -> NodeStatus:
         catalog = self._discovery.catalog()
         self._last = replace(
             self._last,
@@ -195,8 +203,8 @@ class Monitor:
             time=time.time(),
             known_peers=sum(1 for _ in catalog.signed_peers()),
             groups=tuple(reports),
-            activity=self._roster.activity(),
-            refused=self._roster.refusals(),
+            activity=totals.activity,
+            refused=dict(totals.refused),
             loop_delay=self._delays.report(),
         )
         return self._last

@@ -221,10 +221,11 @@ async def test_each_step_is_logged_once_with_fields(
 ) -> None:
     caplog.set_level(logging.INFO, "mosaik.groups")
     node, store = await world.node(), FakeStore()
-    for _ in range(2):
-        async with join(node, store) as group:
-            await group.when().online()
-            await group.execute(ONE)
+    async with join(node, store) as group:
+        await group.when().online()
+        await group.execute(ONE)
+    async with join(node, store) as group:
+        await group.when().online()
     records = [vars(record) for record in caplog.records if hasattr(record, "event")]
     assert [each["event"] for each in records] == [
         *("started", "configuration", "leader_elected", "bootstrapped", "joined", "closed"),

@@ -14,7 +14,7 @@ import pytest
 import pytest_asyncio
 from prometheus_client import CollectorRegistry, generate_latest
 
-from mosaik import Network
+from mosaik import Client, Network
 from mosaik.coordination import KV
 from mosaik.groups.status.problems import CATALOG
 from mosaik.machines import Counter
@@ -87,6 +87,16 @@ async def test_watchers_and_leases_are_counted_while_they_exist() -> None:
             0,
             0,
         )
+
+
+async def test_clients_are_counted_while_they_are_connected() -> None:
+    async with Network("test") as network, await start_group(network) as group:
+        value, labels = registry_of(network).get_sample_value, {"group": group.id.short}
+        async with Client(
+            "test", bootstrap=network.addresses, key=group.config.key, machine=Counter()
+        ):
+            assert value("mosaik_group_clients", labels) == 1
+        await until(lambda: value("mosaik_group_clients", labels) == 0)
 
 
 async def test_groups_beyond_the_limit_add_no_series_but_count_in_totals_and_problems() -> None:

@@ -8,10 +8,14 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import pytest
+
 from mosaik import GroupKey, Network
+from mosaik.errors import GroupTerminated
 from mosaik.groups import Group
 from mosaik.machines import Counter
 from tests.groups.fakes import FAST
+from tests.groups.test_status import Broken
 from tests.waiting import until
 
 
@@ -52,6 +56,17 @@ async def test_totals_keep_the_counts_of_a_closed_group() -> None:
                 await group.execute(Counter.Increment(1))
         status = await network.monitor().inspect()
     assert (status.groups, status.activity.counters.proposals_applied) == ((), 2)
+
+
+async def test_group_that_an_error_ended_is_listed_until_its_handle_is_closed() -> None:
+    async with Network("test") as network:
+        async with await start_group(network, Broken()) as group:
+            with pytest.raises(GroupTerminated):
+                await group.execute(Counter.Increment(1))
+            await group._running.wait_ended()
+            (report,) = network.monitor().status().groups
+            assert [each.code for each in report.problems] == ["ended"]
+        assert network.monitor().status().groups == ()
 
 
 async def test_closed_node_answers_at_once_with_a_problem() -> None:

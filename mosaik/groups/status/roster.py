@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import dataclass, field, replace
 from functools import partial
 from weakref import WeakValueDictionary
 
@@ -11,7 +12,20 @@ from mosaik.groups.services.activity import ActivityReport, total_activity
 from mosaik.groups.status.build import describe_to_peer
 from mosaik.primitives.ids import Digest
 
-__all__ = ["Roster"]
+__all__ = ["Roster", "Totals"]
+
+
+@dataclass(slots=True)
+class Totals:
+    """The sum of the counters, histograms and refused bonds of several groups."""
+
+    activity: ActivityReport = field(default_factory=ActivityReport)
+    refused: Counter[str] = field(default_factory=Counter[str])
+
+    def add(self, running: RunningGroup) -> None:
+        """Add those of one group."""
+        self.activity = total_activity([self.activity, running.driver.activity.report()])
+        self.refused.update(running.bonds.refused)
 
 
 class Roster:
@@ -24,8 +38,7 @@ class Roster:
         #: The newest run of each group. An ended one is kept alive only by its handles.
         self._newest: WeakValueDictionary[Digest, RunningGroup] = WeakValueDictionary()
         self._running: dict[RunningGroup, None] = {}
-        self._ended_activity = ActivityReport()
-        self._ended_refusals: Counter[str] = Counter()
+        self._ended = Totals()
 
     def add(self, running: RunningGroup) -> None:
         """List a group that has just started, and have it answer its peers' requests for status."""
@@ -36,9 +49,7 @@ class Roster:
     def on_ended(self, running: RunningGroup) -> None:
         """Keep the totals of a group that has ended."""
         del self._running[running]
-        ended = [self._ended_activity, running.driver.activity.report()]
-        self._ended_activity = total_activity(ended)
-        self._ended_refusals.update(running.bonds.refused)
+        self._ended.add(running)
 
     def groups(self) -> list[RunningGroup]:
         """Return the running groups, and those that an error has ended while a handle is still open."""
@@ -48,14 +59,9 @@ class Roster:
             if not each.has_ended or (each.cause is not None and each.handles)
         ]
 
-    def activity(self) -> ActivityReport:
-        """Return the sum of the counters and histograms of all groups."""
-        running = (each.driver.activity.report() for each in self._running)
-        return total_activity([self._ended_activity, *running])
+    def partial_totals(self) -> tuple[Totals, list[RunningGroup]]:
+        """Return the totals of the ended groups, and the groups that the caller must add to them.
 
-    def refusals(self) -> dict[str, int]:
-        """Return the sum of `Bonds.refused` over all groups."""
-        total = self._ended_refusals.copy()
-        for running in self._running:
-            total.update(running.bonds.refused)
-        return dict(total)
+        The caller may yield while it adds them. A group that ends meanwhile still counts once.
+        """
+        return replace(self._ended, refused=self._ended.refused.copy()), list(self._running)

@@ -43,7 +43,12 @@ async def test_new_member_catches_up_with_snapshot(
     assert (await new.group.execute(ONE)).result == 12
     for line in ("sending the snapshot", "downloading the snapshot", "downloaded the snapshot"):
         assert caplog.text.count(line) == 1
-    assert (await leader.group.inspect()).transfers == ()
+    sender, receiver = await leader.group.inspect(), await new.group.inspect()
+    assert sender.transfers == ()
+    assert receiver.snapshot is not None
+    sent, received = sender.activity.counters, receiver.activity.counters
+    assert sent.snapshot_bytes_sent >= received.snapshot_bytes_received >= receiver.snapshot.size
+    assert received.snapshots_restored == 1
 
 
 @pytest.mark.slow
