@@ -331,7 +331,7 @@ class EngineStore:
         with self._lock:
             engine = self._require_usable(slot)
             group = slot.identity.group
-            with self._restore_marks_if_full((group, slot.state.mark)):
+            with self._restore_mark_if_full(group, slot.state.mark):
                 self.remove_mark(group)
                 self.transact(engine, [Change(log=group, drop=True, meta=b"")])
             slot.deleted = True
@@ -373,7 +373,7 @@ class EngineStore:
             for segments in all_segments(self.catalog.segments(old)):
                 self.transact(engine, [Change(log=new, segments=segments)])
             mark = self.catalog.mark(old)
-            with self._restore_marks_if_full((old, mark)):
+            with self._restore_mark_if_full(old, mark):
                 self.remove_mark(old)
                 self.transact(
                     engine, [Change(log=new, meta=meta), Change(log=old, drop=True, meta=b"")]
@@ -490,8 +490,12 @@ class EngineStore:
     def _commit(
         self, engine: Engine, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]
     ) -> None:
-        with self.translate_errors():
+        try:
             plans = self._plan(batches)
+        except Exception:
+            # Entered only after an error: a context manager would cost a tenth of an append.
+            with self.translate_errors():
+                raise
         if plans:
             self._apply(engine, plans)
 
@@ -524,7 +528,8 @@ class EngineStore:
         seen: set[bytes] = set()
         for log, batch in batches:
             slot = self._slot_of(log)
-            self._require_usable(slot)
+            if slot.deleted:  # The caller has checked the store itself.
+                self._require_usable(slot)
             group = slot.identity.group
             if slot.read_only:
                 raise InvalidBatch(
@@ -549,25 +554,27 @@ class EngineStore:
         return plans
 
     def _apply(self, engine: Engine, plans: list[tuple[LogSlot, BatchPlan]]) -> None:
-        marks = [(slot.identity.group, slot.state.mark) for slot, _ in plans]
-        with self._restore_marks_if_full(*marks):
+        try:
             for slot, plan in plans:
                 if plan.lowered_mark is not None and self._watermark is not None:
                     lower = partial(self._watermark.lower, slot.identity.group, plan.lowered_mark)
                     self._write_watermark(lower)
             self.transact(engine, [plan.change for _, plan in plans])
+        except StorageFull:
+            for slot, _ in plans:  # The logs are unchanged, so undo the lowering of their marks.
+                self.acknowledge(slot.identity.group, slot.state.mark)
+            raise
         for slot, plan in plans:
             slot.state = plan.new_state
             self.acknowledge(slot.identity.group, plan.new_state.mark)
 
     @contextmanager
-    def _restore_marks_if_full(self, *marks: tuple[bytes, Mark]) -> Generator[None]:
-        """Undo the lowering of these marks on `StorageFull`, which leaves the logs unchanged."""
+    def _restore_mark_if_full(self, group: bytes, mark: Mark) -> Generator[None]:
+        """Undo the removal of a mark on `StorageFull`, which leaves the log unchanged."""
         try:
             yield
         except StorageFull:
-            for group, mark in marks:
-                self.acknowledge(group, mark)
+            self.acknowledge(group, mark)
             raise
 
     # -- Low-level access, shared with the maintenance module --------------------------------------

@@ -12,8 +12,12 @@ watermark. LMDB has no checksums. If a flipped bit hides a named database, creat
 overwrite pages that only appear to be free.
 
 The memory map has a fixed size. When it is full, LMDB aborts the transaction without writing
-anything. The engine then doubles the map, up to ``max_map_size``, and retries. The file grows only
-as pages are used, and never shrinks.
+anything. The engine then doubles the map, up to ``max_map_size``, and retries. The file never
+shrinks.
+
+A sync that extends a file must also commit the file system's journal, which about doubles the cost
+of a small transaction. So the engine writes zeros ahead of the last page, and one sync in many
+extends the file. Large transactions do without, because writing their pages twice costs as much.
 
 Even a deletion needs new pages. So segments are refused while a reserve is still left, both in the
 map and on the disk. Pages that a transaction frees can be reused only after the next one. If a
@@ -67,6 +71,10 @@ _TREE_OVERHEAD: Final = 1 << 18
 _MAP_RESERVE: Final = 16
 #: Bytes written between two checks of the reserves.
 _CHECK_INTERVAL: Final = 1 << 20
+#: The most bytes of zeros that are written ahead of the last page. A small file gets a quarter of its size.
+_MAX_AHEAD: Final = 1 << 20
+#: Zeros are written ahead only for transactions that store at most this many bytes.
+_SMALL_COMMIT: Final = 1 << 16
 #: LMDB uses the system's page size, up to this many bytes.
 _LARGEST_PAGE: Final = 1 << 15
 
@@ -106,6 +114,8 @@ class LmdbEngine:
         self._space = FreeSpace(path)
         #: The bytes of pages that can be written before the reserves are checked again.
         self._budget = 0
+        #: An estimate of the bytes in the file after its last page.
+        self._ahead = 0
         #: The last transaction may have freed pages that cannot be reused yet.
         self._has_pinned_pages = True
         check_meta_pages(self._data, url)
@@ -157,7 +167,7 @@ class LmdbEngine:
         A shorter file is not necessarily corrupt: LMDB does not write trailing pages that a
         transaction allocated and freed again.
         """
-        size = (self._environment.info()["last_pgno"] + 1) * self._environment.stat()["psize"]
+        size = self._used_size()
         with self._data.open("r+b") as file:
             if file.seek(0, os.SEEK_END) < size:
                 file.truncate(size)
@@ -234,7 +244,11 @@ class LmdbEngine:
 
     def commit(self, changes: Sequence[Change]) -> None:
         if size := segment_bytes(changes):
-            self._require_space(size + PAGESIZE * sum([len(each.segments) for each in changes]))
+            size += PAGESIZE * sum([len(each.segments) for each in changes])
+            self._require_space(size)
+            self._ahead -= size
+            if self._ahead < 0 and size <= _SMALL_COMMIT and self._sync is SyncMode.FULL:
+                self._write_ahead(size)
         try:
             self._commit_growing(changes)
         except StorageFull:
@@ -263,6 +277,25 @@ class LmdbEngine:
                 raise StorageFull("the disk is full", url=self._url)
             self._budget = min(in_map, on_disk, max(size, _CHECK_INTERVAL))
         self._budget -= size
+
+    def _write_ahead(self, size: int) -> None:
+        """Append zeros to the file unless it has room for ``size`` more bytes. The next commit syncs them."""
+        used, end = self._used_size(), self._data.stat().st_size
+        self._ahead = end - used - size
+        step = min(used // 4, _MAX_AHEAD, self._max_map_size - end) // PAGESIZE * PAGESIZE
+        if self._ahead >= 0 or step < size or self._space.spare() < 2 * step:
+            return
+        try:
+            with self._data.open("r+b", buffering=0) as file:
+                self._ahead += os.pwrite(file.fileno(), bytes(step), end)
+        except OSError as error:
+            if error.errno in {errno.ENOSPC, errno.EDQUOT}:
+                raise StorageFull("the disk is full", url=self._url) from error
+            raise
+
+    def _used_size(self) -> int:
+        """Return the offset in the file at which the last page ends."""
+        return (self._environment.info()["last_pgno"] + 1) * self._environment.stat()["psize"]
 
     def _commit_growing(self, changes: Sequence[Change]) -> None:
         while True:

@@ -180,6 +180,7 @@ class RocksdbEngine:
         #: For each log that was pruned since the open, an index below which it has no segment.
         self._floors: dict[bytes, int] = {}
         self._has_reclaimed_all = False
+        self._is_first_commit = True
         self._write_options = rocksdict.WriteOptions()
         # A stalled write would block while holding the GIL. Have it fail instead, and retry it.
         self._write_options.no_slowdown = True
@@ -292,7 +293,9 @@ class RocksdbEngine:
 
     def commit(self, changes: Sequence[Change]) -> None:
         self._require_free_space(segment_bytes(changes))
-        self._saved_copy.archive()
+        if self._is_first_commit:  # only opening saves a copy
+            self._saved_copy.archive()
+            self._is_first_commit = False
         refused_since: float | None = None
         floors: dict[bytes, int] = {}
         while True:

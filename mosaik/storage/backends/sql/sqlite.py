@@ -5,7 +5,9 @@ Theory of operation
 The engine uses one persistent connection. Statements are SQLAlchemy Core expressions that are
 compiled once and then run directly on the driver's cursor, because SQLAlchemy's overhead per
 statement would exceed the cost of the write. Transactions are explicit (``BEGIN IMMEDIATE``),
-because the driver's implicit ones start at other times.
+because the driver's implicit ones start at other times. The usual commit, which only stores one
+segment, is a single statement, which SQLite runs as a transaction of its own. Every statement saved
+is also one wait less for the GIL.
 
 SQLite syncs its write-ahead log (WAL) on every commit only with ``synchronous=FULL``. The engine
 sets that and ``journal_mode=WAL``, and reads both back. After a crash, the WAL's content may be
@@ -169,6 +171,7 @@ class SqliteEngine:
         self._wal_bytes = 0
         self._space = FreeSpace(path.parent)
         self._is_limited = False
+        self._is_first_commit = True
         self._saved_copy = SavedWal(path)
         self._saved_copy.restore()
         require_database(path, url)
@@ -297,7 +300,9 @@ class SqliteEngine:
 
     def commit(self, changes: Sequence[Change]) -> None:
         cursor = self._cursor
-        self._saved_copy.archive()
+        if self._is_first_commit:  # only opening saves a copy
+            self._saved_copy.archive()
+            self._is_first_commit = False
         # An estimate: each change writes a table page, an index page, and overflow pages for its
         # segments.
         added = segment_bytes(changes)
@@ -308,11 +313,14 @@ class SqliteEngine:
             self._checkpoint()
         self._limit_growth(is_tight and added > 0)
         self._wal_bytes += size
-        cursor.execute("BEGIN IMMEDIATE")
+        is_explicit = not _is_one_insert(changes)
+        if is_explicit:
+            cursor.execute("BEGIN IMMEDIATE")
         try:
             for change in changes:
                 self._apply(cursor, change)
-            cursor.execute("COMMIT")
+            if is_explicit:
+                cursor.execute("COMMIT")
         except sqlite3.Error as error:
             # On a full disk, the commit frame, which is the last one, was not written. The frames
             # before it have no effect, and the next transaction overwrites them. (This relies on
@@ -401,6 +409,13 @@ class SqliteEngine:
 
 def _is_full(error: sqlite3.Error) -> bool:
     return getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_FULL
+
+
+def _is_one_insert(changes: Sequence[Change]) -> bool:
+    """Return True if the changes do nothing but store one segment."""
+    if len(changes) != 1 or len(changes[0].segments) != 1:
+        return False
+    return changes[0] == Change(log=changes[0].log, segments=changes[0].segments)
 
 
 def _connect_driver(path: Path) -> sqlite3.Connection:

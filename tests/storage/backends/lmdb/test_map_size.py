@@ -113,3 +113,15 @@ def test_full_map_refuses_writes_until_max_map_size_is_raised(tmp_path: Path) ->
         log = store.log(identity())
         assert log.get_range(51, 999) == written[50:]
         log.append(entries(50, log.last_id, size=4_000))
+
+
+def test_small_commits_seldom_extend_the_file(tmp_path: Path) -> None:
+    written, sizes = entries(200, size=8000), set[int]()
+    with closing(open_map(tmp_path, "")) as store:
+        log = store.log(identity())
+        for entry in written:
+            log.append([entry])
+            sizes.add(next(tmp_path.rglob("data.mdb")).stat().st_size)
+    assert len(sizes) < 40
+    with closing(open_map(tmp_path, "")) as store:
+        assert store.log(identity()).get_range(0, 999) == written

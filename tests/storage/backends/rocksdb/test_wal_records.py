@@ -116,7 +116,9 @@ def test_corrupt_record_length_before_later_batches_is_refused(tmp_path: Path) -
     place = killed_store(tmp_path / "store", 10, marked=False)
     [path] = [log for log in place.glob("*.log") if log.stat().st_size]
     content = path.read_bytes()
-    for at in type_offsets(content)[-5:-1]:
+    types = type_offsets(content)
+    last_batch = max(at for at in types if content[at] in {1, 2})  # FULL or FIRST
+    for at in [at for at in types if at < last_batch][-4:]:
         corrupted = content[: at - 1] + bytes([content[at - 1] ^ 0x80]) + content[at:]
         path.write_bytes(corrupted)
         with pytest.raises(CorruptEntry, match="had been acknowledged"):
