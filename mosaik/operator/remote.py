@@ -61,10 +61,10 @@ _MAX_INTEGER: Final = 2**63 - 1
 
 
 class Operator:
-    """The remote control of a running group. It needs the group key, but not the state machine's code.
+    """The administration of a running group. It needs the group key, but not the state machine's code.
 
-    Use it in ``async with``, or call `close`. Each call connects anew, to the leader if it can. Members
-    are named by a `PeerId`, a unique prefix of one in hex, or an address that they advertise.
+    Use it in ``async with``, or call `close`. Each call opens a new connection, to the leader if it
+    can. Members are named by a `PeerId`, a unique prefix of one in hex, or an address that they advertise.
 
     Besides the errors that they list, the methods raise:
 

@@ -160,7 +160,7 @@ async def test_client_that_reads_nothing_gets_no_more_results_and_is_dropped(
 async def test_clients_of_one_loop_take_turns_to_shake_hands(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    shake_hands, active, most = client_connection._shake_hands, 0, 0
+    shake_hands, active, most = client_connection.authenticate, 0, 0
 
     async def counted(*arguments: Any) -> Any:
         nonlocal active, most
@@ -171,7 +171,7 @@ async def test_clients_of_one_loop_take_turns_to_shake_hands(
         finally:
             active -= 1
 
-    monkeypatch.setattr(client_connection, "_shake_hands", counted)
+    monkeypatch.setattr(client_connection, "authenticate", counted)
     async with member(Counter()) as node:
         clients = [node.client(Counter()) for _ in range(20)]
         await asyncio.gather(*(client.connect() for client in clients))

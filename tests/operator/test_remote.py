@@ -86,8 +86,8 @@ async def operator_of(node: Member, **options: Any) -> AsyncGenerator[Operator]:
 async def test_operator_finds_the_leader_and_moves_leadership(trio: Trio) -> None:
     leader, follower, other = trio.nodes
     async with trio.operator(follower) as operator:
-        assert await operator.transfer_leadership(leader.peer) == leader.peer
         term = trio.groups[leader].term
+        assert await operator.transfer_leadership(leader.peer) == leader.peer
         assert (await operator.status()).term == term
         assert await operator.transfer_leadership(other.peer.hex()[:12].upper()) == other.peer
         assert trio.groups[other].is_leader

@@ -141,7 +141,8 @@ async def _run(
     # Ctrl-Z would suspend the renewals, but not the command.
     loop.add_signal_handler(signal.SIGTSTP, lambda: None)
     process = _start(command, environment, watchdog)
-    exited, lost = loop.run_in_executor(None, process.wait), asyncio.create_task(lease.lost())
+    exited = asyncio.create_task(asyncio.to_thread(process.wait))
+    lost = asyncio.create_task(lease.lost())
     await asyncio.wait([exited, lost], return_when=asyncio.FIRST_COMPLETED)
     lost.cancel()
     if lease.is_held:

@@ -56,7 +56,8 @@ async def perform(running: RunningGroup, operation: Operation, sender: PeerId) -
     match operation:
         case RemoveMember(peer):
             record(f"remove {peer.short}")
-            return await _remove(running, configuration, peer)
+            await _remove(running, configuration, peer)
+            return None
         case TransferLeader(target):
             record(f"transfer leadership to {target.short if target else 'another voter'}")
             return await _transfer(running, configuration, target)
