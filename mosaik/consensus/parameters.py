@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import cached_property
+
 import msgspec
 
 from mosaik.primitives.membership import Timeouts
@@ -14,7 +16,7 @@ def dead_voter_timeout(own: float, timeouts: Timeouts) -> float:
     return own if own > timeouts.election_timeout else 2 * timeouts.election_timeout
 
 
-class Parameters(msgspec.Struct, frozen=True, kw_only=True):
+class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """The settings that a replica starts with. Times are in seconds.
 
     Attributes:
@@ -78,7 +80,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
             dead_voter_timeout=dead_voter_timeout(self.dead_voter_timeout, timeouts),
         )
 
-    @property
+    @cached_property  # Every step of a follower reads it.
     def bootstrap_timeout(self) -> float:
         """How long a bootstrap proposal or a join may take before it is given up."""
         return max(self.bootstrap_delay, 2 * self.election_timeout)

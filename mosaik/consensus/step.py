@@ -199,7 +199,8 @@ class Consensus:
 def _finish_routine_step(core: Core) -> Effects:
     """Commit, start a round for reads, replicate and write. This is `_conclude` for a settled replica."""
     if core.is_leader:
-        leader.advance_commit(core)
+        if core.leader.has_new_copies:
+            leader.advance_commit(core)
         if core.reads.queued:
             read_index.start_queued(core)
         leader.broadcast(core)
@@ -269,8 +270,9 @@ def _handle(core: Core, item: Input) -> None:
             _receive(core, item.envelope)
         case Persisted():
             core.on_persisted(item.sequence)
-            if not core.is_leader:
+            if core.suspect:
                 corrupt_tail.check_repaired(core)
+            if not core.is_leader:
                 follower.acknowledge_persisted(core)
         case Submit():
             proposals.on_submit(core, item)
@@ -371,7 +373,8 @@ def _receive_in_quarantine(core: Core, sender: Replica, body: messages.AnyBody) 
 
 def _is_addressed_here(core: Core, target: Target) -> bool:
     """Return True if a message is for this store and incarnation, or for any replica of this peer."""
-    return not target.store or (target.store, target.incarnation) == core.me[1:]
+    me = core.me
+    return not target.store or (target.store == me.store and target.incarnation == me.incarnation)
 
 
 def _is_from_other_cluster(core: Core, envelope: Envelope) -> bool:
@@ -433,6 +436,9 @@ def _on_leader_message(
 ) -> None:
     if not result.accepted:
         core.unsettle()
+    elif core.is_settled:  # It has heard from this leader before, and its store is intact.
+        follower.acknowledge(core, sender, round_, result.last_index)
+        return
     if result.from_leader:
         election.on_leader_known(core)
         join.on_leader_contact(core)

@@ -12,8 +12,9 @@ from mosaik.consensus import Effects, Input, View, settled, step
 from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log import Log
+from mosaik.consensus.state.roles import LeaderState
 from tests.consensus.mutants import scenarios
-from tests.consensus.rules.registry import Change, edits, returns
+from tests.consensus.rules.registry import Change, edits, returns, skips
 from tests.consensus.simulation import Scenario, Simulation
 from tests.consensus.simulation.node import SimNode
 
@@ -85,6 +86,7 @@ BUGS: dict[str, tuple[Change, Scenario]] = {
         with_faults("crash"),
     ),
     "the hard state does not unsettle": (never_unsettles(Core.mark_dirty), MEMBERS),
+    "the leader's own write commits nothing": (skips(LeaderState.on_persisted), MEMBERS),
     "a pending change is ignored": (returns(reconfigure.has_pending_change, False), MEMBERS),
     "a compaction is ignored": (returns(Log.is_compacting, False), scenarios.COMPACTION),
     "an uncommitted configuration is ignored": (

@@ -142,9 +142,9 @@ def renew_term(core: Core) -> None:
     Otherwise the cluster would run with one copy fewer, and stall at the next failure.
     """
     due = core.is_leader and core.now >= core.leader.heartbeat_deadline
-    if not due or not leader.has_quorum(core):
+    if not due or not any(progress.needs_new_term for progress in core.leader.progress.values()):
         return
-    if any(progress.needs_new_term for progress in core.leader.progress.values()):
+    if leader.has_quorum(core):
         become_candidate(core, forced=True)
 
 

@@ -159,7 +159,8 @@ def _record_contact(core: Core, message: AppendEntries) -> None:
     core.clock.follow(message.time_ms, first=state.first_leader_commit is None)
     if state.first_leader_commit is None:
         state.first_leader_commit = message.leader_commit
-    state.leader_round = max(state.leader_round, message.round)
+    if message.round > state.leader_round:
+        state.leader_round = message.round
     if message.timeouts != state.leader_timeouts:
         state.leader_timeouts = message.timeouts
         core.unsettle()
@@ -249,7 +250,8 @@ def _has_entry(core: Core, entry: Entry[Any]) -> bool:
 def advance_commit(core: Core, leader_commit: int, match_index: int) -> None:
     """Follow the leader's commit index, as far as the two logs are known to match."""
     state = core.follower
-    state.match_index = max(state.match_index, match_index)
+    if match_index > state.match_index:
+        state.match_index = match_index
     commit_index = min(leader_commit, state.match_index)
     if commit_index > core.commit_index:
         core.commit_to(commit_index)
@@ -291,8 +293,10 @@ def acknowledge_persisted(core: Core) -> None:
 
 def _send_ack(core: Core, leader: Replica, round_: int) -> None:
     state, index = core.follower, durable_match_index(core)
-    state.acked_index = max(state.acked_index, index)
-    state.acked_round = max(state.acked_round, round_)
+    if index > state.acked_index:
+        state.acked_index = index
+    if round_ > state.acked_round:
+        state.acked_round = round_
     reply = AppendEntriesReply(
         core.term, True, index, round_, counted=not core.suspect, wall_ms=core.wall_ms
     )

@@ -140,7 +140,7 @@ def broadcast(core: Core) -> None:
     may_wait = state.is_busy and core.now < deadline
     state.needs_broadcast, state.announce_deadline = False, inf
     for replica, progress in state.progress.items():
-        if not core.is_bonded(replica):
+        if replica.peer not in core.peers:
             continue
         while not progress.replicating or progress.next_index <= core.log.last.index:
             if not _send_next(core, replica, progress, send_if_empty=False):
@@ -341,7 +341,8 @@ def on_append_entries_reply(core: Core, sender: Replica, reply: AppendEntriesRep
     if progress is None:
         return
     progress.last_heard = core.now
-    progress.acked_round = max(progress.acked_round, reply.round)
+    if reply.round > progress.acked_round:
+        progress.acked_round = reply.round
     if reply.success:
         core.clock.record_wall_clock(sender, reply.wall_ms)
         match_index = min(reply.match_index, core.log.last.index)
@@ -351,6 +352,8 @@ def on_append_entries_reply(core: Core, sender: Replica, reply: AppendEntriesRep
         advanced = progress.acknowledge(match_index, counted=reply.counted)
         if match_index >= core.log.last_pruned.index:
             progress.offered_index = 0
+        if advanced:
+            core.leader.has_new_copies = True
         if advanced or progress.next_index <= core.log.last.index:
             core.leader.needs_broadcast = True
     elif not progress.replicating or reply.hint.index != progress.next_index - 1:
@@ -416,6 +419,7 @@ def match_indices(core: Core) -> dict[Replica, int]:
 
 def advance_commit(core: Core) -> bool:
     """Apply the commit rule (thesis §3.6.2). Return True if the commit index advanced."""
+    core.leader.has_new_copies = False
     if core.commit_index == core.log.last.index:
         return False
     index = _quorum_index(core)

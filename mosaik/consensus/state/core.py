@@ -92,6 +92,7 @@ __all__ = ["ANY_STATUS", "Core"]
 ANY_STATUS: Final = 1
 
 _NO_POSITION: Final = Cursor(-1, 0)
+_NO_BATCH: Final = WriteBatch[Any]()
 _ANY_REPLICA: Final = Target(b"", 0)
 
 
@@ -141,7 +142,7 @@ class Core:
         self.effects = Effects()
         self.outbox = Outbox()
         #: The batch of the write in flight, and the compaction that is being written ahead of it.
-        self._batch: WriteBatch[Any] = WriteBatch()
+        self._batch = _NO_BATCH
         self._ahead: WriteBatch[Any] | None = None
 
         # Persistent state.
@@ -676,7 +677,8 @@ class Core:
             return
         self.outbox.complete_write(sequence, self._context(), self.effects.send)
         self.log.mark_stable()
-        self._batch = WriteBatch()
+        self.leader.on_persisted()
+        self._batch = _NO_BATCH
 
     def on_write_refused(self, sequence: int) -> None:
         """Choose what to write after a full store has refused the write in flight."""

@@ -20,6 +20,7 @@ entry's time if that is later.
 from __future__ import annotations
 
 from collections.abc import Collection
+from math import inf
 from typing import Final
 
 from mosaik.consensus.state.quorum import committed_index
@@ -55,7 +56,7 @@ class LogClock:
         self.report_lifetime = report_lifetime
         #: Each voter's wall clock, and the monotonic time at which it was reported.
         self._reports: dict[Replica, tuple[int, float]] = {}
-        self._ahead_since = float("inf")
+        self._ahead_since = inf
         #: The wall clock minus log time at the last `check`, and whether that was reported as wrong.
         self._offset_ms = 0.0
         self._wrong = False
@@ -70,7 +71,11 @@ class LogClock:
         offset = wall_ms - self._ms
         if -SLEW_LIMIT_MS <= offset <= TOLERANCE_MS:
             max_slew = elapsed_ms * _SLEW
-            self._ms += max_slew if offset > max_slew else max(offset, -max_slew)
+            if offset > max_slew:
+                offset = max_slew
+            elif offset < -max_slew:
+                offset = -max_slew
+            self._ms += offset
 
     def read(self, last_entry_ms: int) -> int:
         """Return the timestamp for an entry that follows one with ``last_entry_ms``."""
@@ -85,9 +90,9 @@ class LogClock:
             first: This is the leader's first message. Later ones only move the clock forward,
                 because a message may have been delayed.
         """
-        self._ahead_since = float("inf")
-        if leader_ms:
-            self._ms = leader_ms if first or self._ms is None else max(self._ms, leader_ms)
+        self._ahead_since = inf
+        if leader_ms and (first or self._ms is None or leader_ms > self._ms):
+            self._ms = leader_ms
 
     def record_wall_clock(self, voter: Replica, wall_ms: int) -> None:
         """Record a voter's wall clock. A voter that reports none (0) counts as agreeing with this replica."""
@@ -97,7 +102,7 @@ class LogClock:
 
     def on_elected(self, me: Replica, voters: Collection[Replica], last_entry_ms: int) -> None:
         """Set the clock of a new leader whose last entry has the timestamp ``last_entry_ms``."""
-        self._ahead_since = float("inf")
+        self._ahead_since = inf
         if self._ms is None:
             # The votes that bootstrap a group carry no clocks.
             self._ms = self._majority_ms(me, voters) or self._wall_ms
@@ -112,13 +117,13 @@ class LogClock:
         assert self._ms is not None
         ahead = self._majority_ms(me, voters) - self._ms
         if ahead <= TOLERANCE_MS:
-            self._ahead_since = float("inf")
+            self._ahead_since = inf
             return None
         self._ahead_since = min(self._ahead_since, self._now)
         if self._now - self._ahead_since < STEP_AFTER:
             return None
         self._ms += ahead
-        self._offset_ms, self._ahead_since = self._wall_ms - self._ms, float("inf")
+        self._offset_ms, self._ahead_since = self._wall_ms - self._ms, inf
         return (
             f"log time steps forward by {_duration(ahead)}: the wall clocks of a majority of the voters "
             f"have been ahead of it for {STEP_AFTER:g} s"

@@ -106,7 +106,8 @@ class Progress:
         advanced = counted and match_index > self.match_index
         if advanced:
             self.match_index = match_index
-        self.next_index = max(self.next_index, match_index + 1)
+        if match_index >= self.next_index:
+            self.next_index = match_index + 1
         if not self.replicating:
             # The logs match, so the member has the probe's entries, though perhaps not durably yet.
             self.replicating = True

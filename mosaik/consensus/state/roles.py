@@ -95,6 +95,7 @@ class LeaderState:
         progress: The replication progress of every other member. Empty unless this replica is the leader.
         heartbeat_deadline: When the next heartbeat is due.
         needs_broadcast: Followers may lack entries or the commit index.
+        has_new_copies: Entries have become durable on some member since the commit rule was last applied.
         committed_at: When the commit index last advanced.
         forwarded_at: When commands from another member were last appended.
         is_busy: The last commands followed a commit closely, and no member has forwarded any lately.
@@ -111,6 +112,7 @@ class LeaderState:
     progress: dict[Replica, Progress] = field(default_factory=dict[Replica, Progress])
     heartbeat_deadline: float = inf
     needs_broadcast: bool = False
+    has_new_copies: bool = False
     committed_at: float = -inf
     forwarded_at: float = -inf
     is_busy: bool = False
@@ -124,6 +126,10 @@ class LeaderState:
     def on_append(self) -> None:
         """Schedule the replication of new entries."""
         self.needs_broadcast = True
+
+    def on_persisted(self) -> None:
+        """Have the commit rule count the leader's own copy."""
+        self.has_new_copies = True
 
     def on_step_down(self) -> None:
         """Stop replicating."""
