@@ -4,7 +4,7 @@ This package reads no clock, draws no randomness of its own and performs no I/O.
 inputs and the time to `Consensus.step`, and carries out the `Effects` that it returns.
 
 * `step`: the entry point, which sequences everything else.
-* `settled`: when a step may skip its timers and other housekeeping.
+* `steady`: when a step may skip its timers and other housekeeping.
 * `raft`: elections, log replication, reads and leadership transfer, as in Ongaro's thesis.
 * `membership`: bootstrap, joining, leaving and configuration changes.
 * `faults`: recovery from a corrupt log tail, a rolled-back store, and the loss of volatile voters.

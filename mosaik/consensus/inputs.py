@@ -225,7 +225,7 @@ class BootstrapGate(msgspec.Struct, frozen=True):
     record: bytes = b""
 
 
-#: The inputs after which a step always runs its timers; see `mosaik.consensus.settled`.
+#: The inputs after which a step always runs its timers; see `mosaik.consensus.steady`.
 OccasionalInput = (
     WriteRefused
     | Fetched

@@ -5,7 +5,7 @@ Theory of operation
 `Consensus.step` has three phases. It handles each input in order. It runs the timers. It then does, once, the
 work that the inputs made necessary together: committing, starting a read round, replicating and writing. A
 driver should therefore collect everything that arrived in one iteration of its loop and step once.
-A replica that only replicates and serves reads skips the timers and most of the last phase; see `settled`.
+A replica that only replicates and serves reads skips the timers and most of the last phase; see `steady`.
 
 This module also does all sequencing between the packages. `raft` returns what happened (an election was won,
 the commit index advanced, a heartbeat was sent), and the functions here pass that on to `membership` and
@@ -28,7 +28,7 @@ from typing import Any, Final, assert_never
 
 from msgspec.structs import replace
 
-from mosaik.consensus import messages, settled
+from mosaik.consensus import messages, steady
 from mosaik.consensus.effects import Effects, EventKind, View
 from mosaik.consensus.faults import corrupt_tail, rollback, volatile
 from mosaik.consensus.inputs import (
@@ -93,7 +93,7 @@ _CLUSTER_MESSAGES: Final = (
     messages.LeaveRequest,
     messages.SettingsRequest,
 )
-#: The messages of replication and reads. Any other unsettles the replica.
+#: The messages of replication and reads. Any other requires housekeeping.
 _ROUTINE_MESSAGES: Final = frozenset(
     (
         messages.AppendEntries,
@@ -186,7 +186,7 @@ class Consensus:
         core.begin_step(now, wall_ms)
         for item in inputs:
             _handle(core, item)
-        if core.is_settled and now < self._deadline:
+        if core.is_steady and now < self._deadline:
             effects = _finish_routine_step(core)
             self.view = _advance_view(core, self.view)
         else:
@@ -197,7 +197,7 @@ class Consensus:
 
 
 def _finish_routine_step(core: Core) -> Effects:
-    """Commit, start a round for reads, replicate and write. This is `_conclude` for a settled replica."""
+    """Commit, start a round for reads, replicate and write. This is `_conclude` for a steady replica."""
     if core.is_leader:
         if core.leader.has_new_copies:
             leader.advance_commit(core)
@@ -207,18 +207,18 @@ def _finish_routine_step(core: Core) -> Effects:
     if message := core.clock.check():
         core.report(EventKind.CLOCK_JUMP, message)
     effects = core.finish()
-    effects.deadline, effects.is_routine = settled.next_deadline(core), True
+    effects.deadline, effects.is_routine = steady.next_deadline(core), True
     return effects
 
 
 def _finish_full_step(core: Core) -> Effects:
-    core.unsettle()
+    core.require_housekeeping()
     _run_timers(core)
     _conclude(core)
     effects = core.finish()
     effects.deadline = _next_deadline(core)
-    if settled.is_settled(core):
-        core.settle()
+    if steady.is_steady(core):
+        core.mark_steady()
     return effects
 
 
@@ -279,7 +279,7 @@ def _handle(core: Core, item: Input) -> None:
         case ReadRequest():
             read_index.on_read(core, item.token)
         case _:
-            core.unsettle()
+            core.require_housekeeping()
             _handle_occasional(core, item)
 
 
@@ -341,7 +341,7 @@ def _receive(core: Core, envelope: Envelope) -> None:
     if sender.peer not in core.peers or sender.peer == core.me.peer:
         return
     if type(body) not in _ROUTINE_MESSAGES:
-        core.unsettle()
+        core.require_housekeeping()
     if isinstance(body, Status):
         _on_status(core, sender, envelope.cluster_id, body)
     elif core.quarantined:
@@ -359,7 +359,7 @@ def _receive(core: Core, envelope: Envelope) -> None:
         rollback.challenge(core, sender)
     elif (handler := _HANDLERS.get(type(body))) is not None:
         handler(core, sender, body)
-        if not core.is_settled:
+        if not core.is_steady:
             _take_office_if_elected(core)
 
 
@@ -435,8 +435,8 @@ def _on_leader_message(
     core: Core, sender: Replica, round_: int, result: follower.AppendResult
 ) -> None:
     if not result.accepted:
-        core.unsettle()
-    elif core.is_settled:  # It has heard from this leader before, and its store is intact.
+        core.require_housekeeping()
+    elif core.is_steady:  # It has heard from this leader before, and its store is intact.
         follower.acknowledge(core, sender, round_, result.last_index)
         return
     if result.from_leader:

@@ -163,7 +163,7 @@ def _record_contact(core: Core, message: AppendEntries) -> None:
         state.leader_round = message.round
     if message.timeouts != state.leader_timeouts:
         state.leader_timeouts = message.timeouts
-        core.unsettle()
+        core.require_housekeeping()
     for replica, position in message.acked_positions:
         if replica != core.me and core.configuration.find(replica) is not None:
             core.record_position(replica, position)

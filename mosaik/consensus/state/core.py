@@ -114,7 +114,7 @@ class Core:
             the end of the log that this replica may have acknowledged; see `faults.corrupt_tail`.
         configuration: The newest configuration in the log, committed or not (thesis §4.1).
         config_index: Its index.
-        is_settled: Steps may skip housekeeping until the next deadline; see `mosaik.consensus.settled`.
+        is_steady: Steps may skip housekeeping until the next deadline; see `mosaik.consensus.steady`.
         leader_id: The leader of the current term, if known.
         election_deadline: When the election timer expires; infinite while it is stopped.
         leaderless_since: When this replica last stopped knowing a leader.
@@ -170,7 +170,7 @@ class Core:
         # Volatile state of all roles.
         self.commit_index = recovered.last_pruned.index
         self.role = RaftRole.FOLLOWER
-        self.is_leader = self.is_settled = False
+        self.is_leader = self.is_steady = False
         self.leader_id: Replica | None = None
         self.election_deadline = inf
         self.leaderless_since = now
@@ -375,7 +375,7 @@ class Core:
     def announce(self) -> None:
         """Send this replica's status to all bonded peers at the end of the step."""
         self._status_changed = True
-        self.unsettle()
+        self.require_housekeeping()
 
     def fetch(self, first: int, last: int) -> None:
         """Ask the store for entries that are no longer in memory."""
@@ -442,7 +442,7 @@ class Core:
     def assume_role(self, role: RaftRole) -> None:
         """Change the role. The caller sets up that role's state."""
         self.role, self.is_leader = role, role is RaftRole.LEADER
-        self.unsettle()
+        self.require_housekeeping()
         if self.is_leader:
             self.leader_id = self.me
 
@@ -465,7 +465,7 @@ class Core:
     def set_election_timer(self, deadline: float) -> None:
         """Make the election timer expire at ``deadline``."""
         self.election_deadline = deadline
-        self.unsettle()
+        self.require_housekeeping()
 
     def stop_election_timer(self) -> None:
         self.election_deadline = inf
@@ -653,18 +653,18 @@ class Core:
         self.wall_ms = max(0, wall_ms)
         self.clock.tick(now, self.wall_ms)
 
-    def settle(self) -> None:
+    def mark_steady(self) -> None:
         """Let the next steps skip housekeeping."""
-        self.is_settled = True
+        self.is_steady = True
 
-    def unsettle(self) -> None:
+    def require_housekeeping(self) -> None:
         """Make this step run housekeeping."""
-        self.is_settled = False
+        self.is_steady = False
 
     def mark_dirty(self) -> None:
         """Include the hard state in the next write, and hold later messages until it is durable."""
         self._dirty = True
-        self.unsettle()
+        self.require_housekeeping()
         self.outbox.hold_for_next_write()
 
     def on_persisted(self, sequence: int) -> None:

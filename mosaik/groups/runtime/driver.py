@@ -16,7 +16,7 @@ The effects of a step are performed in a fixed order:
 
 A turn does only what its inputs call for. It looks at the queues of commands and queries only while
 they hold something. The rest is *housekeeping*: snapshots, machine versions, settings and the
-published status. It runs after a step that was not routine (`mosaik.consensus.settled`), after
+published status. It runs after a step that was not routine (`mosaik.consensus.steady`), after
 `Driver.wake`, while the node catches up, and otherwise with a step about once per heartbeat.
 
 After a failed write, the core is detached and a new one, rebuilt from the store, is attached.

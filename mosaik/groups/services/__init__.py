@@ -1,6 +1,6 @@
 """What a member does for its state machine besides applying commands: watches, timers, migrations.
 
-`activity` records what the group does, for its status.
+`activity` records what the group does, for its status. `turns` schedules the driver.
 """
 
 __all__: list[str] = []

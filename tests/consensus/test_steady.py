@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from mosaik.consensus import Effects, Input, View, settled, step
+from mosaik.consensus import Effects, Input, View, steady, step
 from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log import Log
@@ -46,7 +46,7 @@ def compare(seed: int, scenario: Scenario | None = None) -> float:
     """Require the same steps from both runs of a seed. Return the share of routine steps."""
     complete = Recording(seed, scenario, None)
     with pytest.MonkeyPatch.context() as patch:
-        returns(settled.is_settled, False).plant(patch)
+        returns(steady.is_steady, False).plant(patch)
         complete.run_fault_phase()
     assert not complete.routine_steps
     skipping = Recording(seed, scenario, complete.recorded)
@@ -69,8 +69,8 @@ def test_skipping_housekeeping_changes_no_step() -> None:
     assert sum(compare(seed) for seed in range(20)) > 20 * 0.2
 
 
-def never_unsettles(function: Callable[..., object]) -> Change:
-    return edits(function, ".unsettle()", "")
+def omits_housekeeping(function: Callable[..., object]) -> Change:
+    return edits(function, ".require_housekeeping()", "")
 
 
 MEMBERS = with_faults("join", "remove member", "disk wipe")
@@ -79,18 +79,21 @@ BUGS: dict[str, tuple[Change, Scenario]] = {
         edits(step.Consensus.step, "now < self._deadline", "now < self._deadline + 0.01"),
         MEMBERS,
     ),
-    "an input does not unsettle": (never_unsettles(step._handle), MEMBERS),
-    "a message does not unsettle": (never_unsettles(step._receive), with_faults("remove member")),
-    "a rejection does not unsettle": (
-        never_unsettles(step._on_leader_message),
+    "an input requires no housekeeping": (omits_housekeeping(step._handle), MEMBERS),
+    "a message requires no housekeeping": (
+        omits_housekeeping(step._receive),
+        with_faults("remove member"),
+    ),
+    "a rejection requires no housekeeping": (
+        omits_housekeeping(step._on_leader_message),
         with_faults("crash"),
     ),
-    "the hard state does not unsettle": (never_unsettles(Core.mark_dirty), MEMBERS),
+    "the hard state requires no housekeeping": (omits_housekeeping(Core.mark_dirty), MEMBERS),
     "the leader's own write commits nothing": (skips(LeaderState.on_persisted), MEMBERS),
     "a pending change is ignored": (returns(reconfigure.has_pending_change, False), MEMBERS),
     "a compaction is ignored": (returns(Log.is_compacting, False), scenarios.COMPACTION),
     "an uncommitted configuration is ignored": (
-        edits(settled._is_established, " or core.config_index > core.commit_index", ""),
+        edits(steady._is_established, " or core.config_index > core.commit_index", ""),
         MEMBERS,
     ),
 }

@@ -6,11 +6,11 @@ Nearly all steps of a healthy group replicate commands or confirm reads. The res
 *housekeeping*: the timers of elections, heartbeats, joins, removals and recovery, and the checks that
 follow a change of role or configuration. One rule decides whether it runs:
 
-**Housekeeping runs unless the replica is settled and the previous step's deadline is still ahead.**
+**Housekeeping runs unless the replica is steady and the previous step's deadline is still ahead.**
 
-After housekeeping, `is_settled` says whether the replica has nothing in progress but replication and reads.
-It then stays settled until `Core.unsettle` is called. That happens for every input other than commands,
-reads, completed writes and their messages, and with every change of the hard state or of the status.
+After housekeeping, `is_steady` says whether the replica has nothing in progress but replication and reads.
+It then stays steady until `Core.require_housekeeping` is called. That happens for every input other than
+commands, reads, completed writes and their messages, and with every change of the hard state or the status.
 
 Skipping is only an optimization. The consensus simulator runs seeds with and without it, and requires the
 same effects, views and deadlines from every step.
@@ -21,10 +21,10 @@ from __future__ import annotations
 from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.state.core import Core
 
-__all__ = ["is_settled", "next_deadline"]
+__all__ = ["is_steady", "next_deadline"]
 
 
-def is_settled(core: Core) -> bool:
+def is_steady(core: Core) -> bool:
     """Return True if housekeeping has nothing to do before `next_deadline`, whatever is committed."""
     return _is_established(core) and _is_healthy(core) and not _has_requests(core)
 
@@ -55,7 +55,7 @@ def _has_requests(core: Core) -> bool:
 
 
 def next_deadline(core: Core) -> float:
-    """Return when the next timer of a settled replica expires."""
+    """Return when the next timer of a steady replica expires."""
     if core.is_leader:
         return min(core.leader.heartbeat_deadline, core.leader.announce_deadline)
     silent_at = core.follower.last_contact + core.parameters.bootstrap_timeout
