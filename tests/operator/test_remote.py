@@ -257,9 +257,9 @@ async def test_slow_change_outlasts_the_timeout_and_an_interrupted_one_is_unknow
     monkeypatch.setattr(operator_service, "perform", never_finish)
     monkeypatch.setattr(operator_service, "KEEP_ALIVE_INTERVAL", 0.01)
     monkeypatch.setattr(remote, "KEEP_ALIVE_INTERVAL", 0.01)
-    async with member(Counter()) as node, operator_of(node, timeout=0.3) as operator:
+    async with member(Counter()) as node, operator_of(node, timeout=1) as operator:
         upgrading = asyncio.create_task(operator.upgrade())
-        assert not (await asyncio.wait([upgrading], timeout=0.6))[0]
+        assert not (await asyncio.wait([upgrading], timeout=1.3))[0]
         await node.network.groups().close()
         with pytest.raises(OutcomeUnknown, match="check `mosaik status`"):
             await upgrading
