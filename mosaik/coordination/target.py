@@ -75,15 +75,22 @@ async def execute(target: Target, command: Command[R]) -> R:
 
 async def query(target: Target, request: Query[R]) -> R:
     """Run a linearizable query and return its result."""
+    try:
+        if _is_member(target):
+            return cast("R", await _query_member(target, request))
+        return cast("R", await target.query(request))
+    except CodecError as error:
+        error.add_note(_NEEDS_KEY_VALUE)
+        raise
+
+
+async def _query_member(member: _Member, request: object) -> Any:
     loop = asyncio.get_running_loop()
     deadline = loop.time() + _MEMBER_TIMEOUT
     while True:
         try:
-            return cast("R", await target.query(request))
-        except CodecError as error:
-            error.add_note(_NEEDS_KEY_VALUE)
-            raise
+            return await member.query(request)
         except QueryOffline:
-            if loop.time() >= deadline or not _is_member(target):
+            if loop.time() >= deadline:
                 raise
         await asyncio.sleep(RETRY_DELAY)
