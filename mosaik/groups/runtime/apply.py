@@ -74,9 +74,9 @@ log = logging.getLogger("mosaik.groups")
 AnyMachine = StateMachine[Any, Any, Any]
 
 #: Seconds of applying before the applier yields to the event loop.
-SLICE: Final = 0.001
+SLICE: Final = 0.002
 #: The target duration of one chunk, in seconds.
-_CHUNK_SECONDS: Final = 0.0005
+_CHUNK_SECONDS: Final = 0.001
 #: Small enough that a chunk's allocations stay below the garbage collector's threshold of 700 objects.
 _MAX_CHUNK: Final = 256
 #: The most entries to take from the core's memory at once.
