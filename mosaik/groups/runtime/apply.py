@@ -514,7 +514,7 @@ class _Executor:
 
     def _contexts(self, entries: _Commands) -> Iterator[ApplyContext]:
         # The constructor of a named tuple is Python code. `tuple.__new__` takes a third of its time.
-        new: Callable[..., Any] = tuple.__new__
+        new: Callable[..., Any] = vars(tuple)["__new__"]
         indices = range(entries.first, entries.first + len(entries.payloads))
         cursors = map(new, repeat(Cursor), zip(repeat(entries.term), indices))
         group, version = repeat(self._group), repeat(self._version)

@@ -111,7 +111,9 @@ class Follower:
 
     def submit(self, *payloads: bytes) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
-        self.pipeline.submit(CommandRequest(payloads, payloads, pending, many=False, feed=True))
+        self.pipeline.submit(
+            CommandRequest([*payloads], [*payloads], pending, many=False, feed=True)
+        )
         self.pipeline.advance(LEADER_TERM, 0.0)
         return pending
 

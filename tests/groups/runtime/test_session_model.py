@@ -28,12 +28,20 @@ CODEC: Codec[str] = Codec(str)
 class Recent(StateMachine[str, None, Any]):
     """A machine with every kind of result, including a list that later commands modify."""
 
-    command_type = str
-    query_type = None
-    result_type = Any
-
     def __init__(self) -> None:
         self.recent: list[int] = []
+
+    @property
+    def command_type(self) -> Any:
+        return str
+
+    @property
+    def query_type(self) -> Any:
+        return None
+
+    @property
+    def result_type(self) -> Any:
+        return Any
 
     def signature(self) -> Digest:
         return Digest("recent")
@@ -97,7 +105,7 @@ class Model:
         now = entry.time_ms
         self.sessions = {id_: it for id_, it in self.sessions.items() if now - it[0] <= SESSION_MS}
         if header.op is SessionOp.OPEN:
-            _, first, results = self.sessions.pop(header.session, (0, 0, {}))
+            _, first, results = self.sessions.pop(header.session, (0, 0, dict[int, Any]()))
             self.sessions[header.session] = [now, first, results]
             self.sessions = dict(list(self.sessions.items())[-MAX_SESSIONS:])
             return "other"
