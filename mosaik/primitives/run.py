@@ -39,7 +39,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate
 from operator import attrgetter
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, TypeVar, cast, overload
 from zlib import crc32
 
 import msgspec
@@ -184,7 +184,9 @@ class Entries(Sequence[Entry[C]]):
         return Entries(parts, self._decode)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Entries | list | tuple) and list(self) == list(other)
+        if not isinstance(other, Entries | list | tuple):
+            return NotImplemented
+        return list(self) == list(cast("Sequence[object]", other))
 
     __hash__ = None  # type: ignore[assignment]
 

@@ -115,7 +115,11 @@ def in_place_of_runs(data: bytes) -> None:
     """Read the data in place of a segment's records. Each entry that is returned must be valid."""
     [row] = segments.pack(STORED_RUNS, as_runs=True)
     blob = row.blob[: segments.HEAD_SIZE] + data
-    for entry in segments.read_valid(lambda *_: [(1, blob)], 1, row.last):
+
+    def read(*_: int) -> list[tuple[int, bytes]]:
+        return [(1, blob)]
+
+    for entry in segments.read_valid(read, 1, row.last):
         assert unseal(entry.sealed).index == entry.index
     read_segment(1, blob)
 

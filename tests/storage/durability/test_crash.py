@@ -268,7 +268,8 @@ class Model:
             self.entries = [entry for entry in self.entries if entry.index < truncate]
         self.term += rng.random() < 0.2
         size = rng.choice([1, 30, 200])
-        new = entries(rng.choice([0, 1, 3, 30]), self.last_id, term=self.term, size=size)
+        count = rng.choice([0, 1, 3, 30])  # With one time, the entries are stored as runs.
+        new = entries(count, self.last_id, term=self.term, size=size, time_ms=1)
         self.entries += new
         if rng.random() < 0.2:
             prune = rng.randrange(self.last_id.index + 3)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import Any
 import pytest
 
 from mosaik.errors import CorruptEntry
-from mosaik.primitives.entry import HEADER_SIZE, Corruption, Entry, EntryKind
+from mosaik.primitives.entry import HEADER_SIZE, Corruption, Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.position import IndexRange
 from mosaik.primitives.run import Entries, Run, runs_of, seal_runs
@@ -51,7 +52,7 @@ def sealed(*batches: list[bytes]) -> list[Run]:
 
 #: Entries 3 to 6 are a run between two others. Some payloads look like MessagePack themselves.
 RUNS = sealed([b"a", b"b"], [b"three", b"\xc4\x00", b"", b"\xc4\x01x"], [b"y", b"z"])
-ENTRIES: list[Entry[Any]] = list(Entries(RUNS))
+ENTRIES: list[Entry[Any]] = list(Entries[Any](RUNS))
 LATER = entries(1, end_of(ENTRIES))
 [SEGMENT] = pack(RUNS, as_runs=True)
 
@@ -102,10 +103,14 @@ def test_every_flipped_bit_is_reported_for_exactly_the_entries_that_depend_on_it
     assert_every_flip_is_exact()
 
 
-def test_planted_expansion_that_trusts_a_corrupt_run_is_caught(
+def test_planted_expansion_that_reseals_a_corrupt_entry_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(expansion, "_placeholder", lambda index: ENTRIES[index - 1].sealed)  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType, reportUnknownMemberType]
+    def resealed(index: int) -> bytes:
+        was = ENTRIES[index - 1]
+        return seal(was.kind, index, was.term, was.time_ms, b"corrupt", was.previous).sealed
+
+    monkeypatch.setattr(expansion, "_placeholder", resealed)
     expansion.expand.cache_clear()
     with pytest.raises(AssertionError):
         assert_every_flip_is_exact()
@@ -141,6 +146,29 @@ def test_repair_of_a_run_without_a_header_keeps_the_runs_after_it() -> None:
     assert list(read(reader_of(stored), 1, 8, ALL)) == ENTRIES
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_random_corruption_is_never_served_and_is_always_repairable(seed: int) -> None:
+    rng = random.Random(seed)
+    for _ in range(50):
+        counts = rng.choices([1, 2, 5, 20], k=4)
+        runs = sealed(*([rng.randbytes(rng.choice([0, 9, 300])) for _ in range(n)] for n in counts))
+        written, [segment] = list(Entries[Any](runs)), pack(runs, as_runs=True)
+        blob = bytearray(segment.blob)
+        for _ in range(rng.randint(1, 3)):
+            at = rng.randrange(HEAD_SIZE, len(blob))
+            size = min(rng.choice([1, 8, 100]), len(blob) - at)
+            blob[at : at + size] = rng.choice([bytes(size), rng.randbytes(size)])
+        stored = {1: bytes(blob)}
+        valid = list(read_valid(reader_of(stored), 1, len(written)))
+        assert all(entry == written[entry.index - 1] for entry in valid)
+        if valid != written:
+            first = min({entry.index for entry in written} - {entry.index for entry in valid})
+            repaired = splice(reader_of(stored), LogId(), end_of(written), written[first - 1 :])
+            assert repaired is not None
+            stored |= {each.first: each.blob for each in repaired}
+        assert list(read(reader_of(stored), 1, len(written), ALL)) == written
+
+
 def test_truncated_segment_keeps_the_complete_entries_of_its_last_run() -> None:
     start = HEAD_SIZE + len(RUNS[0].encoded)
     for size in range(start, start + len(RUNS[1].encoded)):
@@ -168,7 +196,7 @@ def test_truncation_and_pruning_inside_a_run_survive_reopening(at: int, tmp_path
     disk, following = Disk(), entries(2, end_of(ENTRIES[:at]), term=2, time_ms=9)
     with closing(open_disk(disk, tmp_path)) as store:
         log = store.log(identity())
-        log.append(Entries(RUNS))
+        log.append(Entries[Any](RUNS))
         assert disk.cache[LOG, 1] == SEGMENT.blob
         log.write(WriteBatch(truncate_from=at + 1, entries=following))
         log.prune_prefix(at - 1)
@@ -195,7 +223,7 @@ def disk_with_corrupt_entry(index: int, path: Path) -> Disk:
     """Store `ENTRIES` and `LATER` in a segment each, and corrupt one payload."""
     disk = Disk()
     with closing(open_disk(disk, path)) as store:
-        store.log(identity()).append(Entries(RUNS))
+        store.log(identity()).append(Entries[Any](RUNS))
         store.log(identity()).append(LATER)
     corrupt_payload(disk, index)
     return disk
@@ -217,7 +245,7 @@ def test_store_names_one_corrupt_entry_of_a_run_and_repairs_it(tmp_path: Path) -
 def test_suspect_tail_begins_at_the_corrupt_entry_of_a_run(tmp_path: Path) -> None:
     disk = Disk()
     store = open_disk(disk, tmp_path)
-    store.log(identity()).append(Entries(RUNS))
+    store.log(identity()).append(Entries[Any](RUNS))
     abandon(store)
     corrupt_payload(disk, 4)
     with closing(open_disk(disk, tmp_path)) as store:

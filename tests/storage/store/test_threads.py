@@ -39,7 +39,7 @@ def assert_reader_sees_whole_batch(modify: Callable[[EngineStore], None]) -> Non
     old = entries(5)
     log.append(old)
     new = [*old[:2], *entries(4, end_of(old[:2]), term=2)]
-    found: list[list[Entry[Any]] | Exception] = []
+    found: list[Sequence[Entry[Any]] | Exception] = []
 
     def read() -> None:
         try:

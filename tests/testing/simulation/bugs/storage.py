@@ -190,9 +190,12 @@ def checksums_are_not_verified(patch: pytest.MonkeyPatch) -> None:
         def __ne__(self, other: object) -> bool:
             return False
 
+    def any_checksum(*_: object) -> int:
+        return AnyChecksum()
+
     def decode_unchecked(blob: bytes, offset: int = 0, *, expected: int = 0) -> Run:
         with pytest.MonkeyPatch.context() as during:
-            during.setattr(run_module, "crc32", lambda *_: AnyChecksum())
+            during.setattr(run_module, "crc32", any_checksum)
             return decode_run(blob, offset, expected=expected)
 
     patch.setattr(segments, "decode_run", decode_unchecked)

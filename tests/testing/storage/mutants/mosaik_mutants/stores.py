@@ -207,7 +207,8 @@ class UncheckedLog(LogProxy):
                         blob, at
                     )
                     sealed = blob[at : at + _HEADER.size + size]
-                    kind = EntryKind(kind or EntryKind.COMMAND)  # A placeholder has no kind.
+                    # A corrupt entry of a run is expanded without its kind and term.
+                    kind, term = EntryKind(kind or EntryKind.COMMAND), term or inner.term_at(index)
                     found.append(Entry(index, term, kind, time, previous, checksum, sealed))
                     at += len(sealed)
         return found
