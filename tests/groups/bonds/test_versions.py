@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 
 import msgspec
 import pytest
@@ -13,7 +14,7 @@ from mosaik.groups.bonds import handshake, mesh
 from mosaik.groups.bonds.versions import FIRST, SUPPORTED, VersionRange
 from mosaik.groups.bonds.wire import HandshakeEnd, HandshakeStart, end_codec, start_codec
 from mosaik.primitives.entry import split_sealed
-from mosaik.primitives.run import runs_of
+from mosaik.primitives.run import Run, runs_of
 from tests.groups.bonds.test_bond import AnyGroup, join
 from tests.groups.fakes import FakeNode, World
 from tests.waiting import until
@@ -43,10 +44,10 @@ async def test_bond_uses_highest_common_version(
 async def test_leader_sends_single_sealed_entries_over_version_2(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # This is how the previous release reads the entries of a message.
-    monkeypatch.setattr(
-        follower, "decode_runs", lambda blob, first: runs_of(split_sealed(blob, first=first))
-    )
+    def decode_as_previous_release(blob: bytes, *, first: int) -> Sequence[Run]:
+        return runs_of(split_sealed(blob, first=first))
+
+    monkeypatch.setattr(follower, "decode_runs", decode_as_previous_release)
     groups = [join_speaking(await world.node(), VersionRange(1, 2)) for _ in range(2)]
     await until(lambda: all(group.bonds() for group in groups))
     for group in groups:

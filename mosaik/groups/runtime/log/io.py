@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
 from mosaik.consensus import Persist
@@ -37,7 +37,7 @@ class AsyncLog(Protocol):
         first: int,
         last: int,
         limit: int,
-        done: Callable[[list[Entry[Any]] | StorageError], None],
+        done: Callable[[Sequence[Entry[Any]] | StorageError], None],
     ) -> None: ...
 
 
@@ -175,11 +175,11 @@ class LogIO:
         self._activity.record("store_writable", "the store accepts writes again", logging.WARNING)
 
     def read(
-        self, first: int, last: int, limit: int, on_entries: Callable[[list[Entry[Any]]], None]
+        self, first: int, last: int, limit: int, on_entries: Callable[[Sequence[Entry[Any]]], None]
     ) -> None:
         """Read the entries from ``first`` to ``last``, up to ``limit`` bytes."""
 
-        def done(result: list[Entry[Any]] | StorageError) -> None:
+        def done(result: Sequence[Entry[Any]] | StorageError) -> None:
             if self._detached:
                 return
             if isinstance(result, StorageError):

@@ -124,7 +124,7 @@ def _checksum_at(log: GroupLog[Any], index: int) -> int:
     return entry.checksum if entry else 0
 
 
-def _newest(log: GroupLog[Any]) -> list[Entry[Any]]:
+def _newest(log: GroupLog[Any]) -> Sequence[Entry[Any]]:
     """Return a suffix of the log that fits the limits. Sizes are unknown, so halve until it fits."""
     last = log.last_id.index
     count = min(_NEWEST_ENTRIES, last - log.last_pruned.index)
@@ -199,11 +199,11 @@ class OpenedLog:
         first: int,
         last: int,
         limit: int,
-        done: Callable[[list[Entry[Any]] | StorageError], None],
+        done: Callable[[Sequence[Entry[Any]] | StorageError], None],
     ) -> None:
         """Read entries after all earlier operations, and call ``done`` with them or the error."""
 
-        def on_result(outcome: list[Entry[Any]] | Exception) -> None:
+        def on_result(outcome: Sequence[Entry[Any]] | Exception) -> None:
             done(_as_storage_error(outcome) if isinstance(outcome, Exception) else outcome)
 
         self._writer.run(lambda: self._log.get_range(first, last, limit=limit), on_result)
@@ -307,7 +307,7 @@ class CorruptLog:
 def _read_for_repair(
     writer: Writer, identity: LogIdentity, first: int, limit: int, on_entries: EntriesCallback
 ) -> None:
-    def on_result(outcome: list[Entry[Any]] | Exception) -> None:
+    def on_result(outcome: Sequence[Entry[Any]] | Exception) -> None:
         if not isinstance(outcome, Exception):
             on_entries(outcome)
 

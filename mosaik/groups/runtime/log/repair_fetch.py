@@ -41,7 +41,7 @@ _SILENT_INTERVALS: Final = 4
 #: The size limit of a response. A gap is one segment, one large entry, or a few adjacent segments.
 _MAX_RESPONSE_BYTES: Final = 16 * SEGMENT_SIZE
 
-EntriesCallback = Callable[[list[Entry[Any]]], None]
+EntriesCallback = Callable[[Sequence[Entry[Any]]], None]
 #: Reads this node's log. It takes the first index, a limit in bytes, and a callback.
 RepairReader = Callable[[int, int, EntriesCallback], None]
 
@@ -90,7 +90,7 @@ class RepairFetcher:
             self._responses.put_nowait(split_sealed(message.entries, first=message.first))
 
     def _serve(self, bond: Bond, first: int) -> None:
-        def on_entries(entries: list[Entry[Any]]) -> None:
+        def on_entries(entries: Sequence[Entry[Any]]) -> None:
             if entries and entries[0].index == first and not bond.is_terminated:
                 bond.send(RepairResponse(first, join_sealed(entries)))
 
