@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import inspect
@@ -16,6 +16,7 @@ from mosaik.primitives.encoding.canonical import encode_canonical, has_fixed_ord
 from mosaik.primitives.encoding.conversion import Convert, from_wire, to_wire
 from mosaik.primitives.encoding.records import is_model, is_record
 from mosaik.primitives.encoding.round_trip import describe_loss, equal
+from mosaik.primitives.encoding.type_info import cached_by_type
 from mosaik.primitives.encoding.unknown_fields import UnknownFields
 from mosaik.primitives.encoding.wire_type import union_member, wire_type
 from mosaik.primitives.ids import Digest
@@ -119,7 +120,8 @@ class _Analysis(NamedTuple):
     unknown: type[Any] | None
 
 
-def _analyse(of: Any, _spelling: str = "") -> _Analysis:
+@cached_by_type
+def _analyse(of: Any) -> _Analysis:
     wire = wire_type(of)
     decode: Convert = msgspec.msgpack.Decoder(wire, dec_hook=_from_plain).decode
     # msgspec accepts any class here and fails only on the first value, so check the classes now.
@@ -127,20 +129,8 @@ def _analyse(of: Any, _spelling: str = "") -> _Analysis:
     unknown = next(_unsupported_classes(info), None)
     check_since(of)
     convert = to_wire(info)
+    decode = _chained(decode, from_wire(info))
     return _Analysis(info, decode, convert, convert and to_wire(info, canonical=True), unknown)
-
-
-#: The analysis takes milliseconds, and many groups have the same types. The type's `repr` is part of
-#: the key, because unions with the same members in another order are equal.
-_analyse_cached: Final = lru_cache(maxsize=128)(_analyse)
-
-
-def _analysis_of(of: Any) -> _Analysis:
-    try:
-        hash(of)
-    except TypeError:
-        return _analyse(of)
-    return _analyse_cached(of, repr(of))
 
 
 class Codec(Generic[T]):
@@ -176,7 +166,7 @@ class Codec(Generic[T]):
         self.of = of
         self.limit = limit
         try:
-            self._info, decode, self._to_wire, self._to_canonical, unknown = _analysis_of(of)
+            self._info, decode, self._to_wire, self._to_canonical, unknown = _analyse(of)
         except (TypeError, NameError) as error:
             raise CodecError(f"{of!r} cannot be encoded: {error}") from error
         except KeyError as error:  # msgspec 0.22, for an attrs field without an annotation
@@ -194,7 +184,7 @@ class Codec(Generic[T]):
         self._encoder = msgspec.msgpack.Encoder(enc_hook=to_plain)
         self._sorting = msgspec.msgpack.Encoder(enc_hook=to_plain, order="deterministic")
         self._encode: Callable[[Any], bytes] = _chained(self._to_wire, self._encoder.encode)
-        self._decode: Callable[[bytes], T] = _chained(decode, from_wire(self._info))
+        self._decode: Callable[[bytes], T] = decode
         search = UnknownFields(self._info) if strict else None
         self._unknown = search if search and search.are_possible else None
         self._later: dict[int, UnknownFields] = {}

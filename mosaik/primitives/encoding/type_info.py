@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, Final, get_origin
+from functools import lru_cache, wraps
+from typing import Any, Final, TypeVar, get_origin
 
 from msgspec import inspect
 
@@ -14,6 +15,7 @@ from mosaik.primitives.ids import Digest
 __all__ = [
     "Record",
     "added_fields",
+    "cached_by_type",
     "children_of",
     "class_of",
     "find_unhashable",
@@ -25,6 +27,8 @@ __all__ = [
     "type_info",
     "walk_type",
 ]
+
+T = TypeVar("T")
 
 Record = inspect.StructType | inspect.DataclassType | inspect.NamedTupleType | inspect.TypedDictType
 #: Types that can hold any value.
@@ -44,6 +48,25 @@ _UNHASHABLE: Final = (
 )
 
 
+def cached_by_type(analyse: Callable[[Any], T]) -> Callable[[Any], T]:
+    """Cache the analysis of a type. It takes milliseconds, and many groups have the same types."""
+
+    @lru_cache(maxsize=128)
+    def cached(of: Any, _spelling: str) -> T:
+        return analyse(of)
+
+    @wraps(analyse)
+    def lookup(of: Any) -> T:
+        try:
+            hash(of)
+        except TypeError:
+            return analyse(of)
+        return cached(of, repr(of))  # Unions with the same members in another order are equal.
+
+    return lookup
+
+
+@cached_by_type
 def type_info(of: Any) -> inspect.Type:
     """Describe how a type is encoded. A class that has a stand-in appears as a struct; see `class_of`.
 
