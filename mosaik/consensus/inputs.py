@@ -18,11 +18,11 @@ from mosaik.primitives.membership import Configuration, GroupSettings
 
 __all__ = [
     "Bonded",
+    "BootstrapGate",
     "ChangeSettings",
     "Compact",
-    "InTransit",
     "Fetched",
-    "BootstrapGate",
+    "InTransit",
     "Input",
     "Leave",
     "OccasionalInput",
@@ -30,6 +30,7 @@ __all__ = [
     "ReadRequest",
     "Received",
     "RecoveredState",
+    "Resumed",
     "SnapshotReceived",
     "Submit",
     "TransferLeadership",
@@ -171,6 +172,17 @@ class InTransit(msgspec.Struct, frozen=True):
     inbound: bool
 
 
+class Resumed(msgspec.Struct, frozen=True):
+    """The end of a period without steps that `Consensus.idle_until` allowed. It must be the first input.
+
+    Attributes:
+        heard: The peers with which heartbeats were suspended, each with the monotonic time at which
+            it was last known to be alive.
+    """
+
+    heard: tuple[tuple[bytes, float], ...]
+
+
 class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     """A request for an index at which a read is linearizable. The result is `ReadReady` or `Refused`."""
 
@@ -234,6 +246,7 @@ OccasionalInput = (
     | Bonded
     | Unbonded
     | InTransit
+    | Resumed
     | TransferLeadership
     | Leave
     | ChangeSettings

@@ -28,7 +28,7 @@ from typing import Any, Final, assert_never
 
 from msgspec.structs import replace
 
-from mosaik.consensus import messages, steady
+from mosaik.consensus import messages, quiescence, steady
 from mosaik.consensus.effects import Effects, EventKind, View
 from mosaik.consensus.faults import corrupt_tail, rollback, volatile
 from mosaik.consensus.inputs import (
@@ -45,6 +45,7 @@ from mosaik.consensus.inputs import (
     ReadRequest,
     Received,
     RecoveredState,
+    Resumed,
     SnapshotReceived,
     Submit,
     TransferLeadership,
@@ -159,6 +160,10 @@ class Consensus:
         A member that was offered a snapshot needs the entries after the first one offered.
         """
         return leader.retain_index(self._core)
+
+    def idle_until(self) -> float | None:
+        """Return until when the replica needs steps only for heartbeats, or None; see `quiescence`."""
+        return quiescence.idle_until(self._core)
 
     def entries(self, first: int, last: int) -> Entries[Any] | None:
         """Return the entries from index ``first`` to ``last``, inclusive.
@@ -299,6 +304,8 @@ def _handle_occasional(core: Core, item: OccasionalInput) -> None:
             leader.on_in_transit(core, item.peer)
             if item.inbound:
                 follower.on_in_transit(core, item.peer)
+        case Resumed():
+            quiescence.on_resumed(core, item)
         case TransferLeadership():
             transfer.on_transfer(core, item)
         case Leave():

@@ -61,6 +61,11 @@ class LogClock:
         self._offset_ms = 0.0
         self._wrong = False
 
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether a majority's wall clocks are ahead, so that `step_forward` must keep being called."""
+        return self._ahead_since != float("inf")
+
     def tick(self, now: float, wall_ms: int) -> None:
         """Advance log time to the start of a step."""
         elapsed_ms = (now - self._now) * 1000

@@ -5,6 +5,7 @@ group requires tickets, hold valid ones. Each pair of members has one bond per g
 
 * `mesh` decides which peers to dial and keeps one bond per peer. Start reading there.
 * `peering` holds what the groups of a node share, and `connection` is the shared connection to a peer.
+* `quiescence` stops the heartbeats of idle groups.
 * `dialer` limits concurrent dials, and schedules those to unverified peers.
 * `acceptor` routes an incoming link to the mesh of its group.
 * `handshake` proves the group key, and `admission` checks tickets.

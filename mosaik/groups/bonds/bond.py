@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
+from mosaik.consensus import Outgoing
 from mosaik.errors import GroupTerminated
 from mosaik.groups.bonds.connection import SharedConnection
+from mosaik.groups.bonds.versions import RUNS_SINCE
 from mosaik.groups.bonds.wire import (
     BondFormed,
     BondMessage,
@@ -19,6 +21,7 @@ from mosaik.groups.bonds.wire import (
     PeerBonded,
     Ping,
     Pong,
+    Raft,
     Receiving,
     bond_codec,
 )
@@ -240,6 +243,22 @@ class Bond:
         elif self._heartbeat is not None:
             self._heartbeat.reconfigure(config)
 
+    @property
+    def is_shared(self) -> bool:
+        """True if the bond is a stream of a connection that all groups share with the peer."""
+        return self._shared is not None
+
+    def watch_silence(self, timeout: float, on_silence: Callable[[], None]) -> None:
+        """Call ``on_silence`` when the shared connection has been silent for ``timeout`` seconds."""
+        assert self._shared is not None
+        self._shared.watch(self._link, timeout, on_silence)
+
+    def unwatch_silence(self) -> float:
+        """Undo `watch_silence`. Return the event loop's time at which the peer was last heard."""
+        assert self._shared is not None
+        self._shared.unwatch(self._link)
+        return self._shared.streams.last_heard
+
     def announce(self, own: SignedPeerEntry) -> None:
         """Send this node's changed entry to the peer."""
         if self._shared is None:
@@ -422,6 +441,14 @@ class BondTable(Bonds):
         del self._by_peer[bond.remote]
         self._count.set(len(self._by_peer))
         return True
+
+    def send(self, messages: Iterable[Outgoing]) -> None:
+        """Send messages of the consensus core. Those for a peer without a bond are dropped."""
+        for outgoing in messages:
+            bond = self._by_peer.get(outgoing.peer)
+            if bond is not None:
+                envelope, has_runs = outgoing.envelope, bond.protocol_version >= RUNS_SINCE
+                bond.send(Raft(envelope if has_runs else envelope.without_runs()))
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
         """Fail the waiters of `changed`, because the group has ended."""

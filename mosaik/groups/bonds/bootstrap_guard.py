@@ -29,6 +29,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections.abc import Callable
 from typing import Final
 
 from mosaik.consensus import BootstrapGate, BootstrapProgress, View
@@ -46,6 +47,8 @@ log = logging.getLogger("mosaik.groups")
 
 #: Seconds for which unverified peers can delay a bootstrap: one dial and one handshake.
 CLAIM_TIMEOUT: Final = 7.0
+#: The seconds that each other group of the node adds to the time between two polls of the gate.
+_POLL_PER_GROUP: Final = 0.002
 #: Missing initial voters are logged after this many bootstrap delays.
 _DELAYS_BEFORE_WARNING: Final = 3.0
 
@@ -53,7 +56,10 @@ _DELAYS_BEFORE_WARNING: Final = 3.0
 class BootstrapGuard:
     """The decision whether one group may bootstrap on this node. It logs what the node waits for."""
 
-    def __init__(self, node: HostNode, config: GroupConfig, mesh: Mesh) -> None:
+    def __init__(
+        self, node: HostNode, config: GroupConfig, mesh: Mesh, count_groups: Callable[[], int]
+    ) -> None:
+        self._count_groups = count_groups
         self._node = node
         self._config = config
         self._mesh = mesh
@@ -82,6 +88,13 @@ class BootstrapGuard:
                 "group has several nodes, set bootstrap_expect to their number",
                 self._config,
             )
+
+    def next_poll(self, now: float) -> float:
+        """Return the earliest time at which a replica without a log steps again without an input.
+
+        This bounds the work of many groups that all wait for their peers.
+        """
+        return now + _POLL_PER_GROUP * (self._count_groups() - 1)
 
     def gate(self) -> BootstrapGate:
         """Compute the gate for the next step of a replica without a log."""

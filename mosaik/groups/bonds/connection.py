@@ -14,7 +14,8 @@ Whatever concerns the two nodes rather than one group happens once per connectio
   is sent as a control frame, once per version.
 * *Liveness.* One timer sends the pings and detects silence for all bonds. It ticks at the shortest
   heartbeat interval among them, and ends each bond after that bond's own timeout. A tick does no
-  work per bond while the peer is alive.
+  work per bond while the peer is alive. Quiescent groups *watch* the connection instead of exchanging
+  heartbeats. While any does, every tick sends a ping.
 """
 
 from __future__ import annotations
@@ -39,6 +40,9 @@ __all__ = ["MAX_HANDSHAKES", "ConnectionHost", "MonitoredBond", "SharedConnectio
 MAX_HANDSHAKES: Final = 32
 #: The most peers for which a connection remembers the version of the entry that it has sent.
 _MAX_REMEMBERED: Final = 1024
+
+#: Seconds by which a timer may fire early. uvloop rounds to milliseconds.
+_TIMER_SLACK: Final = 0.002
 
 _PING: Final = bond_codec.encode(Ping())
 _PONG: Final = bond_codec.encode(Pong())
@@ -111,6 +115,8 @@ class SharedConnection:
         self._bonds: dict[Link, tuple[MonitoredBond, _Timing]] = {}
         #: The number of bonds with each timing. Most groups have the same.
         self._timings: Counter[_Timing] = Counter()
+        #: The callbacks of the watching bonds, by their timeout.
+        self._watchers: dict[float, dict[Link, Callable[[], None]]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._ticked_at = self.formed_at
         #: The heartbeat intervals, in seconds, since the last tick before which the peer was heard.
@@ -200,6 +206,23 @@ class SharedConnection:
 
     # -- liveness -----------------------------------------------------------------------------------
 
+    def watch(self, stream: Link, timeout: float, on_silence: Callable[[], None]) -> None:
+        """Call ``on_silence`` once, when nothing has arrived for ``timeout`` seconds."""
+        self._watchers.setdefault(timeout, {})[stream] = on_silence
+
+    def unwatch(self, stream: Link) -> None:
+        """Undo `watch`."""
+        for timeout, watchers in list(self._watchers.items()):
+            watchers.pop(stream, None)
+            if not watchers:
+                del self._watchers[timeout]
+
+    def _notify_watchers(self) -> None:
+        silence = self._loop.time() - self.streams.last_heard
+        for timeout in [each for each in self._watchers if each <= silence + _TIMER_SLACK]:
+            for on_silence in self._watchers.pop(timeout).values():
+                on_silence()
+
     def _schedule(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
@@ -213,7 +236,11 @@ class SharedConnection:
             return  # The link is closing.
         self._report_partial_messages()
         self._detect_silence()
-        if not self.streams.has_sent:
+        for timeout in self._watchers:
+            expires_at = self.streams.last_heard + timeout
+            if expires_at < self._ticked_at + min(self._timings).interval:
+                self._loop.call_at(expires_at, self._notify_watchers)
+        if self._watchers or not self.streams.has_sent:
             self.streams.send_control(_PING)
         self.streams.has_sent = False
         self._schedule()

@@ -137,7 +137,7 @@ class Mesh:
         schemas: SchemaCheck,
     ) -> None:
         self._node = node
-        self._peering = peering
+        self.peering: Final = peering
         self._config = config
         self._listener = listener
         self._schemas = schemas
@@ -176,7 +176,7 @@ class Mesh:
     def start(self) -> None:
         """Announce the group, and start dialling peers and accepting links."""
         self._started = True
-        self._peering.add(self._config, self)
+        self.peering.add(self._config, self)
         name = f"mosaik search {self._config.group_id.short}"
         self._searching = asyncio.get_running_loop().create_task(self._search.run(), name=name)
         self.reconcile()
@@ -340,13 +340,13 @@ class Mesh:
             return False  # The search was already dialling this peer when it became known.
         self._dialled.add(peer)
         try:
-            if self._peering.connection_to(peer) is None:
-                limit = self._peering.dial_limits.for_address(peer, address)
+            if self.peering.connection_to(peer) is None:
+                limit = self.peering.dial_limits.for_address(peer, address)
                 queued_at = asyncio.get_running_loop().time()
                 async with limit.turn:
                     if self.bonds.contains_peer(peer) or limit.has_failed_since(queued_at):
                         return self.bonds.contains_peer(peer)
-                    if self._peering.connection_to(peer) is None:
+                    if self.peering.connection_to(peer) is None:
                         return await self._dial_and_handshake(peer, address, limit)
             return await self._attempt_shared(peer, address)
         finally:
@@ -355,7 +355,7 @@ class Mesh:
 
     async def _attempt_shared(self, peer: PeerId, address: str) -> bool:
         """Handshake on a stream of the shared connection, once it is this group's turn."""
-        shared = self._peering.connection_to(peer)
+        shared = self.peering.connection_to(peer)
         if shared is not None:
             self._queued.add(peer)
             async with shared.handshakes:
@@ -540,9 +540,9 @@ class Mesh:
         if self._stopped:  # The mesh stopped in the turn in which the handshake completed.
             link.close(CloseReason.CANCELLED, "the group was closed")
             return
-        shared = self._peering.connection_of(link)
+        shared = self.peering.connection_of(link)
         if shared is None and version >= SHARING_SINCE:
-            shared = self._peering.share(link, entry)
+            shared = self.peering.share(link, entry)
             link = shared.streams.first
         bond = Bond(
             link,
@@ -609,7 +609,7 @@ class Mesh:
         self.update_entry(entry)
 
     def _learn_peer(self, raw: bytes) -> None:
-        self._peering.learn(raw)
+        self.peering.learn(raw)
         self._mark_known(SignedPeerEntry.peek(raw).peer)
 
     def _mark_known(self, peer: PeerId) -> None:
@@ -635,7 +635,7 @@ class Mesh:
         if self._timer is not None:
             self._timer.cancel()
         if self._started:
-            self._peering.remove(self._config.group_id)
+            self.peering.remove(self._config.group_id)
         tasks = list(self._redials.values())
         if self._searching is not None:
             tasks.append(self._searching)

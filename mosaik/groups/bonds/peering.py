@@ -118,6 +118,10 @@ class Peering:
 
     # -- this node's entry --------------------------------------------------------------------------
 
+    def count_groups(self) -> int:
+        """Return the number of groups that run on this node."""
+        return len(self._groups)
+
     def require_room(self, running: int) -> None:
         """Raise `TooManyGroups` unless the entry can list one group more than the ``running`` ones."""
         remedy = "close a group, or spread the groups over more nodes"

@@ -34,6 +34,7 @@ __all__ = [
     "PeerBonded",
     "Ping",
     "Pong",
+    "Quiesce",
     "Raft",
     "Receiving",
     "RepairRequest",
@@ -51,6 +52,7 @@ __all__ = [
     "StatusReply",
     "StatusRequest",
     "UpgradeRequest",
+    "Wake",
     "bond_codec",
     "comparison_codec",
     "end_codec",
@@ -180,6 +182,18 @@ class PeerBonded(_Message, frozen=True, tag=50):
     """A `BondFormed` on a shared connection, where the entry travels separately."""
 
     peer: _Id
+
+
+class Quiesce(_Message, frozen=True, tag=51):
+    """The leader's notice that it stops its heartbeats. Its log ends, all committed, at ``index``."""
+
+    cluster_id: _Id
+    term: Count
+    index: Count
+
+
+class Wake(_Message, frozen=True, tag=52):
+    """The notice that the sender is not quiescent, and expects or sends heartbeats."""
 
 
 class Raft(_Message, frozen=True, tag=6):
@@ -341,6 +355,8 @@ BondMessage = (
     | EntryUpdate
     | BondFormed
     | PeerBonded
+    | Quiesce
+    | Wake
     | Raft
     | Forward
     | ForwardAccepted

@@ -74,13 +74,14 @@ from mosaik.errors import (
     ProtocolViolation,
     StorageError,
 )
-from mosaik.groups.bonds.bond import Bond, BondEvent, Bonds, BondTermination, PartialMessage
+from mosaik.groups.bonds.bond import Bond, BondEvent, BondTable, BondTermination, PartialMessage
 from mosaik.groups.bonds.bootstrap_guard import BootstrapGuard
-from mosaik.groups.bonds.versions import RUNS_SINCE
+from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.groups.bonds.wire import (
     Forward,
     ForwardAccepted,
     ForwardRefused,
+    Quiesce,
     Raft,
     Receiving,
     RepairRequest,
@@ -89,6 +90,7 @@ from mosaik.groups.bonds.wire import (
     SnapshotPoint,
     StateDigest,
     UpgradeRequest,
+    Wake,
 )
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.results import Pending
@@ -142,6 +144,7 @@ class Driver:
         bonds: The connections to the other members.
         state: The observable state, which the driver keeps current.
         policy: The node's snapshot policy.
+        count_groups: Returns the number of groups on this node.
         on_storage_error: Called when the store fails.
         on_fatal: Called when the group cannot continue.
         on_left: Called when this replica has been removed at its own request.
@@ -152,10 +155,11 @@ class Driver:
         peer: PeerId,
         config: GroupConfig,
         machine: StateMachine[Any, Any, Any],
-        bonds: Bonds,
+        bonds: BondTable,
         state: GroupState,
         *,
         policy: SnapshotPolicy,
+        count_groups: Callable[[], int],
         on_storage_error: Callable[[StorageError], None],
         on_fatal: Callable[[MosaikError], None],
         on_left: Callable[[], None],
@@ -190,6 +194,7 @@ class Driver:
         self.pipeline = ProposalPipeline(self, config.consensus.forward_timeout, self.activity)
         self._loop = asyncio.get_running_loop()
         self._turns: Final = Turns(self._loop, lambda: self._run_guarded(self._step))
+        self.quiescence: Final = Quiescence(bonds, count_groups, self._turns.request, self._expire)
         self.versions: Final = VersionManager(
             machine, bonds, self, auto_upgrade=config.consensus.auto_upgrade
         )
@@ -267,6 +272,7 @@ class Driver:
         self._core = self._log = self.view = self.repair_fetcher.reader = self._leadership = None
         self._core_due = inf
         self._inbox = []
+        self.quiescence.on_detached()
         self.applier.detach()
         self.snapshots.detach()
         self.transfers.cancel()
@@ -350,6 +356,10 @@ class Driver:
         self._housekeeping_due = -inf
         self.on_request()
 
+    def _expire(self) -> None:
+        self._core_due = -inf
+        self.wake()
+
     @property
     def retain_index(self) -> int:
         """The lowest index that a bonded member still needs from this leader, or 0."""
@@ -408,6 +418,8 @@ class Driver:
             self.versions.poll(is_requested=True)
         elif isinstance(message, SnapshotPoint | StateDigest):
             self.digests.on_message(bond, message)
+        elif isinstance(message, Quiesce | Wake):
+            self.quiescence.on_message(bond, message)
 
     def request_change(
         self, request: Callable[[int], TransferLeadership | Leave]
@@ -478,6 +490,8 @@ class Driver:
             if keeps_house:
                 self.versions.require_compatible(core.view)
                 inputs = self._with_gate(inputs)
+            if self.quiescence.is_quiescent:
+                inputs = [self.quiescence.resume(), *inputs]
             effects = core.step(inputs, now, time.time_ns() // 1_000_000)
             self._core_due = effects.deadline
             keeps_house = keeps_house or not effects.is_routine
@@ -500,6 +514,9 @@ class Driver:
             self._schedule_requests(now)
         if self._clock is not None:
             self._turns.request_by(self._clock.poll())
+        if now >= self.quiescence.check_at:
+            idle_core = None if self._inbox else self._core
+            self._core_due = self.quiescence.check(idle_core, self.consensus, now) or self._core_due
         if self._core_due < self._turns.timer_at:
             self._turns.request_by(self._core_due)
 
@@ -638,7 +655,7 @@ class Driver:
             if on_reply is not None:
                 on_reply(result)
         if effects.send:
-            self._send(effects)
+            self._bonds.send(effects.send)
         if effects.write is not None:
             self._source.on_write(effects.write.batch)
             # Defer the write until the links have flushed, in the next iteration of the loop.
@@ -661,6 +678,8 @@ class Driver:
             self.transfers.on_offer(effects.download.peer, effects.download.snapshot)
         if self.guard is not None:
             self.guard.after_step(view)
+            if not view.cluster_id:
+                self._core_due = max(self._core_due, self.guard.next_poll(now))
 
     def _follow_leader(self, view: View) -> None:
         before, leader = self._leadership, view.leader
@@ -684,14 +703,6 @@ class Driver:
         self.transfers.config = self.consensus
         for bond in self._bonds:
             bond.reconfigure(self.consensus)
-
-    def _send(self, effects: Effects) -> None:
-        get = self._bonds.get
-        for outgoing in effects.send:
-            bond = get(outgoing.peer)
-            if bond is not None:
-                envelope, has_runs = outgoing.envelope, bond.protocol_version >= RUNS_SINCE
-                bond.send(Raft(envelope if has_runs else envelope.without_runs()))
 
     def _on_cluster_ended(self, events: Sequence[Event]) -> None:
         """Fail pending requests and reset the machine, because the replica has discarded its log."""

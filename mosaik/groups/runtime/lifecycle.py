@@ -180,6 +180,7 @@ class RunningGroup:
             self.bonds,
             self.state,
             policy=policy,
+            count_groups=peering.count_groups,
             on_storage_error=self._on_storage_error,
             on_fatal=self._on_fatal,
             on_left=self._on_left,
@@ -191,7 +192,9 @@ class RunningGroup:
         self.mesh = Mesh(
             node, config, self.bonds, self.driver, peering, self.driver.versions.schemas
         )
-        self._guard = self.driver.guard = BootstrapGuard(node, config, self.mesh)
+        self._guard = self.driver.guard = BootstrapGuard(
+            node, config, self.mesh, peering.count_groups
+        )
         name = f"mosaik group {config.group_id.short}"
         self.task = self._loop.create_task(self._run(after), name=name)
 

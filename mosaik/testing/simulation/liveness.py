@@ -18,6 +18,7 @@ from mosaik.machines.key_value import Put
 from mosaik.primitives.membership import Configuration, Member, Role
 from mosaik.testing.simulation.checks import Property
 from mosaik.testing.simulation.faults.minority_failure import check_minority_failure
+from mosaik.testing.simulation.faults.quiescent_failure import check_quiescent_failure
 from mosaik.testing.simulation.faults.scattered_corruption import inject_scattered_corruption
 from mosaik.testing.simulation.workload.clients import Clients
 from mosaik.testing.simulation.world.node import SimNode
@@ -58,6 +59,9 @@ def check_recovery(world: World, clients: Clients) -> int:
     require_convergence(world)
     check_minority_failure(world, partial(_probe, world))
     require_convergence(world, _QUICK_RECOVERY_TIMEOUT)
+    if world.scenario.companion:
+        check_quiescent_failure(world)
+        require_convergence(world, _QUICK_RECOVERY_TIMEOUT)
     if world.rng.random() < _DEAD_VOTER_RATE:
         _check_dead_voter_loses_vote(world)
     _check_closed_voter_is_replaced(world)

@@ -132,6 +132,8 @@ class Scenario:
         upgrades: Restart nodes with newer code, and sometimes with older code, during the faults.
         coordination: Run `KeyValue` instead of `Map`. Each client is a process with a `Client`, and
             has several calls in flight. See `with_coordination`.
+        companion: Run a second group on the same connections. The simulated group then becomes
+            quiescent whenever it is idle.
     """
 
     nodes: int = 3
@@ -155,6 +157,7 @@ class Scenario:
     corrupt_tails: bool = False
     upgrades: bool = False
     coordination: bool = False
+    companion: bool = False
 
     @property
     def clock_rates(self) -> tuple[float, float]:
@@ -227,6 +230,7 @@ def draw_scenario(rng: random.Random, *, quorum_loss: bool = False) -> Scenario:
         corrupt_tails=quorum_loss and rng.random() < 0.5,
         volatile_nodes=0 if quorum_loss else rng.choice((0, 0, 0, 0, 0, 0, 1, 2, 2, _ALL_NODES)),
         snapshot_entries=rng.choice((0, 15, 30, 60)),
+        companion=rng.random() < 0.4,
     )
 
 

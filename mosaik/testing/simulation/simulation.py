@@ -36,6 +36,7 @@ from mosaik.testing.simulation.faults.split_bootstrap import run_split_bootstrap
 from mosaik.testing.simulation.liveness import check_recovery, require_convergence
 from mosaik.testing.simulation.scenario import Scenario
 from mosaik.testing.simulation.workload.clients import Clients
+from mosaik.testing.simulation.workload.companion import Companion
 from mosaik.testing.simulation.workload.coordination import CoordinationWorkload
 from mosaik.testing.simulation.workload.pending_calls import PendingCalls
 from mosaik.testing.simulation.workload.sessions import SessionClients
@@ -208,6 +209,8 @@ class Simulation:
     # -- NodeListener -------------------------------------------------------------------------------
 
     async def on_joined(self, node: SimNode, group: Group[Any, Any, Any]) -> None:
+        if self.scenario.companion:
+            Companion(self.world, node)
         if not self.scenario.coordination:
             await self._sessions.run(node, group)
 

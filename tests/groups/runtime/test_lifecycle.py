@@ -19,6 +19,7 @@ from mosaik.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
+from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.runtime import apply as applier
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.open import OpenedLog
@@ -47,7 +48,7 @@ async def test_internal_error_ends_group_at_once(
     if where == "in the core":
         monkeypatch.setattr(step, "_run_timers", broken)
     else:
-        monkeypatch.setattr(Driver, "_send", broken)
+        monkeypatch.setattr(BondTable, "send", broken)
         monkeypatch.setattr(Driver, "_perform_effects", broken)
     with pytest.raises(GroupTerminated) as error:  # Not `Offline`: the command may have been sent.
         await group.execute(Counter.Increment(1))

@@ -136,6 +136,7 @@ class SimNode(MonitoredNode):
     Attributes:
         disk: The disk, which survives crashes.
         loop: The event loop of the process.
+        groups: The groups of the process.
         group: The group handle of the process.
         machine: The state machine of the process.
         key_value: Takes the place of `machine` in a scenario with `Scenario.coordination`.
@@ -157,6 +158,7 @@ class SimNode(MonitoredNode):
         super().__init__(name, bytes(self.peer_id), PlainStore(b""))
         self.disk: Final = SimDisk(name, directory)
         self.loop: VirtualLoop | None = None
+        self.groups: Groups | None = None
         self.group: Group[Any, Any, Any] | None = None
         self.machine: RecordingMap | None = None
         self.key_value: RecordingKeyValue | None = None
@@ -199,6 +201,11 @@ class SimNode(MonitoredNode):
         """Whether the replica considers itself the leader."""
         core = self.core
         return self.is_up and core is not None and core.view.is_leader
+
+    @property
+    def is_quiescent(self) -> bool:
+        """Whether the running replica has stopped its timers."""
+        return self.group is not None and self.group._driver.quiescence.is_quiescent  # pyright: ignore[reportPrivateUsage]  # no public equivalent
 
     @property
     def configuration(self) -> Configuration:
@@ -292,7 +299,7 @@ class SimNode(MonitoredNode):
         host.accept(DISCOVERY, discovery.accept)
         await transport.start(host.dispatch)
         await discovery.start()
-        groups = Groups(host)
+        groups = self.groups = Groups(host)
         group = self.group = (
             groups.with_key(GROUP_KEY)
             .with_state_machine(self._create_machine())
@@ -387,7 +394,7 @@ class SimNode(MonitoredNode):
             self.disk.snapshots.lose_unsynced()
         if self.disk.volatile:
             self.disk.wipe()
-        self.core = None
+        self.core = self.groups = None
         loop.kill()
         group, self.group, self.machine, self.key_value = self.group, None, None, None
         if group is not None:

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from mosaik.consensus import Consensus
+from mosaik.groups.bonds import quiescence
 from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.log import open as log_open
 from mosaik.groups.runtime.snapshots import download
@@ -22,8 +23,9 @@ from mosaik.storage import writer
 from mosaik.storage.contract import Store
 from mosaik.testing.simulation.world.context import RunContext
 from mosaik.testing.simulation.world.loop import VirtualLoop
+from mosaik.transport import multiplex
 
-__all__ = ["EPOCH_MS", "patch_system"]
+__all__ = ["EPOCH_MS", "FRAGMENT", "patch_system"]
 
 #: The wall-clock time at virtual time 0, in milliseconds since 1970. It is a day in 2026.
 EPOCH_MS: Final = 1_790_000_000_000
@@ -31,6 +33,10 @@ EPOCH_MS: Final = 1_790_000_000_000
 _MAX_CPU_SECONDS: Final = 0.0008
 #: The initial window of a snapshot download in bytes. It is smaller than a simulated snapshot.
 _DOWNLOAD_WINDOW: Final = 256
+#: The size of a stream's fragments in bytes. Most Raft messages are smaller, and so can be lost.
+FRAGMENT: Final = 2048
+#: A leader tries to become quiescent at almost every opportunity, even between two requests.
+_IDLE_HEARTBEATS: Final = 0.1
 
 
 @contextmanager
@@ -75,6 +81,9 @@ def patch_system(
         (log_open, "open_unrecorded", open_store),
         (log_open, "_NEWEST_ENTRIES", context.scenario.tail_entries),
         (download, "_MIN_WINDOW", _DOWNLOAD_WINDOW),
+        (multiplex, "FRAGMENT", FRAGMENT),
+        (multiplex, "WINDOW", 2 * FRAGMENT),
+        (quiescence, "_IDLE_HEARTBEATS", _IDLE_HEARTBEATS),
         (lifecycle, "Consensus", create_core),
     ]
     originals = [(module, name, getattr(module, name)) for module, name, _ in patches]

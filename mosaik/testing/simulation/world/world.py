@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.consensus import BootstrapGate, Consensus, Effects, EventKind, Input, View
+from mosaik.consensus import BootstrapGate, Consensus, Effects, EventKind, Input, Resumed, View
 from mosaik.consensus.parameters import Parameters
 from mosaik.storage.contract import Store
 from mosaik.testing.simulation.checks import Property, monitor
@@ -181,6 +181,7 @@ class _MonitoredCore(Consensus):
         if self._world.allows_solo_bootstrap:
             # This phase tests separate bootstraps, which the discovery gate would mostly prevent.
             inputs = [item for item in inputs if not isinstance(item, BootstrapGate)]
+        self._world.ledger.counts["wake-ups"] += any(isinstance(each, Resumed) for each in inputs)
         effects = super().step(inputs, now, wall_ms)
         if self._node.core is self:
             self._previous_view = self._world.after_step(self._node, effects, self._previous_view)

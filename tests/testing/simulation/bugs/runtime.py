@@ -14,6 +14,7 @@ from mosaik.consensus.effects import Persist
 from mosaik.errors import Offline
 from mosaik.groups import group
 from mosaik.groups.bonds.bond import Bond
+from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.group import Group
 from mosaik.groups.results import AppliedRange, Consistency, Pending
 from mosaik.groups.runtime import apply as applier
@@ -32,7 +33,7 @@ from mosaik.groups.runtime.session_table import (
 from mosaik.groups.session import Session
 from mosaik.machines import ApplyContext, Map
 from mosaik.primitives.session_header import SessionHeader
-from mosaik.testing.simulation import Property
+from mosaik.testing.simulation import Property, Scenario
 from tests.testing.simulation.bugs.registry import bug
 
 __all__: list[str] = []
@@ -381,3 +382,14 @@ def leader_with_hung_disk_does_not_step_down(patch: pytest.MonkeyPatch) -> None:
         """Keep waiting for the write."""
 
     patch.setattr(LogIO, "_on_stall", on_stall)
+
+
+@bug(Property.LIVENESS, seeds=4, scenario=Scenario(companion=True, seconds=5, min_commands=20))
+def quiescent_group_ignores_silent_connection(patch: pytest.MonkeyPatch) -> None:
+    """The followers of a silent leader never wake."""
+
+    def notify_watchers(connection: SharedConnection) -> None:
+        """Let the groups sleep."""
+
+    patch.setattr(SharedConnection, "_notify_watchers", notify_watchers)
+    patch.setattr(SharedConnection, "_detect_silence", notify_watchers)

@@ -1,0 +1,78 @@
+"""When a replica may stop its timers, and how it continues afterwards.
+
+Theory of operation
+-------------------
+An idle group only exchanges heartbeats, which show that the peers are alive and change nothing else. A
+driver that knows by other means that they are alive may stop stepping the replica for as long as
+`idle_until` allows. Its next step must begin with `Resumed`, which says when each peer was last known to
+be alive. The timers then continue as if a heartbeat had been exchanged at that time.
+
+Safety does not depend on any of this. To the core, a quiescent period is a pause between two steps, and
+`Resumed` moves only timers. It confirms no round, so a read still needs replies from a quorum.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from mosaik.consensus.inputs import Resumed
+from mosaik.consensus.membership.reconfigure import CAUGHT_UP_HEARTBEATS
+from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.progress import Progress
+from mosaik.consensus.state.quorum import has_majority
+from mosaik.primitives.membership import Replica
+
+__all__ = ["idle_until", "on_resumed"]
+
+
+def idle_until(core: Core) -> float | None:
+    """Return until when the replica has nothing to do but heartbeats, or None if it has other work."""
+    log, reads = core.log, core.reads
+    is_stored = core.commit_index == log.stable == log.last.index and not core.outbox.is_writing
+    has_requests = reads.queued or reads.pending or reads.forwarded or core.proposals.deferred
+    if not core.is_steady or not is_stored or has_requests:
+        return None
+    return _leader_idle_until(core) if core.is_leader else inf
+
+
+def _leader_idle_until(core: Core) -> float | None:
+    progress = core.leader.progress
+    bonded = {replica: each for replica, each in progress.items() if core.is_bonded(replica)}
+    if len(bonded) < len(core.peers) or core.clock.is_catching_up:
+        return None  # A peer may want to join, or belong to another cluster.
+    if not has_majority(core.configuration.voters, {core.me, *bonded}):
+        return None
+    if not all(_is_up_to_date(core, replica, each) for replica, each in bonded.items()):
+        return None
+    # A member without a bond counts as silent after one timeout, and as dead after another.
+    own, absent = core.parameters, [each for r, each in progress.items() if r not in bonded]
+    timeouts = [own.dead_voter_timeout]
+    if len(core.configuration.members) > len(core.configuration.voters):
+        timeouts.append(own.election_timeout)  # Only a learner's promotion depends on it.
+    # The margin lets a heartbeat that follows the timeout act on it.
+    margin = 2 * own.heartbeat_interval
+    ends = [each.last_heard + timeout for each in absent for timeout in timeouts]
+    until = min((end for end in ends if core.now < end + margin), default=inf)
+    return until if until > core.now else None
+
+
+def _is_up_to_date(core: Core, replica: Replica, progress: Progress) -> bool:
+    """Return True if a member has acknowledged everything, and no promotion waits for heartbeats."""
+    is_counted = progress.catch_up.heartbeats >= CAUGHT_UP_HEARTBEATS
+    return (
+        progress.match_index == progress.sent_commit == core.commit_index
+        and progress.acked_round == core.leader.round
+        and core.is_reachable(replica)
+        and (is_counted or replica in core.configuration.voters)
+    )
+
+
+def on_resumed(core: Core, resumed: Resumed) -> None:
+    """Continue the timers from the times at which the peers were last known to be alive."""
+    heard = dict(resumed.heard)
+    for replica, progress in core.leader.progress.items():
+        progress.last_heard = max(progress.last_heard, heard.get(replica.peer, -inf))
+    if core.leader_id is not None and (at := heard.get(core.leader_id.peer)) is not None:
+        state = core.follower
+        core.set_election_timer(core.election_deadline + max(0.0, at - state.lease_start))
+        state.lease_start = state.last_contact = max(at, state.lease_start)

@@ -1,0 +1,164 @@
+"""Quiescence: an idle group stops its heartbeats, and the pings of its connections stand in for them.
+
+Theory of operation
+-------------------
+A leader whose log has not grown for a few heartbeats, and whose core has nothing else to do, sends
+`Quiesce` to every bonded member and stops its timers. A follower that has the same log and is idle too
+stops its own. Any other follower replies `Wake`. Both messages travel on the bonds, in order and
+without loss, so they need no acknowledgement.
+
+**The wake-up rule.** A quiescent replica wakes:
+
+1. before any step of its core, and so for every message, request and new or ended bond;
+2. when it receives `Wake`;
+3. when a connection that it depends on has been silent for an election timeout;
+4. when its core is detached, because the store has failed or the group is ending.
+
+A leader that wakes sends `Wake` to all members, and a follower to its leader. So a follower stays
+quiescent only while its leader is quiescent too and its node is alive, and a leader only while the same
+holds for all its bonded members. The core is told when each peer was last heard, and its timers expire
+when they would have with heartbeats. See `mosaik.consensus.quiescence` for why this is safe.
+
+A node with a single group does not make it quiescent, because the pings would cost as much.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from mosaik.consensus import Consensus, Resumed, View
+from mosaik.groups.bonds.bond import Bond, Bonds
+from mosaik.groups.bonds.wire import Quiesce, Wake
+from mosaik.groups.config import ConsensusConfig
+
+__all__ = ["Quiescence"]
+
+#: The heartbeat intervals for which a leader stays awake after it has woken or appended.
+_IDLE_HEARTBEATS: Final = 2.0
+
+
+class Quiescence:
+    """The quiescence of one replica.
+
+    Args:
+        bonds: The group's bonds.
+        count_groups: Returns the number of groups on this node.
+        request_turn: Schedules a turn of the driver.
+        request_step: Schedules a turn that steps the core.
+
+    Attributes:
+        is_quiescent: The core's timers are stopped. Its next step must begin with `resume`.
+        check_at: The time from which every turn must end with `check`.
+    """
+
+    def __init__(
+        self,
+        bonds: Bonds,
+        count_groups: Callable[[], int],
+        request_turn: Callable[[], None],
+        request_step: Callable[[], None],
+    ) -> None:
+        self._bonds = bonds
+        self._count_groups = count_groups
+        self._request_turn = request_turn
+        self._request_step = request_step
+        self.is_quiescent = False
+        self.check_at = -inf
+        #: The bonds whose connections stand in for heartbeats, and those that expect a `Wake`.
+        self._watched: list[Bond] = []
+        self._to_wake: list[Bond] = []
+        self._is_leader = False
+        #: The leader's last index at the last check, or -1 after a wake-up.
+        self._last_index = -1
+        self._offer: tuple[Bond, Quiesce] | None = None
+
+    def check(self, core: Consensus | None, config: ConsensusConfig, now: float) -> float | None:
+        """Become quiescent if possible, and answer a leader's `Quiesce`.
+
+        Args:
+            core: The core, or None if there is none or it has inputs waiting.
+            config: The timeouts in force.
+            now: The event loop's time.
+
+        Returns:
+            The time of the core's next step if the replica has just become quiescent.
+        """
+        before, self._last_index = self._last_index, core.view.last_index if core else -1
+        self.check_at = now + _IDLE_HEARTBEATS * config.heartbeat_interval
+        if core is None or self.is_quiescent:
+            self._decline()
+            return None
+        if self._offer is not None:
+            return self._follow(core, config, *self._offer)
+        if not core.view.is_leader or before != self._last_index or not self._is_worthwhile():
+            return None
+        until = core.idle_until()
+        if until is None:
+            self.check_at = now  # Probably a heartbeat's replies are missing.
+            return None
+        for bond in self._bonds:
+            bond.send(_position(core.view))
+        self._begin(list(self._bonds), config, is_leader=True)
+        return until
+
+    def _is_worthwhile(self) -> bool:
+        return self._count_groups() > 1 and all(bond.is_shared for bond in self._bonds)
+
+    def _follow(
+        self, core: Consensus, config: ConsensusConfig, bond: Bond, offer: Quiesce
+    ) -> float | None:
+        view = core.view
+        is_from_leader = view.leader is not None and view.leader.peer == bond.remote
+        is_current = is_from_leader and bond.is_shared and offer == _position(view)
+        until = core.idle_until() if is_current else None
+        if until is None:
+            self._decline()
+        else:
+            self._offer = None
+            self._begin([bond], config, is_leader=False)
+        return until
+
+    def _decline(self) -> None:
+        offer, self._offer = self._offer, None
+        if offer is not None:
+            offer[0].send(Wake())
+
+    def _begin(self, bonds: list[Bond], config: ConsensusConfig, *, is_leader: bool) -> None:
+        self.is_quiescent, self._is_leader = True, is_leader
+        self._watched, self._to_wake = bonds, list(bonds)
+        for bond in bonds:
+            bond.watch_silence(config.election_timeout, self._request_step)
+
+    def on_message(self, bond: Bond, message: Quiesce | Wake) -> None:
+        """Handle a peer's message."""
+        if isinstance(message, Quiesce):
+            self._decline()
+            self._offer, self.check_at = (bond, message), -inf
+            self._request_turn()
+            return
+        if self._offer is not None and self._offer[0] is bond:
+            self._offer = None
+        if bond in self._watched:
+            if not self._is_leader:
+                self._to_wake = []  # The leader is awake already.
+            self._request_step()
+
+    def resume(self) -> Resumed:
+        """Wake the replica and its peers. Return the first input of the core's next step."""
+        watched, self._watched = self._watched, []
+        to_wake, self._to_wake = self._to_wake, []
+        self.is_quiescent, self._last_index = False, -1
+        for bond in to_wake:
+            bond.send(Wake())
+        return Resumed(tuple((bond.remote, bond.unwatch_silence()) for bond in watched))
+
+    def on_detached(self) -> None:
+        """Wake the peers, because this replica no longer leads or acknowledges."""
+        self._decline()
+        self.resume()
+
+
+def _position(view: View) -> Quiesce:
+    return Quiesce(view.cluster_id, view.term, view.last_index)

@@ -1,0 +1,141 @@
+"""Quiescent groups: they take no steps, and each kind of failure wakes them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from mosaik.consensus import Consensus
+from mosaik.errors import StorageUnavailable
+from mosaik.groups import GroupKey
+from mosaik.groups.bonds.connection import SharedConnection
+from mosaik.groups.bonds.quiescence import Quiescence
+from mosaik.machines import Counter
+from tests.groups.fakes import FakeNode, FakeStore, World, fast
+from tests.groups.test_group import CounterGroup
+from tests.waiting import leave_time, until
+
+#: Bonds never time out here, so that only the wake-up rule can end a quiescence.
+CONFIG = fast(bootstrap_expect=3, election_timeout=0.3, max_missed_heartbeats=10_000)
+
+
+def is_quiescent(group: CounterGroup) -> bool:
+    return group._driver.quiescence.is_quiescent
+
+
+class Member:
+    """A node with a replica of the group under test, and one of a second group."""
+
+    def __init__(self, node: FakeNode) -> None:
+        self.node, self.store = node, FakeStore()
+        self.group, self.other = self._join("first", self.store), self._join("second", FakeStore())
+
+    def _join(self, name: str, store: FakeStore) -> CounterGroup:
+        key = GroupKey.from_secret(f"the {name} group of a test of quiescence")
+        stage = self.node.groups.with_key(key).with_state_machine(Counter())
+        return stage.with_log_storage(store).with_consensus_config(CONFIG).join()
+
+
+async def quiescent(members: list[Member]) -> None:
+    await until(lambda: all(is_quiescent(each.group) for each in members), 20)
+
+
+@pytest_asyncio.fixture
+async def members(world: World) -> AsyncIterator[list[Member]]:
+    """Three members of a quiescent group, the leader first."""
+    members = [Member(await world.node()) for _ in range(3)]
+    await quiescent(members)
+    yield sorted(members, key=lambda each: not each.group.is_leader)
+    world.hub.heal()
+    await asyncio.gather(*(group.close() for each in members for group in (each.group, each.other)))
+
+
+def fail_store(member: Member) -> None:
+    member.store.refuse_open = error = StorageUnavailable("planted by the test")
+    member.group._running.release_store(error)
+
+
+def has_leader(members: list[Member]) -> bool:
+    return any(each.group.is_leader for each in members)
+
+
+FAILURES: dict[str, Callable[[World, Member], object]] = {
+    "crash": lambda world, leader: leader.node.crash(),
+    "partition": lambda world, leader: world.hub.isolate(leader.node.peer),
+    "store": lambda world, leader: fail_store(leader),
+    "end": lambda world, leader: leader.group._running._request_stop(),
+}
+
+
+async def test_quiescent_group_takes_no_steps_until_a_request(
+    members: list[Member], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    steps, step = list[Consensus](), Consensus.step
+    cores = [each.group._driver._core for each in members]
+
+    def counted(core: Consensus, *arguments: Any) -> Any:
+        steps.append(core)
+        return step(core, *arguments)
+
+    monkeypatch.setattr(Consensus, "step", counted)
+    async with asyncio.timeout(20):
+        while True:  # A stall of this process wakes the group.
+            await quiescent(members)
+            steps.clear()
+            await leave_time(2 * CONFIG.election_timeout)
+            if not any(core in cores for core in steps):
+                break
+    await members[1].group.execute(Counter.Increment(1))
+    await quiescent(members)
+    assert await members[2].group.query(Counter.Value()) == 1
+
+
+@pytest.mark.parametrize("failure", FAILURES)
+async def test_failure_of_quiescent_leader_causes_election(
+    world: World, members: list[Member], failure: str
+) -> None:
+    leader, *followers = members
+    FAILURES[failure](world, leader)
+    await until(lambda: has_leader(followers) and not leader.group.is_leader, 20)
+    if failure == "crash":
+        await quiescent(followers)  # A dead member does not keep the others awake.
+
+
+async def test_quiescent_leader_steps_down_when_stores_of_followers_fail(
+    members: list[Member],
+) -> None:
+    leader, *followers = members
+    for follower in followers:
+        fail_store(follower)
+    await until(lambda: not leader.group.is_leader, 20)
+
+
+@pytest.mark.parametrize(
+    ("failure", "owner", "method"),
+    [("partition", SharedConnection, "_notify_watchers"), ("store", Quiescence, "on_detached")],
+)
+async def test_planted_bug_without_wake_up_leaves_group_without_leader(
+    world: World,
+    members: list[Member],
+    monkeypatch: pytest.MonkeyPatch,
+    failure: str,
+    owner: type,
+    method: str,
+) -> None:
+    leader, *followers = members
+    monkeypatch.setattr(SharedConnection, "_notify_watchers", lambda _: None)  # also for a stall
+    monkeypatch.setattr(owner, method, lambda _: None)
+    FAILURES[failure](world, leader)
+    await leave_time(3 * CONFIG.election_timeout)
+    assert not has_leader(followers)
+
+
+async def test_only_group_of_node_keeps_its_heartbeats(members: list[Member]) -> None:
+    await asyncio.gather(*(each.other.close() for each in members))
+    await members[0].group.execute(Counter.Increment(1))
+    await leave_time(2 * CONFIG.election_timeout)
+    assert not any(is_quiescent(each.group) for each in members)
