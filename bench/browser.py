@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any, cast
 
-from playwright.async_api import Browser, async_playwright
+from playwright.async_api import Browser, Page, async_playwright
 
 __all__ = ["chromium", "cpu_seconds", "find_chromium"]
 
@@ -30,8 +30,10 @@ async def chromium() -> AsyncGenerator[Browser]:
         yield browser
 
 
-async def cpu_seconds(browser: Browser) -> float:
-    """Return the CPU time that the browser's running processes have used."""
+async def cpu_seconds(page: Page) -> float:
+    """Return the CPU time that the running processes of a page's browser have used."""
+    browser = page.context.browser
+    assert browser is not None
     session = await browser.new_browser_cdp_session()
     reply = cast("dict[str, Any]", await session.send("SystemInfo.getProcessInfo"))  # pyright: ignore[reportUnknownMemberType]  # playwright uses a bare dict
     await session.detach()

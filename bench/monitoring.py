@@ -13,7 +13,7 @@ from statistics import median
 from typing import Final
 from urllib.request import ProxyHandler, build_opener
 
-from playwright.async_api import Browser
+from playwright.async_api import Page
 
 from bench.browser import chromium, cpu_seconds, find_chromium
 from bench.groups.compare import Measurement, measure
@@ -27,7 +27,7 @@ _WORKLOAD: Final = Workload("put", 256)
 #: Seconds between two scrapes of a node. Prometheus is usually set to 15 or more.
 _SCRAPE_INTERVAL: Final = 5.0
 #: Seconds between two polls of the dashboard.
-_POLL_INTERVAL: Final = 0.5
+_POLL_INTERVAL: Final = 1.0
 
 
 async def run(storage: str, *, runs: int, seconds: float) -> str:
@@ -37,6 +37,8 @@ async def run(storage: str, *, runs: int, seconds: float) -> str:
     browser_shares: list[float] = []
     async with AsyncExitStack() as stack:
         browser = await stack.enter_async_context(chromium()) if find_chromium() else None
+        # A new window keeps the browser busy for seconds, so one window stays open for all runs.
+        page = await browser.new_page() if browser else None
         plain = await stack.enter_async_context(_started(Mosaik(storage)))
         watched = await stack.enter_async_context(_started(Mosaik(storage, admin=True)))
         for number in range(runs):
@@ -45,7 +47,7 @@ async def run(storage: str, *, runs: int, seconds: float) -> str:
                 if system is plain:
                     off.append(await measure(plain, _WORKLOAD, seconds))
                 else:
-                    async with _watching(watched, browser, browser_shares):
+                    async with _watching(watched, page, browser_shares):
                         on.append(await measure(watched, _WORKLOAD, seconds))
         if browser is None:
             dashboard = "Chromium is not installed, so a script made the dashboard's requests."
@@ -85,23 +87,23 @@ async def _started(system: Mosaik) -> AsyncGenerator[Mosaik]:
 
 @asynccontextmanager
 async def _watching(
-    system: Mosaik, browser: Browser | None, browser_shares: list[float]
+    system: Mosaik, page: Page | None, browser_shares: list[float]
 ) -> AsyncGenerator[None]:
     """Scrape all nodes and keep the leader's dashboard open. Record the browser's share of a core."""
     leader = (await system.cluster.leader()).admin_url
     async with AsyncExitStack() as stack:
         targets = [f"{node.admin_url}/metrics" for node in system.cluster]
         await stack.enter_async_context(_fetching(targets, _SCRAPE_INTERVAL))
-        if browser is None:
+        if page is None:
             await stack.enter_async_context(_fetching([f"{leader}/dashboard/data"], _POLL_INTERVAL))
             yield
             return
-        page = await stack.enter_async_context(await browser.new_page())
+        stack.push_async_callback(page.goto, "about:blank")
         await page.goto(leader)
-        await page.wait_for_selector("#throughput .series:not([d=''])", state="attached")
-        started_at, used = time.monotonic(), await cpu_seconds(browser)
+        await page.wait_for_selector("#members tr")
+        started_at, used = time.monotonic(), await cpu_seconds(page)
         yield
-        browser_shares.append((await cpu_seconds(browser) - used) / (time.monotonic() - started_at))
+        browser_shares.append((await cpu_seconds(page) - used) / (time.monotonic() - started_at))
         assert await page.locator("body.stale").count() == 0, "the dashboard got no answer"
 
 

@@ -3,27 +3,26 @@
 /** The seconds of history that are kept. */
 export const MAX_SPAN = 300;
 /** The least seconds between two points. */
-const STEP = 0.9;
+const STEP = 0.5;
 
 export class History {
   /** Oldest first. A value is null where it is unknown, which leaves a gap in the chart. */
   points = [];
   #previous = null;
 
-  /** Record a report of the group. Return true if it added a point. */
+  /** Record a report of the group. */
   add(report) {
     const previous = this.#previous;
     if (previous && previous.group !== report.group) this.points = [];
     if (!previous || previous.group !== report.group || hasRestarted(previous, report)) {
       this.interrupt();
       this.#previous = report;
-      return false;
+      return;
     }
-    if (report.time - previous.time < STEP) return false;
+    if (report.time - previous.time < STEP) return;
     this.points = this.points.filter((point) => point.time >= report.time - MAX_SPAN && point.time < report.time);
     this.points.push(pointBetween(previous, report));
     this.#previous = report;
-    return true;
   }
 
   /** Leave a gap, because the node did not answer. */

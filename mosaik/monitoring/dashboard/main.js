@@ -8,7 +8,7 @@ import { History } from "./history.js";
 import * as views from "./views.js";
 
 /** Milliseconds between polls, while the page is visible and while it is not. */
-const POLL_INTERVAL = 500;
+const POLL_INTERVAL = 1000;
 const HIDDEN_POLL_INTERVAL = 5000;
 /** Milliseconds after which the node counts as not answering. */
 const POLL_TIMEOUT = 4000;
@@ -41,8 +41,6 @@ const charts = [
 
 /** The node's latest answer, or null. */
 let data = null;
-/** Identifies what the page shows, apart from numbers that change all the time. */
-let shownState = null;
 /** Ends the pause between two polls. */
 let pollNow = () => {};
 
@@ -61,19 +59,12 @@ async function poll() {
   document.body.classList.toggle("stale", !answer);
   if (!answer) {
     activity.interrupt();
-    shownState = null;
     showNotices([silentNotice(data)]);
     return;
   }
   data = answer;
   const [group] = data.node.groups;
-  const hasNewPoint = !group || activity.add(group);
-  const notices = noticesOf(data);
-  const state = JSON.stringify([group?.group, group?.events.at(-1), notices.map((each) => each.code ?? each.message)]);
-  // Painting costs more than polling. So a change of state is shown at once, and numbers once a second.
-  if (!hasNewPoint && state === shownState) return;
-  shownState = state;
-  showNotices(notices);
+  showNotices(noticesOf(data));
   update(element("node"), views.nodeView(data.node));
   showGroupList();
   element("group").hidden = !group;
@@ -98,6 +89,7 @@ function showGroupList() {
 }
 
 function showGroup(group) {
+  activity.add(group);
   update(element("figures"), views.figuresView(group));
   update(element("members-note"), `of the ${group.machine} group ${shortId(group.group)}`);
   update(element("members"), views.membersView(group));
