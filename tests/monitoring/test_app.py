@@ -7,6 +7,7 @@ import base64
 import re
 import sys
 import threading
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -17,14 +18,16 @@ from fastapi import FastAPI
 from msgspec.structs import replace
 
 from mosaik import GroupKey, Machine, Network, blocking, command
-from mosaik.config import Config
+from mosaik.config import Config, StorageSection
 from mosaik.errors import ConfigError, GroupError
 from mosaik.monitoring import app
 from mosaik.monitoring.monitor import Monitor, NodeStatus
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
+from mosaik.storage.url import StorageURL
 from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
 from tests.monitoring.endpoint import WAITING, get_until, http_client, join, served_node
+from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
 
 REPORTS = ("/healthz", "/readyz", "/status", "/metrics", "/dashboard/data")
 
@@ -211,6 +214,23 @@ async def test_no_response_contains_a_key_a_ticket_a_password_or_data(tmp_path: 
     for secret in secrets:
         for form in (secret, secret.hex().encode(), base64.b64encode(secret)[:-4]):
             assert not [body for body in responses if form in body]
+
+
+@pytest.mark.slow
+async def test_status_shows_an_open_database_store_without_its_password(tmp_path: Path) -> None:
+    kind = KINDS["postgres"]
+    with closing(ServerUnderTest(kind, *find_or_skip(kind))) as database:
+        url = StorageURL.parse(database.url(tmp_path))
+        url = replace(url, password=url.password or "correct-horse")
+        config = Config(storage=StorageSection(url=url.text(password=True)))
+        async with (
+            served_node(config=config, data_dir=tmp_path) as (network, http),
+            join(network) as group,
+        ):
+            await group.when().online()
+            responses = [(await http.get(path)).text for path in REPORTS]
+    assert [body for body in responses if f"{url.user}:***@" in body]
+    assert not [body for body in responses if f":{url.password}@" in body]
 
 
 async def test_dashboard_gets_one_of_a_thousand_groups_in_full_and_summaries_of_all(
