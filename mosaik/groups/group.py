@@ -10,7 +10,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik._util.loops import require_loop
 from mosaik.admin.backup import write_backup
@@ -39,6 +39,9 @@ R = TypeVar("R")
 T = TypeVar("T")
 K = TypeVar("K")
 V = TypeVar("V")
+
+# Python 3.11 is slow to look up the member of an enum.
+_STRONG: Final = Consistency.STRONG
 
 
 @dataclass(frozen=True)
@@ -398,15 +401,14 @@ class Group(Generic[C, Q, R]):
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         try:
-            # Calling an enum is slow.
-            level = consistency if type(consistency) is Consistency else Consistency(consistency)
+            is_strong = consistency is _STRONG or Consistency(consistency) is _STRONG
         except ValueError as error:
             raise ConfigError(
                 f"unknown consistency {consistency!r}; use Consistency.STRONG or Consistency.WEAK"
             ) from error
         self._require_open()
         pending: Pending[R] = Pending(loop=self._loop)
-        if level is Consistency.STRONG:
+        if is_strong:
             self._driver.reads.submit(query, pending)
             self._driver.on_request()
         else:

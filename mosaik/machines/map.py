@@ -279,7 +279,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
                     # Stored keys have been through the codec, which turns a UUID into a string, for
                     # example.
                     value = self._items.get(_copy(self._key_codec, query.key))
-                return self._result(value)
+                return self._result(value) if self._copy_results else value
             case _Size():
                 return len(self._items)
             case _Items():

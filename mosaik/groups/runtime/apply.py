@@ -207,6 +207,8 @@ class Applier:
         """That entry's chained checksum, which also covers all earlier entries."""
         self._term = self._time_ms = 0
         self._metadata = SnapshotMetadata()
+        self.version = self._metadata.machine.version
+        """The machine version in force after the last applied entry."""
         self.applied_bytes = 0
         """The total size of the entries that this applier has applied. It never decreases."""
         self.is_suspended = False
@@ -221,11 +223,6 @@ class Applier:
     def machine_record(self) -> MachineRecord:
         """The newest applied record of the machine's version and schema."""
         return self._metadata.machine
-
-    @property
-    def version(self) -> int:
-        """The machine version in force after the last applied entry."""
-        return self._metadata.machine.version
 
     def metadata(self, cluster_id: bytes) -> SnapshotMetadata:
         """Return the metadata for a snapshot of the applied state."""
@@ -263,6 +260,7 @@ class Applier:
         self._discard_reads()
         self._term, self.applied, self.checksum = last
         self._metadata, self._time_ms = metadata, metadata.time_ms
+        self.version = metadata.machine.version
         self.sessions.load(sessions)
 
     def rewind(self) -> None:
@@ -359,6 +357,7 @@ class Applier:
             self._activate(record, entry.index)
         self._buffer.popleft()
         self._metadata = advance_metadata(self._metadata, entry)
+        self.version = self._metadata.machine.version
         self.applied_bytes += len(entry.sealed)
         self.applied, self.checksum = entry.index, entry.checksum
         self._term, self._time_ms = entry.term, entry.time_ms

@@ -49,7 +49,7 @@ async def test_command_beyond_the_limit_raises_at_the_call_and_is_not_applied(
     start: Start, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
     (group,) = await start("memory")
-    size = len(group._encode([ONE])[0]) if limit == "MAX_QUEUED_BYTES" else 1
+    size = len(group._codec.encode_checked(ONE)) if limit == "MAX_QUEUED_BYTES" else 1
     monkeypatch.setattr(proposals, limit, 3 * size)
     for before in (0, 3):
         calls = [group.execute(ONE) for _ in range(3)]

@@ -59,8 +59,8 @@ class VersionGate:
 
     def query(self, query: Any) -> Any:
         """Run a query on the machine. Raise `VersionNotInForce` if it is too new."""
-        refusal = self._code.refusal(query, self._applier.version)
-        if refusal is not None:
+        in_force, code = self._applier.version, self._code
+        if in_force < code.version and (refusal := code.refusal(query, in_force)) is not None:
             raise refusal
         return self._machine.query(query)
 
