@@ -18,7 +18,7 @@ from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.group import Group
 from mosaik.groups.results import AppliedRange, Consistency, Pending
 from mosaik.groups.runtime import apply as applier
-from mosaik.groups.runtime.apply import Applier, EntrySource
+from mosaik.groups.runtime.apply import Applier
 from mosaik.groups.runtime.log.io import LogIO, WriteOutcome
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.proposals import ProposalPipeline
@@ -181,7 +181,9 @@ def uncommitted_entries_are_applied(patch: pytest.MonkeyPatch) -> None:
     def advance(applier: Applier, target: int, started: float | None = None) -> None:
         source: Any = applier._source
         original(
-            applier, max(target, source.view.last_index) if source is not None else target, started
+            applier,
+            max(target, source._core.view.last_index) if source is not None else target,
+            started,
         )
 
     original = Applier.advance
@@ -198,10 +200,9 @@ def uncommitted_entries_are_applied(patch: pytest.MonkeyPatch) -> None:
 def applier_skips_entries_after_reopen(patch: pytest.MonkeyPatch) -> None:
     """Entries that were committed while the store was closed are never applied."""
 
-    def attach(applier: Applier, source: EntrySource) -> None:
-        view = getattr(source, "view", None)
-        if applier.applied and view is not None:
-            applier.applied = max(applier.applied, view.last_index)
+    def attach(applier: Applier, source: Any) -> None:
+        if applier.applied:
+            applier.applied = max(applier.applied, source._core.view.last_index)
         original(applier, source)
 
     original = Applier.attach
