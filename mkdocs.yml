@@ -55,6 +55,7 @@ nav:
   - How-to:
       - Build:
           - how-to/join-a-group.md
+          - how-to/run-many-groups.md
           - how-to/write-a-state-machine.md
           - how-to/implement-state-machine.md
           - how-to/retry-commands.md

@@ -415,13 +415,19 @@ class RunningGroup:
         """Check periodically that a remote store still belongs to this node.
 
         An idle node writes nothing. Without this check it would keep serving strong queries after
-        another process has taken over the store.
+        another process has taken over the store. One group checks for all that share the store.
         """
+        duty = opened.check_duty()
+        pause = (
+            0.0 if duty.locked() else _OWNERSHIP_CHECK_INTERVAL
+        )  # Its holder may stop on an error.
         try:
-            while True:
-                # Poll, because the server does not announce a lost session.
-                await asyncio.sleep(_OWNERSHIP_CHECK_INTERVAL)
-                await opened.check()
+            async with duty:
+                while True:
+                    # Poll, because the server does not announce a lost session.
+                    await asyncio.sleep(pause)
+                    await opened.check()
+                    pause = _OWNERSHIP_CHECK_INTERVAL
         except StorageError as error:
             self._on_storage_error(error)
 

@@ -58,7 +58,13 @@ _NEWEST_BYTES: Final = 256 * 1024
 _NEWEST_ENTRIES: Final = 1024
 
 
-_turns: Final[WeakValueDictionary[tuple[int, int], asyncio.Lock]] = WeakValueDictionary()
+_locks: Final[WeakValueDictionary[tuple[int, int, str], asyncio.Lock]] = WeakValueDictionary()
+
+
+def _lock_of(writer: Writer, purpose: str) -> asyncio.Lock:
+    """Return a lock that the groups of one store and one event loop share."""
+    key = id(asyncio.get_running_loop()), id(writer.shared_store), purpose
+    return _locks.setdefault(key, asyncio.Lock())
 
 
 def _turn_on(writer: Writer) -> asyncio.Lock:
@@ -67,8 +73,7 @@ def _turn_on(writer: Writer) -> asyncio.Lock:
     That thread works in order. If a thousand groups start or elect at once, their jobs would otherwise
     hold up all writes for longer than an election timeout.
     """
-    key = id(asyncio.get_running_loop()), id(writer.shared_store)
-    return _turns.setdefault(key, asyncio.Lock())
+    return _lock_of(writer, "slow jobs")
 
 
 def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
@@ -169,6 +174,10 @@ class OpenedLog:
     def is_remote(self) -> bool:
         """True if the store is on a server and can be lost without notice; see `check`."""
         return isinstance(self.store, EngineStore) and self.store.is_remote
+
+    def check_duty(self) -> asyncio.Lock:
+        """Return the lock of the one group that calls `check` for all groups of the store."""
+        return _lock_of(self._writer, "checks")
 
     async def check(self) -> None:
         """Raise `StorageError` if the store no longer belongs to this node."""
