@@ -15,7 +15,6 @@ from mosaik.groups.bonds.versions import RUNS_SINCE
 from mosaik.groups.bonds.wire import (
     BondFormed,
     BondMessage,
-    EntryUpdate,
     Goodbye,
     MachineInfo,
     PeerBonded,
@@ -224,11 +223,13 @@ class Bond:
 
     def peer(self) -> SignedPeerEntry:
         """Return the peer's newest signed entry, with its addresses, tags and tickets."""
+        if self._shared is not None and self._shared.entry.entry.is_newer_than(self._entry.entry):
+            return self._shared.entry
         return self._entry
 
     def update(self, entry: SignedPeerEntry) -> bool:
         """Replace the peer's entry. Return False unless ``entry`` is a newer one of the same peer."""
-        if entry.entry.peer != self.remote or not entry.entry.is_newer_than(self._entry.entry):
+        if entry.entry.peer != self.remote or not entry.entry.is_newer_than(self.peer().entry):
             return False
         self._entry = entry
         return True
@@ -258,13 +259,6 @@ class Bond:
         assert self._shared is not None
         self._shared.unwatch(self._link)
         return self._shared.streams.last_heard
-
-    def announce(self, own: SignedPeerEntry) -> None:
-        """Send this node's changed entry to the peer."""
-        if self._shared is None:
-            self.send(EntryUpdate(own.raw))
-        else:
-            self._shared.announce(own)
 
     def introduce(self, other: SignedPeerEntry) -> None:
         """Tell the peer about another member with which this node has a bond."""

@@ -171,6 +171,8 @@ class Mesh:
         self._has_unchecked = False
         """True if some known peers still wait for a ticket check."""
         self._started = self._stopped = False
+        #: True once there has been a bond with a peer of an earlier release.
+        self._has_own_links = False
         self.bonds = bonds
 
     def start(self) -> None:
@@ -184,15 +186,11 @@ class Mesh:
     # -- outgoing links -----------------------------------------------------------------------------
 
     def announce(self, own: SignedPeerEntry) -> None:
-        """Send this node's changed entry to the bonded peers."""
-        for bond in self.bonds:
-            bond.announce(own)
-
-    def update_entry(self, entry: SignedPeerEntry) -> None:
-        """Take a peer's changed entry, and end its bond if it is no longer admitted."""
-        bond = self.bonds.get(entry.entry.peer)
-        if bond is not None and bond.update(entry) and self._config.auth:
-            self.reconcile()
+        """Send this node's changed entry on the bonds that have a link of their own."""
+        if self._has_own_links:
+            for bond in self.bonds:
+                if not bond.is_shared:
+                    bond.send(EntryUpdate(own.raw))
 
     def reconcile(self) -> None:
         """End the bonds of peers that are no longer admitted, and redial known peers without a bond.
@@ -544,6 +542,7 @@ class Mesh:
         if shared is None and version >= SHARING_SINCE:
             shared = self.peering.share(link, entry)
             link = shared.streams.first
+        self._has_own_links |= shared is None
         bond = Bond(
             link,
             shared,
@@ -606,7 +605,8 @@ class Mesh:
             return
         entry = SignedPeerEntry.decode(raw)
         self._node.feed(entry)
-        self.update_entry(entry)
+        if bond.update(entry):
+            self.reconcile()
 
     def _learn_peer(self, raw: bytes) -> None:
         self.peering.learn(raw)

@@ -47,12 +47,8 @@ _CROSSING_WINDOW: Final = 2.0
 class PeeredGroup(Protocol):
     """A group's mesh, as `Peering` sees it."""
 
-    def update_entry(self, entry: SignedPeerEntry) -> None:
-        """Take a peer's changed entry. This is called for every group, and must be cheap."""
-        ...
-
     def announce(self, own: SignedPeerEntry) -> None:
-        """Send this node's changed entry to the bonded peers."""
+        """Send this node's changed entry on the bonds that have a link of their own."""
         ...
 
     def reconcile(self) -> None:
@@ -181,10 +177,11 @@ class Peering:
                 self._node.feed(signed)
 
     def _on_peer_entry(self, signed: SignedPeerEntry) -> None:
-        # The groups take it directly too: the catalog refuses entries from a clock that is ahead.
         self._node.feed(signed)
-        for _, group in list(self._groups.values()):
-            group.update_entry(signed)
+        # The catalog may not report it: it refuses entries from a clock that is ahead.
+        for config, group in list(self._groups.values()):
+            if config.auth:
+                group.reconcile()
 
     def _on_catalog_changed(self) -> None:
         before, self._seen = self._seen, {each.entry.peer: each for each in self._node.peers()}
@@ -196,16 +193,15 @@ class Peering:
         for peer in before.keys() - self._seen.keys():
             concerned.update(before[peer].entry.groups)
         families = {group[-FAMILY_SIZE:] for group in concerned}
-        members = [each for each in changed if not self._listed.isdisjoint(each.entry.groups)]
         own, announced = self._node.entry(), self._own
-        self._own = own
+        self._own, is_changed = own, own != announced
+        for connection in self._connections.values():
+            connection.announce(own)
         for config, group in list(self._groups.values()):
-            if own != announced:
+            if is_changed:
                 group.announce(own)
             if config.auth or config.family in families:
                 group.reconcile()
-            for signed in members:
-                group.update_entry(signed)
 
 
 def _concerned(old: PeerEntry | None, new: PeerEntry) -> Iterable[Digest]:

@@ -50,18 +50,18 @@ from mosaik.storage.store.format.watermark import Header, Watermark
 __all__ = [
     "RECREATED_WARNING",
     "boot_id",
-    "check_supplied_log",
-    "check_identity",
     "check_components",
+    "check_identity",
+    "check_supplied_log",
     "claim",
-    "reset_log_record",
-    "new_log_record",
     "is_former_identity",
-    "is_unused",
     "is_invalidated_by_reboot",
+    "is_unused",
+    "new_log_record",
     "plain_identity",
     "read_owner",
     "require_not_invalidated",
+    "reset_log_record",
 ]
 
 
@@ -183,7 +183,8 @@ def is_invalidated_by_reboot(path: Path, peer: bytes, url: str) -> bool:
         StorageMismatch: It does, and the store belongs to another node.
         CorruptEntry: The watermark is corrupt.
     """
-    watermark = Watermark.open(path)
+    # Every group of a store asks, so the marks of all their logs are read only if it matters.
+    watermark = Watermark.open(path, header_only=True)
     if watermark is None:
         return False
     watermark.close()
@@ -191,6 +192,8 @@ def is_invalidated_by_reboot(path: Path, peer: bytes, url: str) -> bool:
     if not _was_unsynced_at_reboot(header) or not any(header.peer):
         # An older watermark does not name the owner. `claim` then reads it from the store.
         return False
+    if (complete := Watermark.open(path)) is not None:
+        complete.close()
     _check_peer(StoreRecord(header.store, header.peer, url), peer, url)
     return True
 

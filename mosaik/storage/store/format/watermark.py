@@ -43,7 +43,7 @@ from mosaik.errors import (
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import SyncMode
 
-__all__ = ["MAX_LOGS", "MAX_LAG", "Header", "Mark", "Watermark"]
+__all__ = ["MAX_LAG", "MAX_LOGS", "Header", "Mark", "Watermark"]
 
 #: The version of the watermark's own format.
 FORMAT: Final = 1
@@ -192,8 +192,10 @@ class Watermark:
         return cls(path, descriptor, [pair], header)
 
     @classmethod
-    def open(cls, path: Path) -> Self | None:
+    def open(cls, path: Path, *, header_only: bool = False) -> Self | None:
         """Open a watermark, or return None if the file does not exist.
+
+        With ``header_only``, the marks are not read, and only `header` and `close` may be used.
 
         Raises:
             CorruptEntry: Both slots of a pair are corrupt, or the file is not a watermark.
@@ -207,7 +209,7 @@ class Watermark:
         except OSError as error:
             raise _storage_error(path, error) from error
         try:
-            content = _read_all(descriptor, path)
+            content = _read_all(descriptor, path)[: 2 * SLOT_SIZE if header_only else None]
             pairs = [
                 _read_pair(content, position, path)
                 for position in range(max(1, len(content) // (2 * SLOT_SIZE)))

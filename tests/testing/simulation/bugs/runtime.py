@@ -385,7 +385,11 @@ def leader_with_hung_disk_does_not_step_down(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LogIO, "_on_stall", on_stall)
 
 
-@bug(Property.LIVENESS, seeds=4, scenario=Scenario(companion=True, seconds=5, min_commands=20))
+@bug(
+    Property.LIVENESS,
+    seeds=4,
+    scenario=Scenario(companion=True, faults={}, seconds=2, min_commands=10, min_faults=0),
+)
 def quiescent_group_ignores_silent_connection(patch: pytest.MonkeyPatch) -> None:
     """The followers of a silent leader never wake."""
 
