@@ -529,7 +529,8 @@ class Driver:
             self._turns.request_by(self.pipeline.deadline)
         if has_forwarded and self._can_admit_forwarded():
             self._turns.request()
-        if has_reads and (read_at := self.reads.due(self._leadership)) <= now:
+        read_at = self.reads.due(self._leadership) if has_reads else inf
+        if read_at <= now:
             self._turns.request()
         elif has_reads:
             self._turns.request_by(min(read_at, self.reads.deadline))

@@ -88,6 +88,7 @@ class DriverHarness:
             on_storage_error=self.failed.append,
             on_fatal=self.failed.append,
             on_left=lambda: None,
+            count_groups=lambda: 1,
         )
         self.core = ScriptedCore()
         self.driver.attach(cast("Consensus", self.core), cast("Any", None))

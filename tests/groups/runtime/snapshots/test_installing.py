@@ -62,6 +62,7 @@ class Replica:
             on_storage_error=self.failed.append,
             on_fatal=self.failed.append,
             on_left=lambda: None,
+            count_groups=lambda: 1,
         )
         self.driver.snapshots.attach(self.archive, self._checksum_at)
         self.driver.attach(cast("Any", self.core), cast("Any", self))
