@@ -20,8 +20,9 @@ from mosaik.primitives.membership import Configuration
 
 __all__ = ["reconfigure"]
 
-#: Seconds. Below this, an election may never outlast one sync, and no leader could undo the change.
-_MIN_ELECTION_TIMEOUT: Final = 0.1
+#: Seconds. A shorter timeout may never outlast a round trip and a sync. Nothing could then be committed,
+#: not even the entry that would undo the change.
+_MIN_TIMEOUT: Final = 0.1
 
 
 async def reconfigure(running: RunningGroup, changes: Mapping[str, Any]) -> ConsensusConfig:
@@ -50,6 +51,7 @@ async def _attempt(running: RunningGroup, changes: Mapping[str, Any]) -> Consens
         if wanted == current:
             return current
         _require_feasible(running, configuration, wanted)
+        _require_reversible(wanted, known=(declared, current))
         driver.change_settings(ChangeSettings(index, wanted.settings()))
     with suppress(TimeoutError):
         async with asyncio.timeout(driver.consensus.heartbeat_interval):
@@ -66,14 +68,38 @@ def _require_feasible(
             f"max_voters ({wanted.max_voters}) is below the number of voters ({voters}). Stop and "
             "remove() the surplus voters first; started again afterwards, they join as learners"
         )
-    least = min(_MIN_ELECTION_TIMEOUT, running.config.consensus.election_timeout)
-    if wanted.election_timeout < least:
-        raise ConfigError(
-            f"election_timeout ({wanted.election_timeout} s) must be at least {least} s, or the group "
-            "may be unable to elect the leader that could change it back"
-        )
     old = [bond.remote.short for bond in running.bonds if bond.protocol_version < SETTINGS_SINCE]
     if old:
         raise GroupError(
             f"reconfigure: {', '.join(old)} would ignore the change; upgrade mosaik there first"
         )
+
+
+def _require_reversible(wanted: ConsensusConfig, known: tuple[ConsensusConfig, ...]) -> None:
+    """Refuse timeouts with which the group might stop for good. Those of ``known`` are acceptable."""
+    for name in ("election_timeout", "query_timeout"):
+        least = min(_MIN_TIMEOUT, *(getattr(each, name) for each in known))
+        if getattr(wanted, name) < least:
+            raise ConfigError(
+                f"{name} ({getattr(wanted, name)} s) must be at least {least} s, or the group may "
+                "be unable to change it back"
+            )
+    if _heartbeat_margin(wanted) < min(_MIN_TIMEOUT, *map(_heartbeat_margin, known)):
+        raise ConfigError(
+            f"with heartbeat_interval ({wanted.heartbeat_interval} s), heartbeat_jitter "
+            f"({wanted.heartbeat_jitter:g} s) and max_missed_heartbeats "
+            f"({wanted.max_missed_heartbeats}), members could disconnect between two heartbeats "
+            "and be unable to change it back; raise max_missed_heartbeats"
+        )
+    most = max(wanted.dead_voter_timeout, *(each.election_timeout_jitter for each in known))
+    if wanted.election_timeout_jitter > most:
+        raise ConfigError(
+            f"election_timeout_jitter ({wanted.election_timeout_jitter} s) must be at most {most} s, "
+            "because the group may wait that long for each new leader; durations are in seconds"
+        )
+
+
+def _heartbeat_margin(config: ConsensusConfig) -> float:
+    """Return the seconds by which a heartbeat may be late before its bond can end."""
+    shortest = config.heartbeat_interval - config.heartbeat_jitter
+    return shortest * config.max_missed_heartbeats - config.heartbeat_interval

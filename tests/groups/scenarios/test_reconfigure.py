@@ -63,7 +63,7 @@ async def test_raising_max_voters_promotes_learner_and_lowering_it_is_refused(
     members: Members,
 ) -> None:
     (first,) = await members.form(1)
-    await first.group.reconfigure(max_voters=1, heartbeat_interval=0.01, election_timeout=2)
+    await first.group.reconfigure(max_voters=1, heartbeat_interval=0.02, election_timeout=2)
     second = (await members.add()).start()
     await second.when().online()
     await second.reconfigure(max_voters=2)
@@ -99,6 +99,10 @@ async def test_concurrent_changes_of_different_settings_are_both_kept(members: M
         ({"heartbeat_interval": 9}, "must be longer than heartbeat_interval"),
         ({"query_timeout": "2"}, "must be a number of seconds"),
         ({"heartbeat_interval": 0.001, "election_timeout": 0.002}, "at least 0.1 s"),
+        ({"query_timeout": 0.001}, "query_timeout .* at least 0.1 s"),
+        ({"max_missed_heartbeats": 1}, "disconnect between two heartbeats"),
+        ({"heartbeat_interval": 0.001}, "disconnect between two heartbeats"),
+        ({"election_timeout_jitter": 500}, "election_timeout_jitter .* at most 60"),
     ],
 )
 async def test_invalid_change_is_refused_and_not_logged(
@@ -113,7 +117,7 @@ async def test_invalid_change_is_refused_and_not_logged(
 
 async def test_without_quorum_new_timeouts_apply_and_change_is_unknown(members: Members) -> None:
     leader, *followers = await members.form(3)
-    await leader.group.reconfigure(election_timeout=0.1, forward_timeout=0.1, query_timeout=0.07)
+    await leader.group.reconfigure(election_timeout=0.1, forward_timeout=0.1, query_timeout=0.13)
     for follower in followers:
         follower.node.crash()
     with pytest.raises(OutcomeUnknown, match=r"within 0\.5 s"):
