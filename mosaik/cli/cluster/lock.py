@@ -2,13 +2,13 @@
 
 Theory of operation
 -------------------
-The command runs in a session of its own, so that one signal reaches it and all its children. They must
+The command runs in a session of its own, so that it and all its children can be found. They must
 not outlive the lock, which can end in three ways:
 
 * The command exits. Its remaining children are killed, and then the lock is released.
 * The lease is lost. The holder knows that a tenth of the TTL before the group can grant the lock again;
   see `mosaik.coordination.lease`. SIGTERM is sent at once, and SIGKILL after half of that margin.
-* This process is killed. A small shell process then sees a pipe close, and kills the command.
+* This process is killed. The `watchdog` process then sees a pipe close, and kills the session.
 
 None of this works while this process is suspended. Only the fencing token protects against that.
 """
@@ -20,13 +20,16 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any, Final
 
 import click
 
 from mosaik.cli.cluster.connection import Exit, with_client
+from mosaik.cli.cluster.watchdog import signal_session
 from mosaik.cli.output import print_warning
 from mosaik.client import Client
 from mosaik.coordination import Lock, LockLease
@@ -44,8 +47,7 @@ _FORWARDED: Final = (
     signal.SIGUSR2,
     signal.SIGWINCH,
 )
-#: Reads a process group's id, and kills that group when its input ends.
-_WATCHDOG: Final = 'read -r group && { read -r _; kill -s KILL -- "-$group" 2>/dev/null; }'
+_WATCHDOG: Final = (sys.executable, "-I", "-S", str(Path(__file__).with_name("watchdog.py")))
 
 
 @click.command()
@@ -102,10 +104,8 @@ async def lock(
 
 @contextmanager
 def _watchdog() -> Generator[int]:
-    """Yield a pipe that takes a process group's id. The group is killed when this block or process ends."""
-    with subprocess.Popen(
-        ["/bin/sh", "-c", _WATCHDOG], stdin=subprocess.PIPE, start_new_session=True
-    ) as process:
+    """Yield a pipe that takes a session's id. The session is killed when this block or process ends."""
+    with subprocess.Popen(_WATCHDOG, stdin=subprocess.PIPE, start_new_session=True) as process:
         assert process.stdin is not None
         yield process.stdin.fileno()
 
@@ -134,9 +134,8 @@ async def _run(
 
     loop, process = asyncio.get_running_loop(), None
     for signum in _FORWARDED:
-        if (
-            signal.getsignal(signum) is not signal.SIG_IGN
-        ):  # As under nohup. The command inherits it.
+        # An ignored signal stays ignored, as under nohup. The command inherits that.
+        if signal.getsignal(signum) is not signal.SIG_IGN:
             loop.add_signal_handler(signum, send, signum)
     # Ctrl-Z would suspend the renewals, but not the command.
     loop.add_signal_handler(signal.SIGTSTP, lambda: None)
@@ -148,8 +147,8 @@ async def _run(
     if lease.is_held:
         status = exited.result()
         return status if status >= 0 else 128 - status
-    send(signal.SIGTERM)
+    signal_session(process.pid, signal.SIGTERM)
     await asyncio.wait([exited], timeout=lease.ttl * (1 - TRUSTED_FRACTION) / 2)
-    send(signal.SIGKILL)
+    signal_session(process.pid, signal.SIGKILL)
     await exited
     return None

@@ -27,8 +27,13 @@ from tests.waiting import until
 pytestmark = pytest.mark.slow
 
 AnyGroup = Group[Any, Any, Any]
-#: A command with a child. Both ignore SIGTERM, and it prints both ids.
-STUBBORN = ("sh", "-c", "trap '' TERM; sleep 600 & echo $$ $!; wait")
+#: A command with two children, which prints the three ids. All ignore SIGTERM. The second child has
+#: a process group of its own, as a command under `timeout` has.
+STUBBORN = (
+    "bash",
+    "-c",
+    "trap '' TERM; sleep 60 & first=$!; set -m; sleep 60 >&- 2>&- & echo $$ $first $!; wait",
+)
 
 
 @pytest.fixture
