@@ -11,14 +11,17 @@ import resource
 import signal
 import sys
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
-from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, Final, TypeVar
+
+import click
 
 from mosaik.cli.config import load_key_and_machine
 from mosaik.cli.node.logs import configure_logging
 from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
+from mosaik.cli.output import format_error
 from mosaik.config import Config
-from mosaik.errors import GroupTerminated, LastVoter, OutcomeUnknown
+from mosaik.errors import GroupTerminated, LastVoter, MosaikError, OutcomeUnknown
 from mosaik.groups import ConsensusConfig, Group
 from mosaik.groups.runtime.lifecycle import ENDED
 from mosaik.network import Network
@@ -56,12 +59,26 @@ def run_node(load: Callable[[], Config], *, events: bool, control: bool, apply_t
     writer = EventWriter() if events else None
     try:
         report = writer.report if writer is not None else _log_event
-        # A collector of JSON lines would drop the plain line that the command prints last.
-        with nullcontext() if config.logging.format == "json" else _log_fatal_error_once():
+        with _log_failure() if config.logging.format == "json" else _log_fatal_error_once():
             run_async(_serve(config, report, reload=load, control=control, apply_trace=apply_trace))
     finally:
         if writer is not None:
             writer.close()
+
+
+@contextmanager
+def _log_failure() -> Generator[None]:
+    """Log the error that stops the node instead of printing it. A collector of JSON drops plain lines."""
+    try:
+        yield
+    except Exception as error:
+        logging.getLogger("mosaik.node").critical(
+            "%s",
+            format_error(error),
+            exc_info=not isinstance(error, MosaikError),
+            extra={"event": "failed"},
+        )
+        raise click.exceptions.Exit(1) from error
 
 
 @contextmanager

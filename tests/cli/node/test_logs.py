@@ -54,3 +54,13 @@ def test_node_with_json_format_logs_each_event_once(tmp_path: Path) -> None:
     assert "leader" not in events
     for event in ("listening", "started", "leader_elected", "joined", "online", "stopped"):
         assert events.count(event) == 1, events
+
+
+@pytest.mark.slow
+def test_node_with_json_format_logs_its_fatal_error_as_json(tmp_path: Path) -> None:
+    (tmp_path / "mosaik.toml").write_text('[network]\nname = "test"\n')
+    command = [sys.executable, "-m", "mosaik", "node", "--log-format", "json"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    (line,) = map(json.loads, done.stderr.splitlines())
+    assert (done.returncode, line["level"], line["event"]) == (1, "critical", "failed")
+    assert "the group has no key" in line["message"]
