@@ -137,6 +137,26 @@ async def test_full_disk_of_one_member_shows_on_the_others(world: World) -> None
     await close_all([leader, full, other])
 
 
+async def test_majority_with_full_disks_is_no_quorum_on_every_member(world: World) -> None:
+    replicas = await three(world)
+    groups = [group for _, _, group in replicas]
+    for _, store, _ in replicas[1:]:
+        store.fail = lambda _: StorageFull("no space")
+    blocked = groups[0].execute(ONE)
+    for group in groups:
+        report = await report_with(
+            group,
+            lambda each: sum(c in ("disk_full", "member_unhealthy") for c in codes(each)) == 2,
+        )
+        assert not report.has_quorum
+        assert "no_quorum" in codes(report)
+    for _, store, _ in replicas[1:]:
+        store.fail = lambda _: None
+    await asyncio.gather(blocked, return_exceptions=True)
+    await report_with(groups[0], lambda each: each.has_quorum and not each.problems)
+    await close_all(groups)
+
+
 async def test_silent_member_delays_one_call_and_becomes_unreachable(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

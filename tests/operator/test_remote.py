@@ -22,6 +22,7 @@ from mosaik.errors import (
     LinkClosed,
     NoQuorum,
     OutcomeUnknown,
+    StorageFull,
     UnknownMember,
     WrongKey,
 )
@@ -35,6 +36,7 @@ from mosaik.transport.contract import CloseReason, Link
 from tests.client.member import ALONE, KEY, Member, member
 from tests.groups.bonds.test_admission import CLASS, DatedValidator
 from tests.groups.fakes import FakeNode, FakeStore, World, fast
+from tests.groups.test_status import codes, report_with
 from tests.waiting import until
 
 #: No election may happen unless a test causes one, also on a loaded machine.
@@ -44,8 +46,14 @@ STABLE = fast(bootstrap_expect=3, election_timeout=1.0, max_missed_heartbeats=10
 class Trio:
     """Three voters. ``nodes`` starts with the leader."""
 
-    def __init__(self, world: World, groups: dict[FakeNode, Group[Any, Any, Any]]) -> None:
+    def __init__(
+        self,
+        world: World,
+        groups: dict[FakeNode, Group[Any, Any, Any]],
+        stores: dict[FakeNode, FakeStore],
+    ) -> None:
         self.world = world
+        self.stores = stores
         self.groups = groups
         self.nodes = sorted(groups, key=lambda node: not groups[node].is_leader)
 
@@ -65,12 +73,12 @@ class Trio:
 async def trio() -> AsyncIterator[Trio]:
     world = World()
     groups: dict[FakeNode, Group[Any, Any, Any]] = {}
-    for _ in range(3):
-        node = await world.node()
+    stores = {await world.node(): FakeStore() for _ in range(3)}
+    for node, store in stores.items():
         builder = node.groups.with_key(KEY).with_consensus_config(STABLE)
-        groups[node] = builder.with_state_machine(Counter()).with_log_storage(FakeStore()).join()
+        groups[node] = builder.with_state_machine(Counter()).with_log_storage(store).join()
     await asyncio.gather(*(group.when().online() for group in groups.values()))
-    yield Trio(world, groups)
+    yield Trio(world, groups, stores)
     for node in groups:
         node.crash()
     await world.close()
@@ -114,6 +122,20 @@ async def test_only_a_stopped_member_is_removed_and_only_with_a_quorum(trio: Tri
         assert remaining == {leader.peer.hex(), follower.peer.hex()}
         with pytest.raises(UnknownMember, match=leader.peer.short):
             await operator.remove(dead.peer)
+
+
+async def test_voter_with_a_full_disk_is_not_counted_for_a_removal_or_a_transfer(
+    trio: Trio,
+) -> None:
+    leader, healthy, full = trio.nodes
+    trio.stores[full].fail = lambda _: StorageFull("no space")
+    await trio.groups[leader].execute(Counter.Increment(1))
+    await report_with(trio.groups[leader], lambda each: "member_unhealthy" in codes(each))
+    async with trio.operator(leader) as operator:
+        with pytest.raises(GroupError, match=rf"would lose the quorum.*{full.peer.short}"):
+            await operator.remove(healthy.peer)
+        with pytest.raises(GroupError, match="cannot write; choose another voter"):
+            await operator.transfer_leadership(full.peer)
 
 
 async def test_without_a_quorum_status_works_and_changes_are_not_attempted(trio: Trio) -> None:

@@ -25,6 +25,8 @@ from mosaik.groups.clients.operator_wire import (
 from mosaik.groups.reconfigure import reconfigure
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.status import inspect_group, snapshot_report
+from mosaik.groups.status.build import is_connected
+from mosaik.groups.status.problems import is_disabled
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Member, Role, Timeouts
 
@@ -52,6 +54,7 @@ async def perform(running: RunningGroup, operation: Operation, sender: PeerId) -
         url = snapshots.require_inventory().archive.store.url
         return snapshot_report(await snapshots.take(), url)
     # Not logged, because the operator repeats its request until there is a quorum.
+    await running.mesh.statuses.refresh()
     configuration = _require_quorum(running)
     match operation:
         case RemoveMember(peer):
@@ -76,10 +79,10 @@ async def _remove(running: RunningGroup, configuration: Configuration, peer: Pee
         raise GroupError(f"{peer.short} is the only voter; removing it would end the cluster")
     if missing := _missing_for_quorum(running, remaining):
         raise GroupError(
-            f"removing {peer.short} would lose the quorum: without it, {missing}. Start or remove the "
-            "unreachable voters first"
+            f"removing {peer.short} would lose the quorum: without it, {missing}. Restore or remove "
+            "these voters first"
         )
-    if _is_connected(running, peer):
+    if is_connected(running, peer):
         remedy = "stop it first"
         if len(remaining) == 1 and len(configuration.voters) == 2:
             remedy = (
@@ -99,8 +102,8 @@ async def _transfer(
     if peer is not None:
         if _require_member(configuration, peer).role is not Role.VOTER:
             raise GroupError(f"{peer.short} is a learner and cannot lead; choose a voter")
-        if not _is_connected(running, peer):
-            raise GroupError(f"{peer.short} is unreachable; start it, or choose another voter")
+        if not _is_available(running, peer):
+            raise GroupError(f"{peer.short} is unreachable or cannot write; choose another voter")
     await running.transfer(peer)
     return bytes(peer or running.state.leader.value or b"")
 
@@ -123,20 +126,20 @@ def _require_quorum(running: RunningGroup) -> Configuration:
     missing = _missing_for_quorum(running, [voter.peer for voter in view.configuration.voters])
     if missing:
         raise NoQuorum(
-            f"the group has no quorum: {missing}. Start them; if their data is lost, use "
+            f"the group has no quorum: {missing}. Restore them; if their data is lost, use "
             "`mosaik recover`"
         )
-    if leader is None or not _is_connected(running, leader):
+    if leader is None or not is_connected(running, leader):
         raise NoQuorum("the group has no leader; `mosaik status` shows why")
     return view.configuration
 
 
 def _missing_for_quorum(running: RunningGroup, voters: list[bytes]) -> str:
-    """Say which voters are unreachable if the others are no majority. Otherwise return ""."""
-    absent = [PeerId.from_bytes(each).short for each in voters if not _is_connected(running, each)]
+    """Say which voters are unavailable if the others are no majority. Otherwise return ""."""
+    absent = [PeerId.from_bytes(each).short for each in voters if not _is_available(running, each)]
     if not absent or len(voters) - len(absent) > len(voters) // 2:
         return ""
-    return f"{len(absent)} of {len(voters)} voters cannot be reached ({', '.join(absent)})"
+    return f"{len(absent)} of {len(voters)} voters cannot be reached or cannot write ({', '.join(absent)})"
 
 
 def _require_member(configuration: Configuration, peer: PeerId) -> Member:
@@ -146,5 +149,6 @@ def _require_member(configuration: Configuration, peer: PeerId) -> Member:
     return member
 
 
-def _is_connected(running: RunningGroup, peer: bytes) -> bool:
-    return peer == running.node.peer or running.bonds.contains_peer(peer)
+def _is_available(running: RunningGroup, peer: bytes) -> bool:
+    view = running.driver.view
+    return view is not None and is_connected(running, peer) and not is_disabled(running, view, peer)

@@ -13,7 +13,7 @@ from mosaik.consensus import View
 from mosaik.groups.bonds.wire import MAX_STATUS_MEMBERS, StatusReply
 from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.status.problems import find_problems, own_problems
+from mosaik.groups.status.problems import find_problems, is_disabled, own_problems
 from mosaik.groups.status.reports import (
     GroupReport,
     LogReport,
@@ -26,7 +26,7 @@ from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Timeouts
 
-__all__ = ["build_report", "describe_to_peer", "inspect_group", "snapshot_report"]
+__all__ = ["build_report", "describe_to_peer", "inspect_group", "is_connected", "snapshot_report"]
 
 #: The view of a node that has not opened its store yet.
 _NO_VIEW: Final = View(
@@ -83,6 +83,7 @@ def build_report(running: RunningGroup) -> GroupReport:
         refused=dict(running.bonds.refused),
         log=_log_report(running),
         snapshot=snapshot_report(view.snapshot, snapshot_url) if view.snapshot else None,
+        bytes_since_snapshot=driver.snapshots.bytes_since_snapshot,
         restoring=driver.applier.is_suspended,
         transfers=_transfer_reports(running),
         diverged={
@@ -134,7 +135,8 @@ def _leader_reply(running: RunningGroup, view: View) -> StatusReply | None:
     return reply if reply is not None and reply.term == view.term else None
 
 
-def _is_connected(running: RunningGroup, peer: bytes) -> bool:
+def is_connected(running: RunningGroup, peer: bytes) -> bool:
+    """Return True if a peer is this node, or is bonded with it and not silent."""
     if peer == running.node.peer:
         return True
     return running.bonds.contains_peer(peer) and not running.mesh.statuses.is_silent(peer)
@@ -143,11 +145,14 @@ def _is_connected(running: RunningGroup, peer: bytes) -> bool:
 def _has_quorum(running: RunningGroup, view: View) -> bool:
     if view.leader is None or not view.bootstrapped or view.lost:
         return False
+    voters = view.configuration.voters
+    able = [voter.peer for voter in voters if not is_disabled(running, view, voter.peer)]
     if view.is_leader:
-        voters = view.configuration.voters
-        return sum(_is_connected(running, voter.peer) for voter in voters) > len(voters) // 2
+        return sum(is_connected(running, peer) for peer in able) > len(voters) // 2
+    if voters and len(able) <= len(voters) // 2:
+        return False
     reply = _leader_reply(running, view)
-    return _is_connected(running, view.leader.peer) and (reply is None or reply.has_quorum)
+    return is_connected(running, view.leader.peer) and (reply is None or reply.has_quorum)
 
 
 def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ...]:
@@ -172,7 +177,7 @@ def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ..
                 incarnation=member.replica.incarnation,
                 role=member.role.name.lower(),
                 volatile=member.volatile,
-                bonded=_is_connected(running, peer),
+                bonded=is_connected(running, peer),
                 is_leader=member.replica == view.leader,
                 machine_version=(
                     applier.code.version if is_self else bond.machine.version if bond else None

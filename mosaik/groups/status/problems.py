@@ -17,7 +17,7 @@ from mosaik.groups.runtime.state import LAG_SECONDS
 from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
 from mosaik.primitives.ids import short
 
-__all__ = ["CATALOG", "find_problems", "own_problems", "problem"]
+__all__ = ["CATALOG", "find_problems", "is_disabled", "own_problems", "problem"]
 
 _RECONNECT: Final = "Start it or repair the network."
 _RESET: Final = "Stop the node, run `mosaik log reset`, and start it again as a new member."
@@ -70,8 +70,8 @@ CATALOG: Final = {
     "no_quorum": (
         "critical",
         "The group has no quorum: {available} of {voters} voters available, {needed} needed.",
-        "Start the missing voters or repair the network. If they are permanently lost, "
-        "see `mosaik recover`.",
+        "Start the missing voters, or repair their stores or the network. If they are permanently "
+        "lost, see `mosaik recover`.",
     ),
     "no_leader": (
         "critical",
@@ -140,8 +140,7 @@ def find_problems(running: RunningGroup, view: View, report: GroupReport) -> tup
     """Return the problems of a group, the critical ones first."""
     found = list(own_problems(running, view))
     if report.log is not None and not (report.ended or view.quarantined or view.lost):
-        codes = {each.code for each in found}
-        found += _group_problems(running, view, report, is_disabled=bool(codes & _DISABLING))
+        found += _group_problems(running, view, report)
     return tuple(sorted(found, key=lambda each: each.severity != "critical"))
 
 
@@ -168,9 +167,14 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("snapshot_failed", error=driver.snapshots.last_error)
 
 
-def _group_problems(
-    running: RunningGroup, view: View, report: GroupReport, *, is_disabled: bool
-) -> Iterator[Problem]:
+def is_disabled(running: RunningGroup, view: View, peer: bytes) -> bool:
+    """Return True if a member is known to have a problem that keeps it from storing entries."""
+    if peer == running.node.peer:
+        return any(each.code in _DISABLING for each in own_problems(running, view))
+    return not _DISABLING.isdisjoint(_reported_codes(running, peer))
+
+
+def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> Iterator[Problem]:
     if view.leader is not None and not (report.members and view.bootstrapped):
         yield problem("catching_up", progress=_catch_up_progress(report))
         return
@@ -184,16 +188,14 @@ def _group_problems(
     available = [
         voter
         for voter in voters
-        if voter.bonded
-        and not (is_disabled and voter.peer == report.peer)
-        and _DISABLING.isdisjoint(_reported_codes(running, voter))
+        if voter.bonded and not is_disabled(running, view, bytes.fromhex(voter.peer))
     ]
     needed = len(voters) // 2 + 1
     counts = {"available": len(available), "voters": len(voters), "needed": needed}
     if not report.has_quorum:
         yield problem("no_quorum" if len(available) < needed else "no_leader", None, **counts)
     else:
-        if not (report.online or is_disabled):
+        if not (report.online or is_disabled(running, view, running.node.peer)):
             yield problem("catching_up", progress=_catch_up_progress(report))
         if len(available) == needed < len(voters):
             yield problem("quorum_at_risk", None, **counts)
@@ -213,7 +215,7 @@ def _member_problems(
         found = problem("member_unreachable", peer, role=member.role, member=name, short=brief)
         # Without a quorum, no member can be removed.
         yield found if report.has_quorum else replace(found, remedy=_RECONNECT)
-    elif codes := _reported_codes(running, member):
+    elif codes := _reported_codes(running, bytes.fromhex(peer)):
         problems = ", ".join(codes).replace("_", " ")
         yield problem("member_unhealthy", peer, role=member.role, member=name, problems=problems)
     elif member.lag and (member.match_index or 0) < running.state.commit_history.old_index():
@@ -221,8 +223,8 @@ def _member_problems(
         yield problem("member_lagging", peer, **values)
 
 
-def _reported_codes(running: RunningGroup, member: MemberReport) -> tuple[str, ...]:
-    reply = running.mesh.statuses.recent(bytes.fromhex(member.peer))
+def _reported_codes(running: RunningGroup, peer: bytes) -> tuple[str, ...]:
+    reply = running.mesh.statuses.recent(peer)
     return reply.problems if reply is not None else ()
 
 

@@ -148,7 +148,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
             this node belongs to one.
         bootstrapped: True once the cluster's bootstrap is complete, so that it accepts commands.
         online: True if a leader is known and this node has caught up; see `When.online`.
-        has_quorum: True if a leader is known, and is connected to a majority of the voters.
+        has_quorum: True if a leader is known, and is connected to a majority of the voters. A voter
+            that is known to accept no writes is not counted.
         ended: True if the group has ended on this node.
         cluster_lost: True if a majority of a volatile group lost the log. Writes are then refused.
         quarantined: True if this node's store was rolled back. The node then takes no part in the
@@ -168,6 +169,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
             `Bonds.refused`.
         log: The log and its store, or None while the store is not open.
         snapshot: The newest snapshot that the log records, or None.
+        bytes_since_snapshot: The size of the entries that were applied after the newest snapshot.
         restoring: True while the state machine is being restored from a snapshot.
         transfers: The snapshots that this node is receiving or sending.
         diverged: The members whose state differed from this node's when the two were last compared:
@@ -207,6 +209,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     refused: Mapping[str, int]
     log: LogReport | None
     snapshot: SnapshotReport | None = None
+    bytes_since_snapshot: int = 0
     restoring: bool = False
     transfers: tuple[TransferReport, ...] = ()
     diverged: Mapping[str, int] = {}

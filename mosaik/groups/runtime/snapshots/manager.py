@@ -202,6 +202,11 @@ class SnapshotManager:
         while self._job is not None:
             await asyncio.wait([self._job])
 
+    @property
+    def bytes_since_snapshot(self) -> int:
+        """The size of the entries that were applied after the newest snapshot."""
+        return self._applier.applied_bytes - self._last_bytes
+
     def on_machine_reset(self) -> None:
         """Drop the job and the counters, which belong to the state that is being discarded."""
         self._cancel_job()
@@ -368,7 +373,7 @@ class SnapshotManager:
         return is_committed and bool(metadata.bootstrapped) and not metadata.abandon
 
     def _is_due(self) -> bool:
-        policy, size = self.policy, self._applier.applied_bytes - self._last_bytes
+        policy, size = self.policy, self.bytes_since_snapshot
         applied = self._applier.applied
         has_grown = applied - self._last_index >= policy.entries or size >= policy.size
         if self._can_take and self._last_index < self._wanted_index <= applied:
