@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from importlib.resources import files
 from pathlib import PurePath
 from typing import Final
@@ -39,6 +39,8 @@ _AGE_PER_GROUP: Final = 0.005
 #: The metrics are reused for a multiple of the time that collecting them took, up to a maximum.
 _AGE_PER_SECOND: Final = 10
 _MAX_METRICS_AGE: Final = 5.0
+#: The most groups whose own reports are cached.
+_MAX_SELECTED: Final = 32
 
 _JSON: Final = "application/json"
 _METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -143,16 +145,30 @@ class _Reports:
     def __init__(self, monitor: Monitor) -> None:
         self.monitor: Final = monitor
         self.status: Final = Cache(partial(_read_status, monitor, ask_members=True))
-        #: For the readiness probe, which must not wait for a silent member.
+        #: For the readiness probe, which must not wait for a silent member, and for lists of groups.
         self.local_status: Final = Cache(partial(_read_status, monitor, ask_members=False))
         registry = CollectorRegistry()
         registry.register(MetricsCollector(monitor))
         ProcessCollector(registry=registry)
         self.metrics: Final = Cache(partial(_render_metrics, registry))
+        self._group_status = lru_cache(_MAX_SELECTED)(partial(_new_group_cache, monitor))
+
+    async def narrow(self, local: _Status, groups: tuple[GroupReport, ...]) -> NodeStatus:
+        """Return the node's status with only these groups. For one, only its members are asked."""
+        node = local.node
+        if groups and not node.problems:
+            cache = self._group_status(groups[0].group) if len(groups) == 1 else self.status
+            node, ids = (await cache.get()).node, {each.group for each in groups}
+            groups = tuple(each for each in node.groups if each.group in ids)
+        return msgspec.structs.replace(node, groups=groups)
 
 
-def _read_status(monitor: Monitor, *, ask_members: bool) -> tuple[_Status, float]:
-    node = monitor.status(_LOOP_TIMEOUT, ask_members=ask_members)
+def _new_group_cache(monitor: Monitor, group: str) -> Cache[_Status]:
+    return Cache(partial(_read_status, monitor, ask_members=True, group=group))
+
+
+def _read_status(monitor: Monitor, *, ask_members: bool, group: str = "") -> tuple[_Status, float]:
+    node = monitor.status(_LOOP_TIMEOUT, ask_members=ask_members, group=group)
     return _Status(node), _MIN_AGE + _AGE_PER_GROUP * len(node.groups)
 
 
@@ -188,14 +204,14 @@ async def _serve_readiness(request: Request, reports: _Reports) -> Response:
 
 
 async def _serve_status(request: Request, reports: _Reports) -> Response:
-    status = await reports.status.get()
     prefix = request.query_params.get("group")
     if not prefix:
-        return _respond(status.json, _JSON)
-    groups = status.select(prefix)
-    if not groups:
+        return _respond((await reports.status.get()).json, _JSON)
+    local = await reports.local_status.get()
+    node = await reports.narrow(local, local.select(prefix))
+    if not node.groups:
         return _text("the node has joined no such group; /status lists its groups", 404)
-    return _respond(msgspec.json.encode(msgspec.structs.replace(status.node, groups=groups)), _JSON)
+    return _respond(msgspec.json.encode(node), _JSON)
 
 
 async def _serve_metrics(_: Request, reports: _Reports) -> Response:
@@ -204,9 +220,12 @@ async def _serve_metrics(_: Request, reports: _Reports) -> Response:
 
 async def _serve_dashboard_data(request: Request, reports: _Reports) -> Response:
     """Serve one group in full and a summary of all. The format is private to the dashboard."""
-    status = await reports.status.get()
-    shown = status.select(request.query_params.get("group", ""))[:1] or status.node.groups[:1]
-    data = {"node": msgspec.structs.replace(status.node, groups=shown), "groups": status.summaries}
+    local = await reports.local_status.get()
+    shown = local.select(request.query_params.get("group", ""))[:1] or local.node.groups[:1]
+    node = await reports.narrow(local, shown)
+    if not node.groups:  # The group has been closed meanwhile.
+        node = msgspec.structs.replace(node, groups=shown)
+    data = {"node": node, "groups": local.summaries}
     return _respond(msgspec.json.encode(data), _JSON)
 
 

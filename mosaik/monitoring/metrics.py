@@ -62,6 +62,10 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
         "Entries in the log that are not pruned.",
         lambda group: group.log.last_index - group.log.pruned_index if group.log else None,
     ),
+    "log_since_snapshot_bytes": (
+        "The size of the entries that were applied after the newest snapshot.",
+        lambda group: group.bytes_since_snapshot,
+    ),
     "snapshot_index": (
         "The last index of the newest snapshot, or 0.",
         lambda group: group.snapshot.index if group.snapshot else 0,

@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 Groups belong to the event loop, so their reports are built there, in slices, and only on request.
 Another thread schedules a build and waits for its immutable result. Threads that ask at the same
-time share one build, so no number of them can keep the loop busy with more than one.
+time share one build, so their number does not add to the loop's work.
 
 A loop that is stalled cannot report that. The waiting thread then gives up, and returns the previous
 status with a problem that says so. A timer that measures its own lateness records shorter stalls.
@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -37,6 +37,11 @@ __all__ = ["Monitor", "NodeStatus"]
 
 #: Seconds between two measurements of the event loop's delay.
 _PROBE_INTERVAL: Final = 0.1
+
+
+class _Request(NamedTuple):
+    ask_members: bool
+    group: str
 
 
 class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,8 +90,8 @@ class Monitor:
         self._timer = self._loop.call_later(_PROBE_INTERVAL, self._probe)
         self._tasks: set[asyncio.Task[None]] = set()
         self._lock = threading.Lock()
-        #: The newest build that a thread has requested, with and without asking the members.
-        self._builds: dict[bool, Future[NodeStatus]] = {}
+        #: The builds that threads have requested, by the arguments of `inspect`.
+        self._builds: dict[_Request, Future[NodeStatus]] = {}
         self._is_closed = False
         own = discovery.catalog().local().entry
         self._last = NodeStatus(
@@ -108,25 +113,31 @@ class Monitor:
         """The seconds for which the node's event loop is overdue, or 0. Any thread may read it."""
         return 0.0 if self._is_closed else max(0.0, time.monotonic() - self._probe_due)
 
-    async def inspect(self, *, ask_members: bool = True) -> NodeStatus:
+    async def inspect(self, *, ask_members: bool = True, group: str = "") -> NodeStatus:
         """Return the node's status. Call it on the node's event loop.
 
         Args:
             ask_members: Ask the other members for their status first, as `Group.inspect` does.
                 Without that, only a leader reports match indices, and nothing is sent.
+            group: Report only the groups whose id starts with this, in hex. That is much cheaper
+                on a node with many groups. The other fields are then those of the previous status.
         """
-        groups = self._roster.groups()
+        groups = self._select(group)
         if ask_members:
             replies: list[asyncio.Future[None]] = []
             await _in_slices(groups, lambda each: replies.extend(each.mesh.statuses.ask()))
             await PeerStatuses.wait(replies)
         reports: list[GroupReport] = []
         await _in_slices(groups, lambda each: reports.append(build_report(each)))
+        if group:
+            return replace(self._last, groups=tuple(reports))
         totals, running = self._roster.partial_totals()
         await _in_slices(running, totals.add)
         return self._complete(reports, totals)
 
-    def status(self, timeout: float = 1.0, *, ask_members: bool = True) -> NodeStatus:
+    def status(
+        self, timeout: float = 1.0, *, ask_members: bool = True, group: str = ""
+    ) -> NodeStatus:
         """Return the node's status to any thread.
 
         On the node's own event loop it cannot wait. It then builds all reports at once and does not
@@ -136,14 +147,18 @@ class Monitor:
             timeout: The most seconds to wait for the event loop. After that, the result is the
                 previous status with the problem ``loop_stalled``.
             ask_members: As for `inspect`.
+            group: As for `inspect`.
         """
         if self._is_closed or threading.get_ident() == self._thread:
-            return self._status_now()
-        try:
-            return self._request(ask_members=ask_members).result(timeout)
-        except TimeoutError:
-            stalled = problem("loop_stalled", seconds=max(timeout, self.stalled_for))
-            return replace(self._last, problems=(stalled,))
+            status = self._status_now()
+        else:
+            try:
+                status = self._request(_Request(ask_members, group)).result(timeout)
+            except TimeoutError:
+                stalled = problem("loop_stalled", seconds=max(timeout, self.stalled_for))
+                status = replace(self._last, problems=(stalled,))
+        selected = (each for each in status.groups if each.group.startswith(group))
+        return replace(status, groups=tuple(selected))
 
     async def close(self) -> None:
         """Stop measuring, and release the waiting threads. `Network` calls this when it closes."""
@@ -158,6 +173,10 @@ class Monitor:
             if not build.done():
                 build.set_result(self._status_now())
 
+    def _select(self, prefix: str) -> list[RunningGroup]:
+        groups = self._roster.groups()
+        return [each for each in groups if each.config.group_id.hex().startswith(prefix)]
+
     def _status_now(self) -> NodeStatus:
         if self._is_closed:
             return replace(self._last, groups=(), problems=(problem("node_closed"),))
@@ -169,24 +188,24 @@ class Monitor:
             totals.add(each)
         return self._complete([build_report(each) for each in self._roster.groups()], totals)
 
-    def _request(self, *, ask_members: bool) -> Future[NodeStatus]:
+    def _request(self, request: _Request) -> Future[NodeStatus]:
         with self._lock:
-            build = self._builds.get(ask_members)
-            if build is not None and not build.done():
-                return build
+            self._builds = {key: each for key, each in self._builds.items() if not each.done()}
+            if request in self._builds:
+                return self._builds[request]
             build = Future[NodeStatus]()
             if self._is_closed:
                 build.set_result(self._status_now())
                 return build
-            self._builds[ask_members] = build
+            self._builds[request] = build
         with suppress(RuntimeError):  # The loop was closed before the node. That counts as a stall.
-            self._loop.call_soon_threadsafe(self._start_build, build, ask_members)
+            self._loop.call_soon_threadsafe(self._start_build, build, request)
         return build
 
-    def _start_build(self, build: Future[NodeStatus], ask_members: bool) -> None:
+    def _start_build(self, build: Future[NodeStatus], request: _Request) -> None:
         async def run() -> None:
             try:
-                build.set_result(await self.inspect(ask_members=ask_members))
+                build.set_result(await self.inspect(**request._asdict()))
             except Exception as error:  # noqa: BLE001 - the waiting thread raises it
                 build.set_exception(error)
 

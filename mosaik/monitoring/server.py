@@ -11,6 +11,9 @@ loop of its own, and uvicorn parses the requests. This module adds the limits th
   Idle connections therefore cannot lock out a health probe.
 * **Time and size.** A connection is dropped if it completes no request in time, or sends too much.
 
+A loopback address is meant to keep other machines out. But a web page can point its own name at that address
+and read the responses (DNS rebinding). Such a server therefore refuses requests for other host names.
+
 `uvicorn.Server` is not used. It has no hook for these limits, and forked children would keep its sockets.
 """
 
@@ -23,11 +26,16 @@ import socket
 import threading
 import time
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
+from ipaddress import ip_address
 from typing import Final, Self
+from urllib.parse import urlsplit
 
 import uvicorn
-from starlette.types import ASGIApp
+from starlette.datastructures import Headers
+from starlette.responses import PlainTextResponse
+from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
@@ -65,7 +73,9 @@ class AdminServer:
 
     def __init__(self, app: ASGIApp, listening: socket.socket, address: str) -> None:
         self.address: Final = address
-        self._config = _Config(app, http="h11", ws="none", lifespan="off", proxy_headers=False)
+        self._config = _Config(
+            app, http="h11", ws="none", lifespan="off", proxy_headers=False, interface="asgi3"
+        )
         self._listening = listening
         self._state = ServerState()
         #: The open connections. The one that has gone longest without a response is first.
@@ -82,6 +92,8 @@ class AdminServer:
             BindError: The address is in use or does not belong to this machine.
         """
         listening = await listening_socket(address, "admin='HOST:PORT' or [admin] listen")
+        if ip_address(listening.getsockname()[0]).is_loopback:
+            app = partial(_require_local_name, app, address.host.lower())
         server = cls(app, listening, str(HostPort(address.host, listening.getsockname()[1])))
         threading.Thread(target=server._run, name="mosaik admin", daemon=True).start()
         log.info("the admin endpoint is at http://%s/", server.address)
@@ -123,6 +135,25 @@ class AdminServer:
 
     def _on_accept_error(self, error: OSError) -> None:
         self._log.warning("the admin endpoint cannot accept a connection: %s", error)
+
+
+async def _require_local_name(
+    app: ASGIApp, configured: str, scope: Scope, receive: Receive, send: Send
+) -> None:
+    """Pass a request to the application, unless another party may control the name in its Host header."""
+    if not _is_local_name(Headers(scope=scope).get("host", "localhost"), configured):
+        refusal = "use localhost or an IP address as the Host, also in a reverse proxy\n"
+        app = PlainTextResponse(refusal, 403)
+    await app(scope, receive, send)
+
+
+def _is_local_name(host: str, configured: str) -> bool:
+    with suppress(ValueError):
+        name = urlsplit(f"//{host}").hostname or ""
+        if name != configured and name.rpartition(".")[2] != "localhost":
+            ip_address(name)
+        return True
+    return False
 
 
 class _Config(uvicorn.Config):

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from mosaik import GroupKey, Machine, Network, blocking, command
 from mosaik.config import Config, StorageSection
 from mosaik.errors import ConfigError, GroupError
+from mosaik.groups.bonds.statuses import PeerStatuses
 from mosaik.monitoring import app
 from mosaik.monitoring.monitor import Monitor, NodeStatus
 from mosaik.primitives.ids import Digest
@@ -133,7 +134,23 @@ async def test_many_requests_share_one_report(monkeypatch: pytest.MonkeyPatch) -
         for path in ("/status", "/dashboard/data"):
             responses = await asyncio.gather(*(http.get(path) for _ in range(10)))
             assert {each.status_code for each in responses} == {200}
-    assert len(calls) == 1
+    assert len(calls) == 2  # One for each path.
+
+
+async def test_report_of_one_group_asks_only_its_members(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked: set[PeerStatuses] = set()
+
+    def ask(statuses: PeerStatuses) -> list[object]:
+        asked.add(statuses)
+        return []
+
+    monkeypatch.setattr(PeerStatuses, "ask", ask)
+    async with served_node() as (network, http), join(network), join(network) as shown:
+        await shown.when().online()
+        for path in ("/dashboard/data", "/status"):
+            response = await http.get(path, params={"group": shown.id.short})
+            assert shown.id.hex() in response.text
+        assert asked == {shown._running.mesh.statuses}
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE"])

@@ -21,6 +21,7 @@ from mosaik.machines import Counter
 from mosaik.machines.events import EventRequest
 from mosaik.machines.key_value import KeyValue
 from mosaik.monitoring.metrics import MetricsCollector
+from mosaik.primitives.entry import HEADER_SIZE
 from tests.docs.pages import DOCS, ROOT
 from tests.monitoring.test_monitor import start_group
 from tests.waiting import until
@@ -63,8 +64,10 @@ async def test_metrics_follow_the_group() -> None:
     async with Network("test") as network, await start_group(network) as group:
         registry, labels = registry_of(network), {"group": group.id.short}
         last = (await group.execute_many([Counter.Increment(1)] * 5)).end
-        snapshot = await group.snapshot()
         value = registry.get_sample_value
+        assert (value("mosaik_group_log_since_snapshot_bytes", labels) or 0) > 5 * HEADER_SIZE
+        snapshot = await group.snapshot()
+        assert value("mosaik_group_log_since_snapshot_bytes", labels) == 0
         assert value("mosaik_proposals_total", {"outcome": "applied"}) == 5
         assert value("mosaik_group_applied_index", labels) == last
         assert value("mosaik_group_role", {**labels, "role": "leader"}) == 1

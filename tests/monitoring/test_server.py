@@ -25,7 +25,7 @@ from mosaik.transport.address import HostPort
 from tests.monitoring.endpoint import get_until, http_client, join, served_node
 from tests.waiting import until
 
-REQUEST = b"GET /healthz HTTP/1.1\r\nHost: node\r\n\r\n"
+REQUEST = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
 UNFINISHED = REQUEST[:-2]
 
 
@@ -172,3 +172,12 @@ async def test_cluster_nodes_serve_their_status_and_stay_alive_without_a_quorum(
             await asyncio.gather(*(node.kill() for node in others))
             await get_until(http, "/readyz", 503, "no quorum")
             assert (await http.get("/healthz")).status_code == 200
+
+
+async def test_loopback_endpoint_refuses_a_foreign_host_name() -> None:
+    async with served_node() as (_, http):
+        for host in ("localhost:8080", "app.LOCALHOST", "127.0.0.1", "[::1]:9100", "10.0.0.1:80"):
+            assert (await http.get("/status", headers={"host": host})).status_code == 200, host
+        for host in ("example.com:9100", "localhost.example.com", "127.0.0.1.example.com", "["):
+            response = await http.get("/status", headers={"host": host})
+            assert (response.status_code, "Host" in response.text) == (403, True), host
