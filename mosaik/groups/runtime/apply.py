@@ -198,7 +198,7 @@ class Applier:
         self._buffer: deque[_Commands | Entry[Any]] = deque()
         self._reading = False
         self._generation = 0
-        self._scheduled = False
+        self._scheduled = self._has_skipped = False
         self._stopped = False
         self._chunk = 64
         self.applied = 0
@@ -302,10 +302,34 @@ class Applier:
             turn_start: The ``perf_counter`` time at which this turn began, if it has already done other
                 work.
         """
+        self._has_skipped = False
         if target > self._target and not self.is_suspended:
             self._target = target
         if self._target > self.applied and not self._scheduled:
             self._guard(partial(self._run, turn_start))
+
+    def advance_later(self, target: int, *, may_skip: bool) -> None:
+        """Like `advance`, but do not delay the messages and the write that this turn has queued.
+
+        They leave in the next iteration of the loop, so applying starts behind them. That still
+        delays a write, because the writer thread needs the GIL before it can sync. A follower
+        therefore skips the turn, and applies after it has acknowledged the write.
+
+        Args:
+            target: The highest index that may be applied.
+            may_skip: The turn has started a write, whose completion causes another turn, and no
+                request is waiting on this node. Two consecutive turns are never skipped.
+        """
+        if may_skip and not self._has_skipped:
+            self._has_skipped = True
+        else:
+            self._schedule()
+            self.advance(target)
+
+    def _schedule(self) -> None:
+        if not self._scheduled:
+            self._scheduled = True
+            self._loop.call_soon(self._guard, self._run)
 
     def _run(self, turn_start: float | None = None) -> None:
         self._scheduled = False
@@ -333,8 +357,7 @@ class Applier:
             elif now - chunk_start > _CHUNK_SECONDS:
                 self._chunk = max(1, self._chunk // 2)
             if now - turn_start > SLICE and self.applied < self._target:
-                self._scheduled = True
-                self._loop.call_soon(self._guard, self._run)
+                self._schedule()
                 return
 
     def _apply_commands(self, commands: _Commands, until: float) -> list[Any]:

@@ -12,7 +12,7 @@ The effects of a step are performed in a fixed order:
 1. Replies to proposals, so that a batch's index is known before its entries can be applied.
 2. Messages. The core itself holds back those that must wait for the write.
 3. The write.
-4. Applying committed entries, unless a snapshot must be restored first.
+4. Applying committed entries, unless a snapshot must be restored first. See `Applier.advance_later`.
 
 A turn does only what its inputs call for. It looks at the queues of commands and queries only while
 they hold something. The rest is *housekeeping*: snapshots, machine versions, settings and the
@@ -484,6 +484,7 @@ class Driver:
         if self._has_requests:
             self._collect_inputs(self._leadership, now)
         core, log_io, keeps_house = self._core, self._log, now >= self._housekeeping_due
+        has_sent = has_written = False
         # A turn that only forwards commands to another node does not need a step.
         if core is not None and log_io is not None and (self._inbox or now >= self._core_due):
             inputs = self._take_inbox()
@@ -494,6 +495,7 @@ class Driver:
                 inputs = [self.quiescence.resume(), *inputs]
             effects = core.step(inputs, now, time.time_ns() // 1_000_000)
             self._core_due = effects.deadline
+            has_sent, has_written = bool(effects.send), effects.write is not None
             keeps_house = keeps_house or not effects.is_routine
             self._perform_effects(log_io, effects)
             if keeps_house:
@@ -509,7 +511,11 @@ class Driver:
         if apply_at > now:
             self._turns.request_by(apply_at)
         elif self.view is not None and self.view.applicable_index > self.applier.applied:
-            self.applier.advance(self.digests.limit(self.view.applicable_index), turn_start)
+            target = self.digests.limit(self.view.applicable_index)
+            if keeps_house or not (has_sent or has_written):
+                self.applier.advance(target, turn_start)
+            else:
+                self.applier.advance_later(target, may_skip=has_written and not self._has_requests)
         if self._has_requests:
             self._schedule_requests(now)
         if self._clock is not None:
@@ -660,8 +666,7 @@ class Driver:
         if effects.write is not None:
             self._source.on_write(effects.write.batch)
             # Defer the write until the links have flushed, in the next iteration of the loop.
-            # Otherwise the writer thread takes the GIL first and delays the messages to the
-            # followers.
+            # Otherwise the writer thread takes the GIL first and delays the messages.
             self._loop.call_soon(log_io.write, effects.write)
         for fetch in effects.fetch:
             log_io.read(fetch.first, fetch.last, fetch.limit, partial(self._on_fetched, fetch))

@@ -1,9 +1,10 @@
-"""What the driver does with pending requests when the core discards its log."""
+"""When the driver applies entries, and what it does with requests when the core discards its log."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Any, cast
 
 import pytest
@@ -14,6 +15,7 @@ from mosaik.consensus import (
     Event,
     EventKind,
     Input,
+    Persist,
     ReadReady,
     ReadRequest,
     View,
@@ -28,10 +30,11 @@ from mosaik.groups.runtime.state import GroupState
 from mosaik.machines import Counter
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Replica
 from tests.groups.fakes import FAST, KEY
-from tests.waiting import until
+from tests.waiting import turns, until
 
 ME = Replica(b"p" * 32, b"s" * 16, 0)
 
@@ -71,6 +74,16 @@ class ScriptedCore:
         return effects
 
 
+class HeldLog:
+    """A log whose writes complete only when the test calls them back."""
+
+    def __init__(self) -> None:
+        self.writes: list[Callable[[None], None]] = []
+
+    def write(self, batch: WriteBatch[Any], done: Callable[[None], None]) -> None:
+        self.writes.append(done)
+
+
 class DriverHarness:
     """A driver over a scripted core."""
 
@@ -90,8 +103,8 @@ class DriverHarness:
             on_left=lambda: None,
             count_groups=lambda: 1,
         )
-        self.core = ScriptedCore()
-        self.driver.attach(cast("Consensus", self.core), cast("Any", None))
+        self.core, self.log = ScriptedCore(), HeldLog()
+        self.driver.attach(cast("Consensus", self.core), cast("Any", self.log))
 
     async def run_step(self, then: Callable[[Effects, Sequence[Input]], None]) -> None:
         """Run one step, in which ``then`` fills in the effects."""
@@ -99,6 +112,21 @@ class DriverHarness:
         self.driver._core_due = 0.0
         self.driver.wake()
         await until(lambda: self.core.then is None)
+
+    async def run_routine_step(self, *, writes: bool = False, sends: bool = False) -> None:
+        """Run one step without housekeeping, which commits one more entry."""
+
+        def fill(effects: Effects, _: Sequence[Input]) -> None:
+            self.core.applicable += 1
+            effects.is_routine = True
+            effects.write = Persist(1, WriteBatch()) if writes else None
+            effects.send = [cast("Any", None)] if sends else []
+
+        self.core.then = fill
+        self.driver._core_due, self.driver._housekeeping_due = 0.0, inf
+        self.driver._turns.request()
+        await until(lambda: self.core.then is None)
+        await turns()
 
     def submit_query(self) -> asyncio.Future[int]:
         answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
@@ -166,3 +194,53 @@ async def test_pending_command_is_offline_unless_cluster_was_lost(
     with pytest.raises(outcome, match=message):
         await pending
     assert not harness.failed
+
+
+async def replicating() -> DriverHarness:
+    """Return a harness whose log has entries that are not yet committed."""
+    harness = DriverHarness()
+    harness.core.log = increments(9)
+    await harness.run_step(lambda effects, inputs: None)
+    return harness
+
+
+async def test_turn_that_sends_applies_after_links_have_flushed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    harness, applied_at_flush = await replicating(), list[int]()
+
+    def flush() -> None:
+        applied_at_flush.append(harness.driver.applier.applied)
+
+    def send(bonds: BondTable, messages: object) -> None:
+        asyncio.get_running_loop().call_soon(flush)
+
+    monkeypatch.setattr(BondTable, "send", send)
+    await harness.run_routine_step(sends=True)
+    assert (applied_at_flush, harness.driver.applier.applied) == ([0], 1)
+
+
+async def test_turn_that_writes_applies_when_write_completes() -> None:
+    harness = await replicating()
+    await harness.run_routine_step(writes=True)
+    assert harness.driver.applier.applied == 0
+    harness.log.writes.pop()(None)
+    await until(lambda: harness.driver.applier.applied == 1)
+
+
+async def test_turn_after_skipped_one_applies_although_it_writes() -> None:
+    """Otherwise a follower under continuous load would never apply."""
+    harness, applied = await replicating(), list[int]()
+    for _ in range(4):
+        await harness.run_routine_step(writes=True)
+        applied.append(harness.driver.applier.applied)
+    assert applied == [0, 2, 2, 4]
+
+
+async def test_turn_that_writes_applies_at_once_while_request_waits() -> None:
+    harness = await replicating()
+    answer = harness.submit_query()
+    await harness.run_step(lambda effects, inputs: None)
+    await harness.run_routine_step(writes=True)
+    assert harness.driver.applier.applied == 1
+    answer.cancel()
