@@ -29,28 +29,95 @@ __all__ = ["status"]
 
 #: Seconds between two reports of ``--watch``.
 _WATCH_INTERVAL: Final = 1.0
+#: Seconds between two checks of ``--wait``.
+_WAIT_INTERVAL: Final = 0.25
 
 
 @click.command()
 @with_operator
 @click.option("--watch", is_flag=True, help="Repeat every second until interrupted.")
+@click.option(
+    "--wait",
+    metavar="SECONDS",
+    type=click.FloatRange(0, 86_400),
+    help="Wait until the group is healthy, and fail if it is not by then.",
+)
+@click.option(
+    "--voters", metavar="N", type=click.IntRange(1), help="With --wait, require at least N voters."
+)
 @json_option
-async def status(operator: Operator, watch: bool, as_json: bool) -> int:
+async def status(
+    operator: Operator, watch: bool, wait: float | None, voters: int | None, as_json: bool
+) -> int:
     """Show a group's members, their lag, and any problems.
 
     The report comes from the leader, or from another member if no leader answers. LAG is the number of
     committed entries that a member lacks. VERSION is that of mosaik, and CODE that of the state machine.
 
     Exits with status 1 if the group has no quorum. With --watch, --json prints one line per report.
+
+    Use --wait between the restarts of a rolling upgrade. It succeeds once the group reports no problem
+    and every member has caught up.
     """
+    if watch and wait is not None:
+        raise click.UsageError("pass either --watch or --wait, not both")
+    if voters is not None and wait is None:
+        raise click.UsageError("--voters needs --wait; use --wait 0 to check once")
     if watch:
         await _watch(operator, as_json=as_json)
-    report = await operator.status()
+    if wait is None:
+        report, obstacle = await operator.status(), None
+    else:
+        report, obstacle = await _wait_until_healthy(operator, wait, voters or 1)
     if as_json:
         print_json(report)
     else:
         print_lines(_lines(report))
-    return Exit.OK if report.has_quorum else Exit.FAILED
+    if obstacle is not None:
+        print_warning(f"the group is not healthy after {wait:g} s: {printable(obstacle)}")
+    return Exit.OK if report.has_quorum and obstacle is None else Exit.FAILED
+
+
+async def _wait_until_healthy(
+    operator: Operator, seconds: float, voters: int
+) -> tuple[GroupReport, str | None]:
+    """Return the first healthy report and None, or else the last report and what is wrong with it.
+
+    Raises:
+        DialError: No member was reachable at the deadline.
+    """
+    deadline = time.monotonic() + seconds
+    # Under load the lag is never zero, so the members must reach a fixed index.
+    target: int | None = None
+    while True:
+        try:
+            report = await operator.status()
+        except DialError:
+            if time.monotonic() >= deadline:
+                raise
+        else:
+            if target is None and report.has_quorum:
+                target = report.commit_index
+            obstacle = _find_obstacle(report, voters, target or 0)
+            if obstacle is None or time.monotonic() >= deadline:
+                return report, obstacle
+        await asyncio.sleep(_WAIT_INTERVAL)  # members do not push their status
+
+
+def _find_obstacle(report: GroupReport, voters: int, target: int) -> str | None:
+    """Return why no further node should be stopped yet, or None."""
+    if report.problems:
+        return report.problems[0].message
+    if not report.has_quorum:
+        return "It has no quorum."
+    found = sum(member.role == "voter" for member in report.members)
+    if found < voters:
+        return f"It has {found} of {voters} voters. Start the missing nodes, or wait longer."
+    for member in report.members:
+        # A member of an earlier release does not report these indices.
+        if any(each is not None and each < target for each in (member.match_index, member.applied)):
+            return f"The member {member.peer[:10]} has not caught up. Wait longer."
+    return None
 
 
 async def _watch(operator: Operator, *, as_json: bool) -> NoReturn:

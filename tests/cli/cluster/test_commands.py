@@ -9,11 +9,13 @@ import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest.mock import AsyncMock
 
 import pytest
 from click.shell_completion import ShellComplete
+from msgspec.structs import replace
 
-from mosaik import Group, GroupKey, Network
+from mosaik import Group, GroupKey, Network, Operator
 from mosaik.cli import main
 from mosaik.cli.app import cli
 from mosaik.machines import Counter, KeyValue
@@ -58,6 +60,29 @@ async def shell(
         async with builder.with_state_machine(KeyValue()).join() as group:
             await group.when().online()
             yield Shell(network, group, capsysbinary)
+
+
+async def test_status_with_wait_fails_until_the_group_has_enough_voters(shell: Shell) -> None:
+    assert "healthy" in await shell.run("status --wait 30 --voters 1")
+    assert await asyncio.to_thread(main, ["status", "--wait", "0", "--voters", "2"]) == 1
+    assert b"not healthy after 0 s: It has 1 of 2 voters" in shell.capture.readouterr().err
+    assert "needs --wait" in await shell.run("status --voters 2", 2)
+    assert "not both" in await shell.run("status --wait 1 --watch", 2)
+
+
+@pytest.mark.parametrize("index", ["match_index", "applied"])
+async def test_status_with_wait_lets_a_member_reach_the_first_commit_index(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch, index: str
+) -> None:
+    report = await shell.group.inspect()
+    (member,) = report.members
+    member = replace(member, match_index=30, applied=30)
+    reports = [
+        replace(report, commit_index=commit, members=(replace(member, **{index: reached}),))
+        for commit, reached in [(10, 9), (20, 10), (30, 30)]
+    ]
+    monkeypatch.setattr(Operator, "status", AsyncMock(side_effect=reports))
+    assert (await shell.json("status --wait 30"))["commit_index"] == 20
 
 
 async def test_administration_commands_print_tables_and_json(shell: Shell) -> None:
