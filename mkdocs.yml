@@ -72,6 +72,7 @@ nav:
           - how-to/check-linearizability.md
       - Operate:
           - how-to/deploy.md
+          - how-to/runbook.md
           - how-to/administer-a-cluster.md
           - how-to/operate-a-node.md
           - how-to/monitor.md

@@ -1,0 +1,35 @@
+# Build from the repository's root:  docker build -f deploy/docker/Dockerfile -t mosaik:0.1.0 .
+FROM python:3.13-slim AS build
+
+# Add the extra of your storage backend, unless it is SQLite.
+ARG EXTRAS=admin,cli,jwt,sql,uvloop
+WORKDIR /src
+COPY pyproject.toml README.md LICENSE ./
+COPY migrations migrations
+COPY mosaik mosaik
+RUN python -m venv /opt/mosaik && /opt/mosaik/bin/pip install --no-cache-dir ".[${EXTRAS}]"
+
+FROM python:3.13-slim
+
+# A new Docker volume takes its owner and mode from the directory that it is mounted on.
+RUN groupadd --gid 10001 mosaik \
+    && useradd --uid 10001 --gid 10001 --no-create-home --no-log-init mosaik \
+    && install -d -o 10001 -g 10001 -m 0700 /etc/mosaik /var/lib/mosaik
+COPY --from=build /opt/mosaik /opt/mosaik
+
+# The data directory is below the mount point, because Kubernetes mounts a volume as root.
+ENV PATH=/opt/mosaik/bin:$PATH \
+    MOSAIK_NETWORK__DATA_DIR=/var/lib/mosaik/node \
+    MOSAIK_NETWORK__LISTEN=0.0.0.0:4433 \
+    MOSAIK_STORAGE__URL=sqlite \
+    MOSAIK_GROUP__KEY_FILE=/etc/mosaik/group.key \
+    MOSAIK_ADMIN__LISTEN=0.0.0.0:9100
+
+# Kubernetes can verify runAsNonRoot only for a numeric user.
+USER 10001:10001
+VOLUME /var/lib/mosaik
+EXPOSE 4433 9100
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
+    CMD ["python", "-c", "import urllib.request as r; r.urlopen('http://127.0.0.1:9100/readyz')"]
+ENTRYPOINT ["mosaik"]
+CMD ["node"]

@@ -1,0 +1,116 @@
+# Three nodes. Create the secret first:
+#   mosaik key generate group.key
+#   kubectl create secret generic mosaik --from-file=group.key
+apiVersion: v1
+kind: Service
+metadata:
+  name: mosaik
+spec:
+  clusterIP: None
+  # No pod is ready before a leader is elected, so the pods must find each other before that.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: mosaik}
+  ports:
+    - {name: mosaik, port: 4433}
+    - {name: admin, port: 9100}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: mosaik
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: mosaik}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: mosaik
+spec:
+  serviceName: mosaik
+  replicas: 3
+  # The default would wait for the first pod to be ready, which needs the others.
+  podManagementPolicy: Parallel
+  # A rolling update still replaces one pod at a time. This gives clients time to find the new one.
+  minReadySeconds: 10
+  selector:
+    matchLabels: {app.kubernetes.io/name: mosaik}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: mosaik}
+    spec:
+      # On SIGTERM a leader transfers leadership before it exits. No preStop hook is needed.
+      terminationGracePeriodSeconds: 30
+      # Kubernetes would add variables such as MOSAIK_PORT for each service named mosaik-*. The node
+      # ignores most of them, but takes a name with two underscores for a setting.
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        # Remove this to try the manifest on fewer than three machines.
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app.kubernetes.io/name: mosaik}
+      containers:
+        - name: node
+          image: mosaik:0.1.0  # Built from deploy/docker/Dockerfile, which sets the paths and ports.
+          args: [node]
+          env:
+            - {name: MOSAIK_NETWORK__NAME, value: mosaik}
+            # The service's name resolves to all pods. A pod is identified by the key on its volume,
+            # so it can return with another IP address.
+            - {name: MOSAIK_NETWORK__BOOTSTRAP, value: "mosaik:4433"}
+            - {name: MOSAIK_CONSENSUS__BOOTSTRAP_EXPECT, value: "3"}
+            # The secret belongs to root, and the node reads it through fsGroup.
+            - {name: MOSAIK_NETWORK__ALLOW_GROUP_ACCESS, value: "true"}
+            - {name: MOSAIK_LOGGING__FORMAT, value: json}
+          ports:
+            - {name: mosaik, containerPort: 4433}
+            - {name: admin, containerPort: 9100}
+          startupProbe:
+            httpGet: {path: /healthz, port: admin}
+            periodSeconds: 2
+            failureThreshold: 60
+          # /healthz succeeds without a quorum, so an outage causes no restarts.
+          livenessProbe:
+            httpGet: {path: /healthz, port: admin}
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: {path: /readyz, port: admin}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          # No CPU limit, because a throttled leader misses heartbeats. The state must fit in memory.
+          resources:
+            requests: {cpu: 500m, memory: 512Mi}
+            limits: {memory: 512Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/mosaik}
+            - {name: key, mountPath: /etc/mosaik, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - name: key
+          secret:
+            secretName: mosaik
+            defaultMode: 288  # 0440. The node refuses the default, 0644.
+        - name: tmp
+          emptyDir: {}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}

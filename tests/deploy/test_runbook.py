@@ -1,0 +1,246 @@
+"""The commands of the runbook, on nodes that are configured and started as deploy/systemd says.
+
+Each test unpacks all console blocks of its sections, so a new block fails it until it is run too.
+`Site.follow` stands in for `sudo` and `systemctl`, and passes every other command to a shell.
+"""
+
+from __future__ import annotations
+
+import configparser
+import re
+import shlex
+import shutil
+import subprocess
+from collections.abc import Generator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from mosaik import GroupKey
+from mosaik.storage import open_storage
+from mosaik.storage.store.format import metadata
+from mosaik.transport.identity import Identity
+from tests.deploy.hosts import DEPLOY, Host, machines, wait_for
+from tests.deploy.journal import WRITERS
+from tests.docs.pages import DOCS
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(280)]
+
+USER: Final = 990
+DIRECTORY: Final = "/etc/mosaik"
+STATE: Final = "/var/lib/mosaik"
+
+
+def blocks(heading: str) -> list[list[str]]:
+    """Return the commands of each console block in a section of the runbook."""
+    page = (DOCS / "how-to" / "runbook.md").read_text()
+    section = page.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    found: list[str] = re.findall(r"```console\n(.*?)```", section, re.DOTALL)
+    return [[line.removeprefix("$ ") for line in block.splitlines()] for block in found]
+
+
+class Site:
+    """Three nodes, a spare machine and a client's machine."""
+
+    def __init__(self, hosts: list[Host]) -> None:
+        *self.nodes, self.spare, self.client = hosts
+        unit = configparser.ConfigParser(interpolation=None)
+        unit.read(DEPLOY / "systemd" / "mosaik.service")
+        self._service = unit["Service"]
+        assert self._service["User"] == "mosaik"
+        self._machines = dict.fromkeys(hosts, "journal:Journal")
+        key = GroupKey.generate()
+        for host in hosts:
+            host.make_directory(DIRECTORY, 0, 0, 0o755)
+            shutil.copy(DEPLOY / "systemd" / "mosaik.toml", host.path(DIRECTORY))
+            key.write_file(host.path(f"{DIRECTORY}/group.key"))
+            host.set_access(f"{DIRECTORY}/group.key", USER, 0, 0o400)
+        self.client.publish_names([(f"node-{n}", host) for n, host in enumerate(self.nodes, 1)])
+
+    def install(self, host: Host, machine: str) -> None:
+        self._machines[host] = machine
+
+    def _environment(self, host: Host) -> dict[str, str]:
+        path = str(Path(__file__).parent)
+        return {"PYTHONPATH": path, "MOSAIK_GROUP__MACHINE": self._machines[host]}
+
+    def start(self, *hosts: Host) -> None:
+        for host in hosts:
+            state, mode = self._service["StateDirectory"], self._service["StateDirectoryMode"]
+            host.make_directory(f"/var/lib/{state}", USER, USER, int(mode, 8))
+            command = shlex.split(self._service["ExecStart"].removeprefix("/opt/mosaik/bin/"))
+            host.start(command, self._environment(host), umask=int(self._service["UMask"], 8))
+
+    def follow(self, host: Host, block: list[str], **variables: str) -> str:
+        """Run the commands of a block, which must all succeed, and return their output."""
+        output = ""
+        for line in block:
+            if line in ("sudo systemctl start mosaik", "sudo systemctl enable --now mosaik"):
+                self.start(host)
+            elif line in ("sudo systemctl stop mosaik", "sudo systemctl disable --now mosaik"):
+                host.stop(float(self._service["TimeoutStopSec"]))
+            else:
+                command = line.removeprefix("sudo -u mosaik ")
+                output += host.run(
+                    ["sh", "-c", "exec " + command.removeprefix("sudo ")],
+                    variables,
+                    as_root=command.startswith("sudo "),
+                    directory=DIRECTORY,
+                )
+        return output
+
+    def check(self, host: Host) -> str:
+        (check,) = blocks("Check the cluster")
+        return self.follow(host, check)
+
+    def leader(self, table: str) -> Host:
+        """Return the host that the output of `mosaik status` shows as the leader."""
+        (ip,) = re.findall(r" leader +up +([\d.]+):", table)
+        return next(host for host in (*self.nodes, self.spare) if host.ip == ip)
+
+    @contextmanager
+    def load(self) -> Generator[Load]:
+        """Keep a client busy. It fails on any error, and on a lost or repeated command."""
+        path = self.client.root / "acknowledged"
+        with (
+            path.open("w") as output,
+            self.client.spawn(
+                ["python", "-c", "import journal; journal.main()"],
+                self._environment(self.client),
+                directory=DIRECTORY,
+                stdin=subprocess.PIPE,
+                stdout=output,
+            ) as process,
+        ):
+            load = Load(path)
+            load.wait_for_progress()
+            yield load
+            load.wait_for_progress()
+        assert process.returncode == 0
+
+
+class Load:
+    """The progress of the client."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def counts(self) -> list[int]:
+        """Return the number of commands in the journal at first, and after each round."""
+        return [int(line) for line in self._path.read_text().split()]
+
+    def wait_for_progress(self) -> None:
+        rounds = len(self.counts())
+        wait_for(lambda: len(self.counts()) > rounds + 2)
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Generator[Site]:
+    with machines(5, tmp_path, USER) as hosts:
+        yield Site(hosts)
+
+
+def create_store_of_format_1(host: Host) -> None:
+    """Give a node the empty store of the previous release, whose format it then keeps."""
+    data_dir = host.path(f"{STATE}/node")
+    with closing(Identity.in_directory(data_dir)) as node, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(metadata, "FORMAT", 1)
+        open_storage("sqlite", peer=node.peer, data_dir=data_dir).close()
+    subprocess.run(["chown", "-R", f"{USER}:{USER}", data_dir], check=True)
+
+
+def test_node_is_replaced_and_cluster_upgraded_with_no_failed_request(site: Site) -> None:
+    stop_old, remove, start_new = blocks("Replace a node")
+    stop, start, activate, convert = blocks("Upgrade")
+    for host in site.nodes:
+        create_store_of_format_1(host)
+    site.start(*site.nodes)
+    table = site.check(site.nodes[0])
+
+    with site.load():
+        old = site.leader(table)
+        nodes = [host for host in site.nodes if host is not old]
+        site.follow(old, stop_old)
+        site.follow(nodes[0], remove, OLD=f"{old.ip}:4433")
+        site.follow(site.spare, start_new)
+        table = site.check(nodes[0])
+        assert site.spare.ip in table
+        assert old.ip not in table
+        nodes.append(site.spare)
+
+        for host in nodes:
+            site.follow(host, stop)
+            site.install(host, "journal:JournalV2")
+            site.follow(host, start)
+            table = site.check(host)
+        assert "(JournalV2, version 1)" in table, "a rollback is still possible"
+        site.follow(nodes[0], activate)
+        for host in nodes:
+            output = site.follow(host, convert)
+            assert ("up to date" if host is site.spare else "from format 1 to 2") in output
+            table = site.check(host)
+        assert "(JournalV2, version 2)" in table
+
+
+def test_cluster_is_recovered_from_one_node_and_then_restored_from_a_backup(site: Site) -> None:
+    (back_up,) = blocks("Back up")
+    look, plan, apply, start_new = blocks("Lost quorum")
+    set_aside, restore, start_other = blocks("Restore")
+    site.start(*site.nodes)
+    survivor = site.leader(site.check(site.nodes[0]))
+    others = [host for host in site.nodes if host is not survivor]
+    with site.load() as load:
+        before_backup = load.counts()[-1]
+        backup = site.follow(survivor, back_up).partition(":")[0]
+        after_backup = load.counts()[-1]
+    acknowledged = load.counts()[-1]
+
+    for host in others:
+        host.kill()
+        shutil.rmtree(host.path(STATE))
+    assert site.follow(survivor, look).count("unreachable") == 2
+    site.follow(survivor, plan)
+    site.follow(survivor, apply)
+    for host in others:
+        site.follow(host, start_new)
+    site.check(survivor)
+    with site.load() as load:
+        assert load.counts()[0] == acknowledged
+
+    for host in site.nodes:
+        site.follow(host, set_aside)
+    others[0].run(
+        ["cp", "-aT", str(survivor.path("/var/backups")), "/var/backups"], {}, as_root=True
+    )
+    site.follow(others[0], restore, BACKUP=backup)
+    for host in (survivor, others[1]):
+        site.follow(host, start_other)
+    site.check(survivor)
+    with site.load() as load:
+        assert before_backup <= load.counts()[0] <= after_backup + WRITERS < acknowledged
+
+
+def test_node_with_a_full_disk_continues_once_the_reserve_is_deleted(site: Site) -> None:
+    prepare, free = blocks("Full disk")
+    host = site.nodes[0]
+    volume = host.path(STATE)
+    volume.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=136m", "mosaik", volume], check=True)
+    try:
+        site.start(*site.nodes)
+        site.follow(host, prepare)
+        site.check(host)
+        site.follow(host, [f"mosaik leader transfer {host.ip}:4433"])
+        with site.load() as load:
+            with suppress(OSError), (volume / "filler").open("wb", buffering=0) as filler:
+                while True:
+                    filler.write(bytes(4096))
+            wait_for(lambda: "disk full" in site.follow(host, ["mosaik status"]))
+            load.wait_for_progress()
+            assert "100%" in site.follow(host, free)
+            site.check(host)
+    finally:
+        host.kill()
+        subprocess.run(["umount", "--lazy", volume], check=True)
