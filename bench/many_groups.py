@@ -1,7 +1,7 @@
 """Measures three node processes that share up to a thousand groups, all in one durable store each.
 
 The timeouts are the defaults, and each process may open 1,024 files. Writes are submitted on the
-leader of each group, with the same total number outstanding for one group and for a hundred.
+leader of each group, once with the same total outstanding as for one group, and once with more.
 """
 
 from __future__ import annotations
@@ -23,7 +23,9 @@ from bench.report import Report
 __all__ = ["Results", "run"]
 
 _BUSY_GROUPS: Final = 100
+#: The commands outstanding in total, and in each group when all are saturated.
 _OUTSTANDING: Final = 1000
+_SATURATING: Final = 256
 #: Seconds for elections and promotions to end, and for idle groups to become quiescent.
 _SETTLE: Final = 6.0
 #: Seconds within which every command must be answered.
@@ -47,7 +49,8 @@ class Service(msgspec.Struct, frozen=True):
     Attributes:
         idle_cpu: The share of one core that a node uses while all groups are idle.
         busy_groups: The number of groups that were written to.
-        puts_per_second: Their total throughput.
+        puts_per_second: Their total throughput, with 1,000 commands outstanding in total.
+        saturated_puts_per_second: The same with 256 outstanding in each.
         failed_over: The number of groups that the killed node led.
         failover_seconds: The time from the kill until every group had a leader again.
     """
@@ -56,6 +59,7 @@ class Service(msgspec.Struct, frozen=True):
     idle_cpu: float
     busy_groups: int
     puts_per_second: float
+    saturated_puts_per_second: float
     failed_over: int
     failover_seconds: float
 
@@ -132,17 +136,19 @@ async def _service(nodes: list[_Process], groups: int, seconds: float, idle: flo
     idle_cpu = (sum(await _all(nodes, "cpu")) - before) / 3 / idle
     busy = min(groups, _BUSY_GROUPS)
     puts = sum(await _all(nodes, "load", busy, _OUTSTANDING // busy, seconds))
+    saturated = sum(await _all(nodes, "load", busy, _SATURATING, 2 * seconds))
     await asyncio.sleep(_SETTLE)
     led = [int(usage[-1]) for usage in await _all(nodes, "usage")]
     victim = nodes[led.index(max(led))]
     began = time.perf_counter()
     await victim.kill()
     await _all([node for node in nodes if node is not victim], "replace", victim.peer)
-    return Service(groups, idle_cpu, busy, puts, max(led), time.perf_counter() - began)
+    failover = time.perf_counter() - began
+    return Service(groups, idle_cpu, busy, puts, saturated, max(led), failover)
 
 
 async def run(
-    storage: str, *, seconds: float, counts: Sequence[int] = (250, 500, 1000), idle: float = 20.0
+    storage: str, *, seconds: float, counts: Sequence[int] = (250, 500, 1000), idle: float = 15.0
 ) -> Report:
     """Run the benchmark.
 
@@ -181,9 +187,12 @@ def _tables(storage: str, results: Results) -> str:
             "|---|---:|---:|---:|",
             f"| idle CPU per node, % of a core | {100 * one.idle_cpu:.2f} | "
             f"{100 * many.idle_cpu:.2f} | {many.idle_cpu / one.idle_cpu:.1f} |",
-            f"| puts/s, {_OUTSTANDING:,} outstanding, over 1 and {many.busy_groups} groups | "
+            f"| puts/s, {_OUTSTANDING:,} outstanding in total, over 1 and {many.busy_groups} groups | "
             f"{one.puts_per_second:,.0f} | {many.puts_per_second:,.0f} | "
             f"{many.puts_per_second / one.puts_per_second:.2f} |",
+            f"| puts/s, {_SATURATING} outstanding in each of 1 and {many.busy_groups} groups | "
+            f"{one.saturated_puts_per_second:,.0f} | {many.saturated_puts_per_second:,.0f} | "
+            f"{many.saturated_puts_per_second / one.saturated_puts_per_second:.2f} |",
             f"| seconds to replace a killed leader of 1 and {many.failed_over:,} groups | "
             f"{one.failover_seconds:.2f} | {many.failover_seconds:.2f} | |",
         ]

@@ -11,10 +11,11 @@ import resource
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from mosaik import ConsensusConfig, Group, GroupKey, Network
+from mosaik import ConsensusConfig, Group, GroupKey, Network, Offline, OutcomeUnknown
 from mosaik.cli.node.run import run_async
 from mosaik.machines import Map
 
@@ -63,8 +64,11 @@ class Node:
         async def write(group: Group[Any, Any, Any], key: str) -> int:
             done = 0
             while time.perf_counter() < began + seconds:
-                await group.execute(Map.Insert(key, "v" * 64))
-                done += 1
+                with suppress(Offline, OutcomeUnknown):  # Only acknowledged commands count.
+                    await group.execute(Map.Insert(key, "v" * 64))
+                    done += 1
+                    continue
+                await asyncio.sleep(0.01)
             return done
 
         led = [group for group in self._groups[:busy] if group.is_leader]

@@ -34,12 +34,14 @@ from mosaik.primitives.peer import MAX_ENTRY_SIZE, MAX_GROUPS, PeerEntry, Signed
 from mosaik.transport.contract import Link
 from mosaik.transport.multiplex import Multiplexer, Stream
 
-__all__ = ["PeeredGroup", "Peering"]
+__all__ = ["FailoverQueue", "PeeredGroup", "Peering"]
 
 #: Seconds, per listed group, between two changes of the groups in this node's entry.
 _PAUSE_PER_GROUP: Final = 0.001
 #: The bytes that one group adds to an entry.
 _GROUP_BYTES: Final = 34
+#: The most quiescent groups that are replacing a lost peer at one time.
+_MAX_FAILOVERS: Final = 16
 #: Two connections with one peer that form within this many seconds were dialled simultaneously.
 _CROSSING_WINDOW: Final = 2.0
 
@@ -56,6 +58,36 @@ class PeeredGroup(Protocol):
         ...
 
 
+class FailoverQueue:
+    """The quiescent groups that have lost a peer. It wakes `_MAX_FAILOVERS` of them at a time.
+
+    A thousand simultaneous elections would delay each other beyond their timeouts, and start again.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: dict[Callable[[], None], float] = {}
+        self._running: dict[Callable[[], None], asyncio.TimerHandle] = {}
+
+    def add(self, wake: Callable[[], None], timeout: float) -> None:
+        """Call ``wake`` in its turn. The turn lasts until `remove`, or at most ``timeout`` seconds."""
+        self._waiting[wake] = timeout
+        self._admit()
+
+    def remove(self, wake: Callable[[], None]) -> None:
+        """End a group's turn, or its wait."""
+        self._waiting.pop(wake, None)
+        if (timer := self._running.pop(wake, None)) is not None:
+            timer.cancel()
+            self._admit()
+
+    def _admit(self) -> None:
+        while self._waiting and len(self._running) < _MAX_FAILOVERS:
+            wake = next(iter(self._waiting))
+            timeout = self._waiting.pop(wake)
+            self._running[wake] = asyncio.get_running_loop().call_later(timeout, self.remove, wake)
+            wake()
+
+
 class Peering:
     """The connections and catalog subscriptions of one node, shared by its groups.
 
@@ -65,12 +97,14 @@ class Peering:
 
     Attributes:
         dial_limits: The limits on concurrent dials.
+        failovers: The limit on concurrent failovers.
     """
 
     def __init__(self, node: HostNode, accept: Callable[[Link], None]) -> None:
         self._node = node
         self._host: Final = ConnectionHost(accept, self.learn, self._on_peer_entry, self._on_closed)
         self.dial_limits: Final = DialLimits()
+        self.failovers: Final = FailoverQueue()
         self._connections: dict[Multiplexer, SharedConnection] = {}
         self._preferred: dict[PeerId, SharedConnection] = {}
         self._groups: dict[Digest, tuple[GroupConfig, PeeredGroup]] = {}

@@ -19,19 +19,25 @@ quiescent only while its leader is quiescent too and its node is alive, and a le
 holds for all its bonded members. The core is told when each peer was last heard, and its timers expire
 when they would have with heartbeats. See `mosaik.consensus.quiescence` for why this is safe.
 
+If a node with many groups fails, they wake a few at a time (`FailoverQueue`). A group does not wait for
+its turn if it has a request or a message, or if it loses a second peer.
+
 A node with a single group does not make it quiescent, because the pings would cost as much.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Final
 
 from mosaik.consensus import Consensus, Resumed, View
 from mosaik.groups.bonds.bond import Bond, Bonds
+from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.wire import Quiesce, Wake
 from mosaik.groups.config import ConsensusConfig
+from mosaik.primitives.ids import PeerId
 
 __all__ = ["Quiescence"]
 
@@ -44,7 +50,7 @@ class Quiescence:
 
     Args:
         bonds: The group's bonds.
-        count_groups: Returns the number of groups on this node.
+        peering: What the groups of this node share.
         request_turn: Schedules a turn of the driver.
         request_step: Schedules a turn that steps the core.
 
@@ -56,12 +62,12 @@ class Quiescence:
     def __init__(
         self,
         bonds: Bonds,
-        count_groups: Callable[[], int],
+        peering: Peering,
         request_turn: Callable[[], None],
         request_step: Callable[[], None],
     ) -> None:
         self._bonds = bonds
-        self._count_groups = count_groups
+        self._peering = peering
         self._request_turn = request_turn
         self._request_step = request_step
         self.is_quiescent = False
@@ -72,6 +78,8 @@ class Quiescence:
         self._is_leader = False
         #: The leader's last index at the last check, or -1 after a wake-up.
         self._last_index = -1
+        #: The lost peer for which this replica is in the `FailoverQueue`.
+        self._lost: PeerId | None = None
         self._offer: tuple[Bond, Quiesce] | None = None
 
     def check(self, core: Consensus | None, config: ConsensusConfig, now: float) -> float | None:
@@ -85,6 +93,8 @@ class Quiescence:
         Returns:
             The time of the core's next step if the replica has just become quiescent.
         """
+        if self._lost is not None and not self._is_failover_over(core) and self._offer is None:
+            return None
         before, self._last_index = self._last_index, core.view.last_index if core else -1
         self.check_at = now + _IDLE_HEARTBEATS * config.heartbeat_interval
         if core is None or self.is_quiescent:
@@ -103,8 +113,27 @@ class Quiescence:
         self._begin(list(self._bonds), config, is_leader=True)
         return until
 
+    def on_peer_lost(self, peer: PeerId, config: ConsensusConfig) -> None:
+        """Step the core, now or in this group's turn, because a bond has ended or is silent."""
+        if not self.is_quiescent or self._lost not in (None, peer):
+            self._request_step()
+        elif self._lost is None:
+            self._lost, self.check_at = peer, -inf
+            self._peering.failovers.add(self._request_step, 2 * config.heartbeat_interval)
+
+    def _is_failover_over(self, core: Consensus | None) -> bool:
+        """Leave the queue and return True if there is a leader other than the lost peer."""
+        view = core.view if core is not None and not self.is_quiescent else None
+        if view and view.online and view.leader and view.leader.peer != self._lost:
+            self._end_failover()
+        return self._lost is None
+
+    def _end_failover(self) -> None:
+        self._lost = None
+        self._peering.failovers.remove(self._request_step)
+
     def _is_worthwhile(self) -> bool:
-        return self._count_groups() > 1 and all(bond.is_shared for bond in self._bonds)
+        return self._peering.count_groups() > 1 and all(bond.is_shared for bond in self._bonds)
 
     def _follow(
         self, core: Consensus, config: ConsensusConfig, bond: Bond, offer: Quiesce
@@ -126,10 +155,12 @@ class Quiescence:
             offer[0].send(Wake())
 
     def _begin(self, bonds: list[Bond], config: ConsensusConfig, *, is_leader: bool) -> None:
+        self._end_failover()
         self.is_quiescent, self._is_leader = True, is_leader
         self._watched, self._to_wake = bonds, list(bonds)
         for bond in bonds:
-            bond.watch_silence(config.election_timeout, self._request_step)
+            on_silence = partial(self.on_peer_lost, bond.remote, config)
+            bond.watch_silence(config.election_timeout, on_silence)
 
     def on_message(self, bond: Bond, message: Quiesce | Wake) -> None:
         """Handle a peer's message."""
@@ -157,6 +188,7 @@ class Quiescence:
     def on_detached(self) -> None:
         """Wake the peers, because this replica no longer leads or acknowledges."""
         self._decline()
+        self._end_failover()
         self.resume()
 
 

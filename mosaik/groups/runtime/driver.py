@@ -76,6 +76,7 @@ from mosaik.errors import (
 )
 from mosaik.groups.bonds.bond import Bond, BondEvent, BondTable, BondTermination, PartialMessage
 from mosaik.groups.bonds.bootstrap_guard import BootstrapGuard
+from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.groups.bonds.wire import (
     Forward,
@@ -144,7 +145,7 @@ class Driver:
         bonds: The connections to the other members.
         state: The observable state, which the driver keeps current.
         policy: The node's snapshot policy.
-        count_groups: Returns the number of groups on this node.
+        peering: What the groups of this node share.
         on_storage_error: Called when the store fails.
         on_fatal: Called when the group cannot continue.
         on_left: Called when this replica has been removed at its own request.
@@ -159,7 +160,7 @@ class Driver:
         state: GroupState,
         *,
         policy: SnapshotPolicy,
-        count_groups: Callable[[], int],
+        peering: Peering,
         on_storage_error: Callable[[StorageError], None],
         on_fatal: Callable[[MosaikError], None],
         on_left: Callable[[], None],
@@ -194,7 +195,7 @@ class Driver:
         self.pipeline = ProposalPipeline(self, config.consensus.forward_timeout, self.activity)
         self._loop = asyncio.get_running_loop()
         self._turns: Final = Turns(self._loop, lambda: self._run_guarded(self._step))
-        self.quiescence: Final = Quiescence(bonds, count_groups, self._turns.request, self._expire)
+        self.quiescence: Final = Quiescence(bonds, peering, self._turns.request, self._expire)
         self.versions: Final = VersionManager(
             machine, bonds, self, auto_upgrade=config.consensus.auto_upgrade
         )
@@ -357,7 +358,8 @@ class Driver:
         self.on_request()
 
     def _expire(self) -> None:
-        self._core_due = -inf
+        """Schedule a turn that steps the core even without an input."""
+        self._core_due = inf if self._core is None else -inf
         self.wake()
 
     @property
@@ -385,7 +387,8 @@ class Driver:
         self.transfers.on_unbonded(bond)
         self.digests.on_unbonded(bond)
         self._publisher.on_unbonded(bond, termination)
-        self._push(Unbonded(bond.remote, termination.died, termination.is_graceful))
+        self._inbox.append(Unbonded(bond.remote, termination.died, termination.is_graceful))
+        self.quiescence.on_peer_lost(bond.remote, self.consensus)
 
     def on_message(self, bond: Bond, message: BondEvent) -> None:
         """Route a peer's message to the component that handles it."""

@@ -180,7 +180,7 @@ class RunningGroup:
             self.bonds,
             self.state,
             policy=policy,
-            count_groups=peering.count_groups,
+            peering=peering,
             on_storage_error=self._on_storage_error,
             on_fatal=self._on_fatal,
             on_left=self._on_left,

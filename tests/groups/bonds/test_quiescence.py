@@ -11,10 +11,12 @@ import pytest_asyncio
 
 from mosaik.consensus import Consensus
 from mosaik.errors import StorageUnavailable
-from mosaik.groups import GroupKey
+from mosaik.groups import ConsensusConfig, GroupKey
+from mosaik.groups.bonds import peering
 from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.machines import Counter
+from tests.groups.bonds.test_dial_limits import join_many
 from tests.groups.fakes import FakeNode, FakeStore, World, fast
 from tests.groups.test_group import CounterGroup
 from tests.waiting import leave_time, until
@@ -139,3 +141,34 @@ async def test_only_group_of_node_keeps_its_heartbeats(members: list[Member]) ->
     await members[0].group.execute(Counter.Increment(1))
     await leave_time(2 * CONFIG.election_timeout)
     assert not any(is_quiescent(each.group) for each in members)
+
+
+async def test_request_wakes_group_that_waits_for_its_turn_to_fail_over(
+    members: list[Member], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(peering, "_MAX_FAILOVERS", 0)
+    leader, *followers = members
+    leader.node.crash()
+    await until(lambda: all(len(each.group.bonds()) == 1 for each in followers))
+    assert all(is_quiescent(each.group) for each in followers)
+    await followers[0].group.execute(Counter.Increment(1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("failure", ["crash", "partition"])
+async def test_many_quiescent_groups_replace_failed_node_and_become_quiescent_again(
+    world: World, failure: str
+) -> None:
+    nodes = [await world.node() for _ in range(3)]
+    groups = join_many(nodes, 60, ConsensusConfig(bootstrap_expect=3, bootstrap_delay=0.2))
+    await until(lambda: all(map(is_quiescent, groups)), 60)
+    victim = max(range(3), key=lambda at: sum(group.is_leader for group in groups[at::3]))
+    peer = nodes[victim].peer
+    others = [group for at, group in enumerate(groups) if at % 3 != victim]
+    if failure == "crash":
+        nodes[victim].crash()
+    else:
+        world.hub.isolate(peer)
+    await until(lambda: all(each.leader != peer and is_quiescent(each) for each in others), 60)
+    world.hub.heal()
+    await asyncio.gather(*(group.close() for group in groups))

@@ -93,6 +93,10 @@ class SqliteOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     sync: SyncMode = SyncMode.FULL
 
 
+#: This stays below the limit of 999 parameters that older versions of SQLite have.
+_ROWS_PER_INSERT: Final = 256
+
+
 class _Statement:
     """A precompiled statement that runs on the driver's cursor."""
 
@@ -112,6 +116,14 @@ class _Statement:
         return cursor.execute(
             self._text, [values.get(name, default) for name, default in self._names]
         )
+
+    def insert_all(self, cursor: sqlite3.Cursor, rows: Sequence[Mapping[str, Any]]) -> None:
+        """Run an INSERT for many rows with few statements, each of which must regain the GIL."""
+        placeholders = "," + self._text[self._text.rindex("(") :]
+        for start in range(0, len(rows), _ROWS_PER_INSERT):
+            chunk = rows[start : start + _ROWS_PER_INSERT]
+            values = [row[name] for row in chunk for name, _ in self._names]
+            cursor.execute(self._text + placeholders * (len(chunk) - 1), values)
 
 
 class _Statements:
@@ -317,8 +329,7 @@ class SqliteEngine:
         if is_explicit:
             cursor.execute("BEGIN IMMEDIATE")
         try:
-            for change in changes:
-                self._apply(cursor, change)
+            self._apply_all(cursor, changes)
             if is_explicit:
                 cursor.execute("COMMIT")
         except sqlite3.Error as error:
@@ -353,7 +364,24 @@ class SqliteEngine:
             if not _is_full(error):
                 raise
 
-    def _apply(self, cursor: sqlite3.Cursor, change: Change) -> None:
+    def _apply_all(self, cursor: sqlite3.Cursor, changes: Sequence[Change]) -> None:
+        """Apply changes in order, or insert all their rows together if they concern different logs."""
+        if len(changes) == 1 or len({change.log for change in changes}) < len(changes):
+            for change in changes:
+                self._apply(cursor, change)
+            return
+        segments: list[dict[str, Any]] = []
+        records: list[dict[str, Any]] = []
+        for change in changes:
+            log = change.log
+            self._delete(cursor, change)
+            segments += [{"log": log, "first": at, "entries": blob} for at, blob in change.segments]
+            if change.meta:
+                records.append({"log": log, "record": change.meta})
+        self._statements.put_segment.insert_all(cursor, segments)
+        self._statements.put_meta.insert_all(cursor, records)
+
+    def _delete(self, cursor: sqlite3.Cursor, change: Change) -> None:
         statements = self._statements
         log = change.log
         if change.drop:
@@ -365,12 +393,16 @@ class SqliteEngine:
             values = {"log_": log, "first_": 0, "last_": min(change.delete_below - 1, _MAX_INDEX)}
             deleted = statements.delete_segments.run(cursor, values).rowcount
             self._wal_bytes += deleted * _DELETION_BYTES
+        if change.meta is not None and not change.meta:
+            statements.delete_meta.run(cursor, {"log_": log})
+
+    def _apply(self, cursor: sqlite3.Cursor, change: Change) -> None:
+        statements, log = self._statements, change.log
+        self._delete(cursor, change)
         for first, blob in change.segments:
             statements.put_segment.run(cursor, {"log": log, "first": first, "entries": blob})
         if change.meta:
             statements.put_meta.run(cursor, {"log": log, "record": change.meta})
-        elif change.meta is not None:
-            statements.delete_meta.run(cursor, {"log_": log})
 
     def describe(self) -> Description:
         with self._translate_errors():
