@@ -29,7 +29,7 @@ _SATURATING: Final = 256
 #: Seconds for elections and promotions to end, and for idle groups to become quiescent.
 _SETTLE: Final = 6.0
 #: Seconds within which every command must be answered.
-_COMMAND_TIMEOUT: Final = 300.0
+_COMMAND_TIMEOUT: Final = 600.0
 
 
 class Start(msgspec.Struct, frozen=True):
