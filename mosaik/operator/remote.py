@@ -295,6 +295,6 @@ class Operator:
 
 def _unreachable(member: str) -> DialError:
     return DialError(
-        f"{member} cannot be reached from here; check that it is running, and add its address to the "
-        "bootstrap addresses"
+        f"{member} cannot be reached from here; check that it is running a release of mosaik that has "
+        "this command, and add its address to the bootstrap addresses"
     )
