@@ -136,7 +136,10 @@ class Operator:
         return cls(**read_settings(Config.load(path)), group=group)
 
     async def status(self) -> GroupReport:
-        """Return the leader's report, or another member's if no leader answers. It needs no quorum."""
+        """Return the leader's report, or another member's if no leader answers. It needs no quorum.
+
+        If a member has just stopped answering, this takes about two seconds to confirm that.
+        """
         return await self._send(await self._search().find(), GetStatus(), GroupReport)
 
     async def remove(self, member: PeerId | str) -> PeerId:

@@ -26,6 +26,7 @@ from mosaik.errors import (
     UnknownMember,
     WrongKey,
 )
+from mosaik.groups.bonds import statuses
 from mosaik.groups.clients import operator_service
 from mosaik.groups.clients import operator_wire as wire
 from mosaik.machines import Counter, NoOp
@@ -136,6 +137,17 @@ async def test_voter_with_a_full_disk_is_not_counted_for_a_removal_or_a_transfer
             await operator.remove(healthy.peer)
         with pytest.raises(GroupError, match="cannot write; choose another voter"):
             await operator.transfer_leadership(full.peer)
+
+
+async def test_first_status_shows_a_frozen_member_as_unreachable(
+    trio: Trio, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(statuses, "REPLY_TIMEOUT", 0.05)
+    leader, frozen, _ = trio.nodes
+    trio.groups[frozen]._running.mesh.statuses.describe = None
+    async with trio.operator(leader) as operator:
+        report = await operator.status()
+    assert [each.peer for each in report.members if not each.bonded] == [frozen.peer.hex()]
 
 
 async def test_without_a_quorum_status_works_and_changes_are_not_attempted(trio: Trio) -> None:

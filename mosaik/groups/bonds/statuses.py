@@ -52,6 +52,13 @@ class PeerStatuses:
         """Ask every bonded peer, and wait until each has replied or is overdue."""
         await self.wait(self.ask())
 
+    async def probe(self) -> None:
+        """Ask every bonded peer, and wait until each has replied or counts as silent."""
+        self.ask()
+        for peer, answered in [(peer, each.answered) for peer, each in self._exchanges.items()]:
+            while not (answered.done() or self.is_silent(peer)):
+                await asyncio.wait([answered], timeout=REPLY_TIMEOUT)
+
     def ask(self) -> list[asyncio.Future[None]]:
         """Ask every bonded peer. Return a future for each reply that is not overdue."""
         now = self._loop.time()

@@ -45,6 +45,8 @@ async def perform(running: RunningGroup, operation: Operation, sender: PeerId) -
         log.info("%s: the operator %s asks to %s", running.config, sender.short, action)
 
     if isinstance(operation, GetStatus):
+        # An operator may ask only once, and stop a node if all is well. So detect a frozen member now.
+        await running.mesh.statuses.probe()
         return await inspect_group(running)
     if running.has_ended:
         raise running.terminated()
