@@ -264,7 +264,7 @@ class Group(Generic[C, Q, R]):
     def _execute(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
         pending: Pending[Any] = Pending(loop=self._loop)
         if self._driver.pipeline.join_last(command, payload, pending):
-            self._driver.wake()
+            self._driver.on_request()
         else:
             self._driver.propose(ExecuteCalls(command, payload, pending))
         return pending

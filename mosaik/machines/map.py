@@ -234,9 +234,8 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
             return None
 
     def apply(self, command: MapCommand[K, V], context: ApplyContext) -> Any:
-        if (
-            isinstance(command, _Insert) and type(command.key) in _ALWAYS_HASHABLE
-        ):  # The usual case.
+        # The usual case needs neither the check nor the dispatch below.
+        if isinstance(command, _Insert) and type(command.key) in _ALWAYS_HASHABLE:
             before = self._items.put(command.key, command.value)
             return self._result(before) if self._copy_results else before
         if not isinstance(command, _Clear) and not _has_hash(command.key):

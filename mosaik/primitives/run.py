@@ -27,9 +27,9 @@ offset  size  field
 All integers are big-endian. A run of one entry is encoded as that sealed entry, whose header has the
 same layout. The two kinds of *record* can be concatenated in any order.
 
-The run's own CRC covers every byte, so one call verifies all its entries. Only if a stored run fails
-it are the entries' checksums computed again, to name the corrupt ones
-(`mosaik.storage.store.format.expansion`).
+The run's own CRC covers every byte, so one call verifies all its entries. The entries' checksums
+are computed again only if a stored run fails it, to name the corrupt ones
+(`mosaik.storage.store.format.expansion`), and when a whole log is verified.
 """
 
 from __future__ import annotations
@@ -55,6 +55,7 @@ from mosaik.primitives.entry import (
 )
 
 __all__ = [
+    "MAX_RUN_ENTRIES",
     "RECORD_HEADER",
     "RUN_BYTES",
     "RUN_VERSION",
@@ -72,6 +73,7 @@ C = TypeVar("C")
 RUN_VERSION: Final = 2
 #: The most bytes in a run of several entries, counted as `Run.size` counts them.
 RUN_BYTES: Final = 32 * 1024
+MAX_RUN_ENTRIES: Final = RUN_BYTES // HEADER_SIZE
 #: The header of both kinds of record.
 RECORD_HEADER: Final = struct.Struct(">BBHIQQQII")
 
@@ -137,10 +139,24 @@ class Run(msgspec.Struct, gc=False):
         """Return the entries of this run from ``first`` to ``last``. There must be at least one."""
         if first <= self.first and last >= self.last:
             return self
-        start, stop = max(first - self.first, 0), last - self.first + 1
-        previous = self.checksums[start - 1] if start else self.previous
-        head = (self.kind, self.first + start, self.term, self.time_ms, previous)
-        return _encode(*head, self.payloads[start:stop], self.checksums[start:stop])
+        # The part gets a new CRC, so it is taken from bytes that have just passed the old one.
+        whole = decode_run(self.encoded)
+        start, stop = max(first - whole.first, 0), last - whole.first + 1
+        previous = whole.checksums[start - 1] if start else whole.previous
+        head = (whole.kind, whole.first + start, whole.term, whole.time_ms, previous)
+        return _encode(*head, whole.payloads[start:stop], whole.checksums[start:stop])
+
+    def mismatches(self) -> list[int]:
+        """Return the indices of the entries whose own checksum does not match their content."""
+        head = (self.kind, self.first, self.term, self.time_ms, self.previous)
+        if _chain(*head, self.payloads) == list(self.checksums):
+            return []
+        links = zip(self.payloads, (self.previous, *self.checksums), self.checksums, strict=False)
+        return [
+            index
+            for index, (payload, previous, checksum) in enumerate(links, self.first)
+            if _chain(self.kind, index, self.term, self.time_ms, previous, [payload]) != [checksum]
+        ]
 
     def __repr__(self) -> str:
         return f"Run({self.kind.name} i:{self.first}-{self.last} t:{self.term})"

@@ -148,3 +148,9 @@ def test_entries_without_runs_are_an_empty_sequence() -> None:
     assert (len(entries), list(entries), entries[:3]) == (0, [], [])
     with pytest.raises(IndexError):
         entries[0]
+
+
+def test_part_does_not_give_a_valid_crc_to_a_payload_that_changed_in_memory() -> None:
+    [run] = seal_runs(EntryKind.COMMAND, 1, 1, 0, [b"a", b"b", b"c"], 0)
+    run.payloads[1] = b"x"
+    assert decode_runs(run.part(2, 3).encoded)[0].payloads == [b"b", b"c"]

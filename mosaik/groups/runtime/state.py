@@ -283,9 +283,7 @@ class StatePublisher:
         """Record an event of the core, and track the loss and return of the quorum."""
         kind = event.kind
         name, message = kind.name.lower(), f"{kind}: {event.detail}" if event.detail else str(kind)
-        if (
-            kind is EventKind.JOINED
-        ):  # The core reports its request. `_record_step` sees the result.
+        if kind is EventKind.JOINED:  # This is only the request. `_record_role` sees the result.
             name, message = "joining", event.detail
         elif kind is EventKind.BOOTSTRAPPED:
             message = f"bootstrapped cluster {short(bytes.fromhex(event.detail))}"

@@ -68,7 +68,7 @@ def verify(log: GroupLog[Any], url: str, report: _Report | None = None) -> None:
             raise CorruptEntry(index, _MISSING, url=url)
         if not _continues(entries[0], previous):
             raise CorruptEntry(index, _BROKEN_CHAIN, url=url)
-        for finding in _wrong_terms(log, entries, end.index):
+        for finding in _check_entries(log, entries, end.index):
             raise CorruptEntry(finding.first, finding.reason, url=url)
         previous = _log_id(entries[-1])
         index = previous.index + 1
@@ -118,7 +118,7 @@ def _scan(
         else:
             if previous is not None and not _continues(run[0], previous):
                 yield Finding(run[0].index, run[0].index, _BROKEN_CHAIN)
-            yield from _wrong_terms(log, run, last_known_term)
+            yield from _check_entries(log, run, last_known_term)
             reached, previous = run[-1].index, _log_id(run[-1])
         if report is not None:
             report(reached)
@@ -184,9 +184,16 @@ def _continues(entry: Entry[Any], previous: LogId) -> bool:
     return entry.previous == previous.checksum and entry.term >= previous.term
 
 
-def _wrong_terms(log: GroupLog[Any], entries: Sequence[Entry[Any]], last: int) -> Iterator[Finding]:
-    """Yield each entry up to the index ``last`` whose term differs from the log's record."""
+def _check_entries(
+    log: GroupLog[Any], entries: Sequence[Entry[Any]], last: int
+) -> Iterator[Finding]:
+    """Yield each entry that fails its own checksum, or up to ``last`` has an unexpected term.
+
+    A read checks only a run's CRC, which does not show that its entries were intact when it was encoded.
+    """
     for run in runs_of(entries):
+        for index in run.mismatches():
+            yield Finding(index, index, "its checksum does not match its content")
         indices = range(run.first, min(run.last, last) + 1)
         if indices and log.term_at(indices[0]) == log.term_at(indices[-1]) == run.term:
             continue

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.entry import HEADER_SIZE, Corruption, Entry, EntryKind, seal
@@ -261,3 +262,43 @@ def test_corruption_in_the_pruned_part_of_a_run_is_harmless(covered: int, tmp_pa
         log.write(WriteBatch(snapshot=SnapshotRef(included, "s", 1, b"d" * 32), prune_to=covered))
     with closing(open_disk(disk, tmp_path)) as store:
         assert store.log(identity()).get_range(0, 99) == ENTRIES[covered:] + LATER
+
+
+#: Entry 1 is single, entries 2 to 4 and 5 to 7 are runs.
+MIXED = sealed([b"a"], [b"b", b"c", b"d"], [b"e", b"f", b"g"])
+
+
+def test_corrupt_version_of_a_single_entry_leaves_the_runs_after_it_readable() -> None:
+    [segment] = pack(MIXED, as_runs=True)
+    for bit in range(8):
+        segments = reader_of({1: flipped(segment.blob, HEAD_SIZE, bit)})
+        assert list(read_valid(segments, 1, 7)) == Entries[Any](MIXED[1:]), bit
+
+
+@pytest.mark.parametrize(("record", "covered"), [(0, 1), (0, 2), (0, 5), (1, 4), (1, 6)])
+def test_entries_after_a_snapshot_survive_the_loss_of_an_earlier_header(
+    record: int, covered: int, tmp_path: Path
+) -> None:
+    disk, written = Disk(), list(Entries[Any](MIXED))
+    written += entries(1, end_of(written))
+    snapshot = SnapshotRef(end_of(written[:covered]), "s", 1, b"d" * 32)
+    with closing(open_disk(disk, tmp_path)) as store:
+        store.log(identity()).append(written[:-1])
+        store.log(identity()).write(WriteBatch(entries=written[-1:], snapshot=snapshot))
+    blob, start = disk.cache[LOG, 1], HEAD_SIZE + sum(len(run.encoded) for run in MIXED[:record])
+    disk.cache[LOG, 1] = blob[:start] + bytes(HEADER_SIZE) + blob[start + HEADER_SIZE :]
+    with closing(open_disk(disk, tmp_path)) as store:
+        log = store.log(identity())
+        log.prune_prefix(covered)
+        assert log.get_range(0, 99) == written[covered:]
+
+
+def test_verify_finds_an_entry_that_was_corrupt_before_its_run_was_encoded(tmp_path: Path) -> None:
+    written = list(ENTRIES)
+    written[3] = replace(written[3], sealed=flipped(written[3].sealed, HEADER_SIZE))
+    with closing(open_disk(Disk(), tmp_path)) as store:
+        log = store.log(identity())
+        log.append(written)
+        assert [(each.first, each.last) for each in find_corruption(log)] == [(4, 4)]
+        with pytest.raises(CorruptEntry, match="entry 4 "):
+            store.verify(log)

@@ -30,7 +30,7 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from mosaik.primitives.entry import HEADER_SIZE, SEAL_VERSION, Corruption
-from mosaik.primitives.run import RECORD_HEADER, RUN_BYTES, decode_run
+from mosaik.primitives.run import MAX_RUN_ENTRIES, RECORD_HEADER, RUN_BYTES, decode_run
 
 __all__ = ["expand"]
 
@@ -39,7 +39,6 @@ _LENGTH_SIZES: Final = {0xC4: 1, 0xC5: 2}
 #: A MessagePack array of fewer elements has a header of one byte, and otherwise of three.
 _SHORT_ARRAY: Final = 16
 _CHECKSUM_SIZE: Final = 4
-_MAX_RUN_ENTRIES: Final = RUN_BYTES // HEADER_SIZE
 
 
 class _Salvaged(NamedTuple):
@@ -92,11 +91,13 @@ def _expand_record(blob: bytes, offset: int, index: int, last: int) -> tuple[lis
         pass
     # Either the count or the length may be corrupt. The length implies a count, too.
     implied = _index_at(blob, offset + size, last) - index
+    if implied == 1 and not count:  # A single entry with a corrupt version.
+        return [blob[offset : offset + size]], size
     record = blob[offset : offset + RUN_BYTES]
     attempts = [
         _salvage(record, index, each)
         for each in dict.fromkeys((implied, count))
-        if 2 <= each <= min(last - index + 1, _MAX_RUN_ENTRIES)
+        if 2 <= each <= min(last - index + 1, MAX_RUN_ENTRIES)
     ]
     if not attempts:
         return [], 0

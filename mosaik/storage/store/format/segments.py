@@ -33,7 +33,15 @@ from mosaik.primitives.entry import (
     unseal,
 )
 from mosaik.primitives.hard_state import LogId
-from mosaik.primitives.run import RUN_VERSION, Entries, Run, decode_run, decode_runs, runs_of
+from mosaik.primitives.run import (
+    MAX_RUN_ENTRIES,
+    RUN_VERSION,
+    Entries,
+    Run,
+    decode_run,
+    decode_runs,
+    runs_of,
+)
 from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.store.format.expansion import expand
 
@@ -148,8 +156,11 @@ def segment_suffix(first: int, blob: bytes, after: LogId, offset: int) -> Segmen
         last = _last_of(first, blob)
     except Corruption:
         return None
-    index, rest = after.index + 1, blob[_search(blob, first, after) or offset :]
-    return Segment(index, last, _head(index, last) + rest) if last >= index and rest else None
+    index = after.index + 1
+    if last < index:
+        return None
+    rest = _records_after(blob, first, after) or blob[offset:]
+    return Segment(index, last, _head(index, last) + rest) if rest else None
 
 
 def segment_after(first: int, blob: bytes, entry: LogId) -> Segment | None:
@@ -167,24 +178,34 @@ def segment_after(first: int, blob: bytes, entry: LogId) -> Segment | None:
         return Segment(following, first - 1 + _MAX_ENTRIES, bytes(HEAD_SIZE))
     if last < following:
         return None
-    blob = expanded(first, blob)
-    offset = _search(blob, first, entry) or len(blob)
-    return Segment(following, last, _head(following, last) + blob[offset:])
+    rest = _records_after(expanded(first, blob), first, entry)
+    return Segment(following, last, _head(following, last) + rest)
 
 
-def _search(blob: bytes, first: int, previous: LogId) -> int:
-    """Return the offset of the entry after ``previous``, in an expanded segment, or 0."""
+def _records_after(blob: bytes, first: int, previous: LogId) -> bytes:
+    """Return the records of an expanded segment that follow an entry, or none if they are not found."""
     index = previous.index + 1
     with suppress(Corruption):
-        return _offset(blob, first, index)
-    # The length fields lead astray. The entry is recognized by its index, its checksum and its link.
-    needle, at = index.to_bytes(8), HEAD_SIZE + _INDEX_OFFSET
+        return blob[_offset(blob, first, index) :]
+    # A corrupt header hides the later records, which are therefore not expanded. The entry may be
+    # inside a run. The link to `previous` tells the real record from a payload that looks like it.
+    for start in reversed(range(max(first, index - MAX_RUN_ENTRIES), index + 1)):
+        for offset, run in _scan_for_records(blob, start):
+            if (
+                run.last >= index
+                and (rest := run.part(index, run.last)).previous == previous.checksum
+            ):
+                return rest.encoded + blob[offset + len(run.encoded) :]
+    return b""
+
+
+def _scan_for_records(blob: bytes, first: int) -> Iterator[tuple[int, Run]]:
+    """Yield each valid record with this first index and its offset, without following any length."""
+    needle, at = first.to_bytes(8), HEAD_SIZE + _INDEX_OFFSET
     while (at := blob.find(needle, at)) >= 0:
         with suppress(Corruption):
-            if decode_run(blob, at - _INDEX_OFFSET, expected=index).previous == previous.checksum:
-                return at - _INDEX_OFFSET
+            yield at - _INDEX_OFFSET, decode_run(blob, at - _INDEX_OFFSET, expected=first)
         at += 1
-    return 0
 
 
 def pack(runs: Sequence[Run], *, as_runs: bool) -> list[Segment]:
