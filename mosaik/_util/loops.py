@@ -1,4 +1,4 @@
-"""The check that a handle is used on the event loop that it belongs to."""
+"""Creating an event loop, and checking that a handle is used on the loop that it belongs to."""
 
 from __future__ import annotations
 
@@ -6,7 +6,16 @@ import asyncio
 
 from mosaik.errors import WrongEventLoop
 
-__all__ = ["require_loop"]
+__all__ = ["new_event_loop", "require_loop"]
+
+
+def new_event_loop() -> asyncio.AbstractEventLoop:
+    """Create uvloop's event loop if uvloop is installed, and otherwise asyncio's."""
+    try:
+        import uvloop
+    except ImportError:
+        return asyncio.new_event_loop()
+    return uvloop.new_event_loop()
 
 
 def require_loop(loop: asyncio.AbstractEventLoop, handle: object) -> None:

@@ -4,13 +4,13 @@ Theory of operation
 -------------------
 The asynchronous objects live on one event loop, in a daemon thread that the first call starts. A call
 becomes a task there, and the caller waits on a lock. Heartbeats and lease renewals therefore continue
-whatever the caller's thread does.
+whatever the caller's thread does. The loop is uvloop's if that is installed.
 
 *Interruption.* A signal handler can raise in the waiting thread at any moment. The task is then
 cancelled. If it has already succeeded, the caller will never see the result, so the call's ``undo``
 releases what the task acquired.
 
-*Fork.* A fork waits until the loop is between two turns, so that the child inherits no lock that the
+*Fork.* A fork first pauses the loop between two callbacks, so that the child inherits no lock that the
 loop's thread holds, for example inside OpenSSL. The child gets a new `LoopThread`. It never runs or frees
 the parent's, because finalizing those tasks would run their cleanup code. `mosaik._util.descriptors`
 takes the parent's sockets away from the child.
@@ -26,13 +26,13 @@ import atexit
 import ctypes
 import logging
 import os
-import selectors
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
 from mosaik._util.descriptors import track_loop
+from mosaik._util.loops import new_event_loop
 from mosaik._util.threads import LastingExecutor
 from mosaik.errors import GroupTerminated, WrongEventLoop
 
@@ -53,12 +53,12 @@ class LoopThread:
 
     Attributes:
         at_exit: For each open resource, the function that closes it when the interpreter exits.
-        busy: Held by the thread except while it waits for events.
     """
 
     def __init__(self) -> None:
         self.at_exit: Final[dict[object, Callable[[], Awaitable[object]]]] = {}
-        self.busy: Final = threading.RLock()
+        #: For each thread that is forking, the event that ends its pause of the loop.
+        self._pauses: Final[dict[int, threading.Event]] = {}
         self._thread: Final = threading.Thread(target=self._serve, name="mosaik", daemon=True)
         self._starting: Final = threading.RLock()
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -124,7 +124,7 @@ class LoopThread:
             raise _exit_error()
         with self._starting:
             if self._loop is None:
-                loop = asyncio.SelectorEventLoop(_Selector(self.busy))
+                loop = new_event_loop()
                 loop.set_default_executor(LastingExecutor(thread_name_prefix="mosaik"))
                 track_loop(loop)
                 self._loop = loop
@@ -133,9 +133,28 @@ class LoopThread:
 
     def _serve(self) -> None:
         assert self._loop is not None
-        with self.busy:
-            self._loop.run_forever()
-            self._loop.close()
+        self._loop.run_forever()
+        self._loop.close()
+
+    def pause(self) -> None:
+        """Hold the loop between two callbacks, until the calling thread calls `resume`."""
+        caller = threading.get_ident()
+        if self._loop is None or not self._thread.is_alive() or caller == self._thread.ident:
+            return
+        paused, resumed = threading.Event(), self._pauses.setdefault(caller, threading.Event())
+
+        def hold() -> None:
+            paused.set()
+            resumed.wait()
+
+        with suppress(RuntimeError):  # The loop has just been closed.
+            self._loop.call_soon_threadsafe(hold)
+            paused.wait(_FORK_WAIT)
+
+    def resume(self) -> None:
+        """End the calling thread's pause, even if the loop has not reached it yet."""
+        if (resumed := self._pauses.pop(threading.get_ident(), None)) is not None:
+            resumed.set()
 
     def stop(self) -> None:
         """Cancel the calls, close the open resources and end the thread."""
@@ -185,21 +204,6 @@ class _Call(Generic[T]):
                 await undo(self.task.result())
 
 
-class _Selector(selectors.DefaultSelector):
-    """A selector that releases a lock while it waits."""
-
-    def __init__(self, busy: threading.RLock) -> None:
-        super().__init__()
-        self._busy = busy
-
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        self._busy.release()
-        try:
-            return super().select(timeout)
-        finally:
-            self._busy.acquire()
-
-
 async def _cancel(tasks: set[asyncio.Task[Any]]) -> None:
     for task in tasks:
         task.cancel()
@@ -221,11 +225,6 @@ def current() -> LoopThread:
     return _current
 
 
-def _after_fork_in_parent() -> None:
-    with suppress(RuntimeError):  # The wait for the lock timed out.
-        _current.busy.release()
-
-
 def _after_fork_in_child() -> None:
     global _current  # noqa: PLW0603 - a fact about the process
     # A container would not do, because the interpreter clears those when it exits.
@@ -234,8 +233,8 @@ def _after_fork_in_child() -> None:
 
 
 os.register_at_fork(
-    before=lambda: _current.busy.acquire(timeout=_FORK_WAIT),
-    after_in_parent=_after_fork_in_parent,
+    before=lambda: current().pause(),
+    after_in_parent=lambda: current().resume(),
     after_in_child=_after_fork_in_child,
 )
-atexit.register(lambda: _current.stop())  # noqa: PLW0108 - a fork replaces `_current`
+atexit.register(lambda: current().stop())

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from mosaik._util.descriptors import new_socket, track_loop, track_socket, tracking
+from mosaik._util.threads import run_in_thread
 from mosaik.errors import BindError
 from mosaik.transport.address import HostPort
 
@@ -36,11 +37,13 @@ async def listening_socket(address: HostPort, setting: str) -> socket.socket:
     Raises:
         BindError: The address is in use or does not belong to this machine.
     """
-    loop = asyncio.get_running_loop()
     listener: socket.socket | None = None
     try:
-        results = await loop.getaddrinfo(
-            address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+        # Not `loop.getaddrinfo`: uvloop's starts a thread pool that breaks a forked child's exit.
+        results = await run_in_thread(
+            lambda: socket.getaddrinfo(
+                address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+            )
         )
         family, _, _, _, sockaddr = results[0]
         listener = new_socket(family, protocol=socket.IPPROTO_TCP)

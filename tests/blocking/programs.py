@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import logging
 import os
 import sys
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 from mosaik.blocking import KV, Client, Lock, Network
+from mosaik.blocking.loop import current
 from mosaik.errors import LeaseLost, WrongProcess
 from mosaik.machines import KeyValue
 from tests.blocking.support import ALONE, KEY, join, until
@@ -51,8 +55,13 @@ def fork_with_client(address: str) -> None:
 
 
 def fork_with_node(directory: str) -> None:
-    with Network("test", data_dir=directory) as network, join(network, KEY, KeyValue()) as group:
+    # A host name needs a lookup, whose thread must not break the child's exit.
+    network = Network("test", data_dir=directory, listen="localhost:0")
+    with network, join(network, KEY, KeyValue()) as group:
         kv, address = KV(group), network.addresses[0]
+        if (child := os.fork()) == 0:
+            sys.exit()
+        wait_for(child)
         if (child := os.fork()) == 0:
             for use in (network.groups, group.inspect, kv.revision):
                 with suppress(WrongProcess):
@@ -63,6 +72,37 @@ def fork_with_node(directory: str) -> None:
             sys.exit()
         wait_for(child)
         assert kv.put("after", b"") == 1
+
+
+def fork_while_loop_is_busy(loop: str) -> None:
+    if loop == "asyncio":
+        sys.modules["uvloop"] = cast("Any", None)
+    guard, is_done = threading.Lock(), threading.Event()
+
+    async def hold_guard_repeatedly() -> None:
+        assert type(asyncio.get_running_loop()).__module__.startswith(loop)
+        while not is_done.is_set():
+            with guard:
+                time.sleep(0.002)  # Release the GIL while the lock is held.
+            await asyncio.sleep(0)
+
+    def fork_repeatedly() -> None:
+        for _ in range(5):
+            if (child := os.fork()) == 0:
+                os._exit(guard.locked())
+            wait_for(child)
+
+    with ThreadPoolExecutor(1) as pool:
+        held = pool.submit(current().run, hold_guard_repeatedly)
+        try:
+            until(lambda: guard.locked() or held.done())
+            other = threading.Thread(target=fork_repeatedly)
+            other.start()
+            fork_repeatedly()
+            other.join()
+        finally:
+            is_done.set()
+        held.result()
 
 
 def exit_with_open_handles(address: str) -> None:

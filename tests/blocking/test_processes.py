@@ -33,6 +33,12 @@ def test_forked_child_is_refused_the_parents_node(tmp_path: Path) -> None:
     run("fork_with_node", tmp_path)
 
 
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+def test_forked_child_inherits_no_lock_of_the_running_callback(loop: str) -> None:
+    pytest.importorskip(loop)
+    run("fork_while_loop_is_busy", loop)
+
+
 def test_exit_releases_locks_except_those_of_running_daemon_threads(
     network: Network, client: Client[Any, Any, Any]
 ) -> None:

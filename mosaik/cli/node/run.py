@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from mosaik._util.loops import new_event_loop
 from mosaik.cli.config import load_key_and_machine
 from mosaik.cli.node.logs import configure_logging
 from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
@@ -112,16 +113,8 @@ def _log_fatal_error_once() -> Generator[None]:
 def run_async(main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on uvloop if it is installed, otherwise on asyncio's event loop."""
     sys.setswitchinterval(_SWITCH_INTERVAL)
-    with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(main)
-
-
-def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
-    try:
-        from uvloop import new_event_loop
-    except ImportError:
-        return asyncio.new_event_loop
-    return new_event_loop
 
 
 async def _serve(
