@@ -97,7 +97,7 @@ from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.apply import Applier
 from mosaik.groups.runtime.command_codec import CommandCodec
-from mosaik.groups.runtime.forwarding import ForwardQueue
+from mosaik.groups.runtime.forwarding import ForwardQueue, can_admit
 from mosaik.groups.runtime.log.io import AsyncLog, LogIO
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.log.source import LogSource
@@ -129,10 +129,6 @@ _Reply = Accepted | Refused | ReadReady | Done
 
 #: The bytes of entries to verify in one turn, which is what four of the largest regular messages hold.
 _STEP_BYTES: Final = 128 * 1024
-#: Forwarded commands wait while this many bytes of the leader's log are not durable. The followers
-#: can commit without the leader's disk, so their in-flight limits do not bound that backlog.
-#: It exceeds the leader's own in-flight limit, so that its own commands cannot starve the others.
-MAX_UNSTABLE_BYTES: Final = 32 * 1024 * 1024
 
 
 class Driver:
@@ -536,7 +532,7 @@ class Driver:
         self._has_requests = has_commands or has_reads or has_forwarded
         if has_commands:
             self._turns.request_by(self.pipeline.deadline)
-        if has_forwarded and self._can_admit_forwarded():
+        if has_forwarded and can_admit(self._core, self._log):
             self._turns.request()
         read_at = self.reads.due(self._leadership) if has_reads else inf
         if read_at <= now:
@@ -595,7 +591,7 @@ class Driver:
             leadership, now, write_error, may_defer=accepts and not has_forwarded
         ):
             self._turns.request()
-        if has_forwarded and self._can_admit_forwarded():
+        if has_forwarded and can_admit(self._core, self._log):
             for bond, forward in self._forwarded.admit(leadership if accepts else None):
                 self._submit_forwarded(bond, forward)
         if has_reads and self.reads.due(leadership) <= now:
@@ -605,13 +601,6 @@ class Driver:
                 token = self._register(self._on_read_reply)
                 self.reads.start_round(token, now, leadership)
                 self._inbox.append(ReadRequest(token))
-
-    def _can_admit_forwarded(self) -> bool:
-        """Return True if the queued forwarded commands can be appended or refused now."""
-        core, log_io = self._core, self._log
-        if core is None or log_io is None or log_io.write_error or not core.view.is_leader:
-            return True
-        return core.unstable_bytes < MAX_UNSTABLE_BYTES
 
     def _submit_forwarded(self, bond: Bond, forward: Forward) -> None:
         def on_reply(result: _Reply) -> None:

@@ -6,13 +6,14 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from mosaik.consensus import Accepted, Refused
+from mosaik.consensus import Accepted, Consensus, Refused
 from mosaik.errors import CodecError
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
+from mosaik.groups.runtime.log.io import LogIO
 from mosaik.groups.runtime.proposals import LeaderTerm
 
-__all__ = ["ForwardQueue"]
+__all__ = ["ForwardQueue", "can_admit"]
 
 #: Commands to append in one turn of the event loop, so that encoding the entries does not stall it.
 _COMMANDS_PER_TURN: Final = 512
@@ -21,6 +22,17 @@ _BYTES_PER_TURN: Final = 1024 * 1024
 #: Limits on the queue. Well-behaved members stay far below them; anything beyond is refused.
 _MAX_QUEUED_COMMANDS: Final = 256 * 1024
 _MAX_QUEUED_BYTES: Final = 256 * 1024 * 1024
+#: Forwarded commands wait while this many bytes of the leader's log are not durable. The followers
+#: can commit without the leader's disk, so their in-flight limits do not bound that backlog.
+#: It exceeds the leader's own in-flight limit, so that its own commands cannot starve the others.
+MAX_UNSTABLE_BYTES: Final = 32 * 1024 * 1024
+
+
+def can_admit(core: Consensus | None, log_io: LogIO | None) -> bool:
+    """Return True if queued forwarded commands can be appended or refused now."""
+    if core is None or log_io is None or log_io.write_error or not core.view.is_leader:
+        return True
+    return core.unstable_bytes < MAX_UNSTABLE_BYTES
 
 
 class _Arrival(NamedTuple):

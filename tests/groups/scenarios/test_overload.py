@@ -12,7 +12,7 @@ import pytest_asyncio
 from mosaik import Group, SnapshotPolicy
 from mosaik.errors import Offline, QueryOffline
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime import driver, proposals, reads
+from mosaik.groups.runtime import forwarding, proposals, reads
 from mosaik.machines import Counter
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.engine import Change
@@ -116,7 +116,7 @@ async def test_weak_queries_during_a_restore_count_until_they_expire(
 async def test_leader_with_a_slow_disk_lets_forwarded_commands_wait(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(driver, "MAX_UNSTABLE_BYTES", 1)
+    monkeypatch.setattr(forwarding, "MAX_UNSTABLE_BYTES", 1)
     stores = [FakeStore() for _ in range(3)]
     groups = await start(*stores)
     at = next(at for at, group in enumerate(groups) if group.is_leader)
