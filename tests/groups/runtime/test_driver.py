@@ -23,6 +23,7 @@ from mosaik.consensus import (
 from mosaik.errors import ClusterLost, MosaikError, Offline, QueryOffline
 from mosaik.groups import SnapshotPolicy
 from mosaik.groups.bonds.bond import BondTable
+from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.request import ExecuteCalls
@@ -98,10 +99,10 @@ class DriverHarness:
             BondTable(),
             GroupState(),
             policy=SnapshotPolicy(),
+            peering=Peering(cast("Any", None), lambda link: None),
             on_storage_error=self.failed.append,
             on_fatal=self.failed.append,
             on_left=lambda: None,
-            count_groups=lambda: 1,
         )
         self.core, self.log = ScriptedCore(), HeldLog()
         self.driver.attach(cast("Consensus", self.core), cast("Any", self.log))
