@@ -61,7 +61,9 @@ def _is_up_to_date(core: Core, replica: Replica, progress: Progress) -> bool:
     is_counted = progress.catch_up.heartbeats >= CAUGHT_UP_HEARTBEATS
     return (
         progress.match_index == progress.sent_commit == core.commit_index
-        and progress.acked_round == core.leader.round
+        # A live node is not enough: the member's replica must have replied since the last wake-up.
+        and progress.acked_round > core.leader.resumed_round
+        and progress.last_heard >= core.now - core.parameters.election_timeout
         and core.is_reachable(replica)
         and (is_counted or replica in core.configuration.voters)
     )
@@ -70,6 +72,7 @@ def _is_up_to_date(core: Core, replica: Replica, progress: Progress) -> bool:
 def on_resumed(core: Core, resumed: Resumed) -> None:
     """Continue the timers from the times at which the peers were last known to be alive."""
     heard = dict(resumed.heard)
+    core.leader.resumed_round = core.leader.round
     for replica, progress in core.leader.progress.items():
         progress.last_heard = max(progress.last_heard, heard.get(replica.peer, -inf))
     if core.leader_id is not None and (at := heard.get(core.leader_id.peer)) is not None:

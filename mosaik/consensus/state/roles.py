@@ -104,6 +104,7 @@ class LeaderState:
         round_started_at: The start times of the last confirmed round and all later ones.
         confirmed_round: The newest round that a quorum has acknowledged.
         quorum_confirmed_at: The start time of that round.
+        resumed_round: The round at the end of the last quiescent period.
         elected_at: When this replica last became leader.
         last_led_term: The last term that this replica has led since it opened its store; 0 if none.
     """
@@ -120,6 +121,7 @@ class LeaderState:
     round: int = 0
     round_started_at: dict[int, float] = field(default_factory=dict[int, float])
     confirmed_round: int = 0
+    resumed_round: int = 0
     quorum_confirmed_at: float = -inf
     last_led_term: int = 0
 

@@ -9,7 +9,8 @@ without loss, so they need no acknowledgement.
 
 **The wake-up rule.** A quiescent replica wakes:
 
-1. before any step of its core, and so for every message, request and new or ended bond;
+1. before any step of its core, and so for every request, new or ended bond, and message (except a
+   late reply to a heartbeat);
 2. when it receives `Wake`;
 3. when a connection that it depends on has been silent for an election timeout;
 4. when its core is detached, because the store has failed or the group is ending.
@@ -32,7 +33,8 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from mosaik.consensus import Consensus, Resumed, View
+from mosaik.consensus import Consensus, Envelope, Resumed, View
+from mosaik.consensus.messages import AppendEntriesReply
 from mosaik.groups.bonds.bond import Bond, Bonds
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.wire import Quiesce, Wake
@@ -106,7 +108,7 @@ class Quiescence:
             return None
         until = core.idle_until()
         if until is None:
-            self.check_at = now  # Probably a heartbeat's replies are missing.
+            self.check_at = now  # Check again after every turn.
             return None
         for bond in self._bonds:
             bond.send(_position(core.view))
@@ -161,6 +163,20 @@ class Quiescence:
         for bond in bonds:
             on_silence = partial(self.on_peer_lost, bond.remote, config)
             bond.watch_silence(config.election_timeout, on_silence)
+
+    def is_late_reply(self, envelope: Envelope, view: View | None) -> bool:
+        """Return True for a reply to the last heartbeats of a leader that is quiescent by now.
+
+        It is dropped. If a leader waited for these replies instead, an overloaded node, whose round
+        trips exceed the heartbeat interval, could never shed the load of its heartbeats.
+        """
+        if not self.is_quiescent or not self._is_leader:
+            return False
+        reply = envelope.body
+        if view is None or not isinstance(reply, AppendEntriesReply):
+            return False
+        position = Quiesce(envelope.cluster_id, reply.term, reply.match_index)
+        return reply.success and reply.counted and position == _position(view)
 
     def on_message(self, bond: Bond, message: Quiesce | Wake) -> None:
         """Handle a peer's message."""

@@ -394,7 +394,7 @@ class Driver:
                 raise ProtocolViolation(
                     f"{bond.remote.short} sent a message in the name of {envelope.sender}"
                 )
-            if self._core is not None:
+            if self._core is not None and not self.quiescence.is_late_reply(envelope, self.view):
                 self._push(Received(envelope))
         elif isinstance(message, Forward):
             self._forwarded.add(bond, message)

@@ -128,8 +128,10 @@ async def test_planted_bug_without_wake_up_leaves_group_without_leader(
     owner: type,
     method: str,
 ) -> None:
-    leader, *followers = members
     monkeypatch.setattr(SharedConnection, "_notify_watchers", lambda _: None)  # also for a stall
+    await leave_time(CONFIG.heartbeat_interval)  # A wake-up may be under way.
+    await quiescent(members)
+    leader, *followers = sorted(members, key=lambda each: not each.group.is_leader)
     monkeypatch.setattr(owner, method, lambda _: None)
     FAILURES[failure](world, leader)
     await leave_time(3 * CONFIG.election_timeout)
