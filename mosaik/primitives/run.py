@@ -139,8 +139,9 @@ class Run(msgspec.Struct, gc=False):
         """Return the entries of this run from ``first`` to ``last``. There must be at least one."""
         if first <= self.first and last >= self.last:
             return self
-        # The part gets a new CRC, so it is taken from bytes that have just passed the old one.
-        whole = decode_run(self.encoded)
+        # The part gets a new CRC, so its payloads must still be those that the old one covers.
+        is_intact = self.encoded.endswith(_encode_payloads(self.payloads))
+        whole = self if is_intact else decode_run(self.encoded)
         start, stop = max(first - whole.first, 0), last - whole.first + 1
         previous = whole.checksums[start - 1] if start else whole.previous
         head = (whole.kind, whole.first + start, whole.term, whole.time_ms, previous)
