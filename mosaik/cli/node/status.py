@@ -60,7 +60,14 @@ def inspect(config_file: str | None, data_dir: Path | None, as_json: bool) -> in
         print_json(report)
     else:
         print_lines(_lines(report))
-    return 0 if report.group.has_quorum else 1
+    return 0 if _has_quorum(report.group) else 1
+
+
+def _has_quorum(group: GroupReport) -> bool:
+    # A node of the previous release reports neither `has_quorum` nor a member's version.
+    if all(member.version is None for member in group.members):
+        return group.online
+    return group.has_quorum
 
 
 @click.command()

@@ -19,6 +19,7 @@ from mosaik import Group, GroupKey, Network, Operator
 from mosaik.cli import main
 from mosaik.cli.app import cli
 from mosaik.machines import Counter, KeyValue
+from mosaik.operator.protocol import NodeReport
 from mosaik.testing.processes.ports import free_ports
 from mosaik.tickets import Es256SigningKey, Jwt
 from tests.client.member import ALONE, KEY
@@ -83,6 +84,20 @@ async def test_status_with_wait_lets_a_member_reach_the_first_commit_index(
     ]
     monkeypatch.setattr(Operator, "status", AsyncMock(side_effect=reports))
     assert (await shell.json("status --wait 30"))["commit_index"] == 20
+
+
+@pytest.mark.parametrize(
+    ("version", "online", "status"), [(None, True, 0), (None, False, 1), ("0.1.0", True, 1)]
+)
+async def test_node_inspect_judges_the_previous_release_by_whether_it_is_online(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch, version: str | None, online: bool, status: int
+) -> None:
+    group = await shell.group.inspect()
+    members = (replace(group.members[0], version=version),)
+    group = replace(group, has_quorum=False, online=online, members=members)
+    report = NodeReport(peer=group.peer, pid=1, version="0.1.0", addresses=(), group=group)
+    monkeypatch.setattr("mosaik.cli.node.status.inspect_node", AsyncMock(return_value=report))
+    assert await asyncio.to_thread(main, ["node", "inspect", "--data-dir", "."]) == status
 
 
 async def test_administration_commands_print_tables_and_json(shell: Shell) -> None:
