@@ -15,7 +15,7 @@ frames wait in the queue of their stream, and the streams take turns, with at mo
 each. A large message or a long queue therefore delays another stream by one window at most.
 
 *Isolation.* A handler that raises, a frame above a stream's limit and a queue above its limit close
-only that stream. Only a malformed header closes the link.
+only that stream. Only a malformed header, or a flood of new streams, closes the link.
 """
 
 from __future__ import annotations
@@ -231,6 +231,9 @@ class Multiplexer:
     def _on_open(self, id_: int) -> None:
         if id_ != self._last_remote_id + 2:
             raise ProtocolViolation(f"stream {id_} was opened out of order")
+        if len(self._waiting) > 2 * MAX_STREAMS:
+            # A refused stream stays in memory until its close has been sent.
+            raise ProtocolViolation("the peer opens streams but does not read the replies")
         self._last_remote_id = id_
         stream = self._add(id_, initiator=False)
         if len(self._streams) > MAX_STREAMS:

@@ -149,6 +149,16 @@ async def test_streams_above_limit_are_refused(pair: Pair, monkeypatch: pytest.M
     assert not allowed.closed
 
 
+async def test_peer_that_opens_streams_but_reads_no_refusals_is_disconnected(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(multiplex, "MAX_STREAMS", 1)
+    monkeypatch.setattr(multiplex, "WINDOW", 0)
+    for _ in range(4):
+        pair.near.streams.open()
+    await until(lambda: pair.far.streams.link.closed)
+
+
 @pytest.mark.parametrize("frame", [b"", HEADER.pack(99, 1), HEADER.pack(3, 1), HEADER.pack(3, 2)])
 async def test_malformed_header_closes_link_and_all_streams(pair: Pair, frame: bytes) -> None:
     pair.near.streams.link.send(frame)
