@@ -66,7 +66,8 @@ def _configured_store(config_file: str | None, data_dir: Path | None) -> tuple[s
     config = load_config(config_file, {})
     if config.storage.url is None:
         raise ConfigError(
-            "no store to upgrade; pass its URL, or set [storage] url in the configuration"
+            "no store to upgrade; pass its URL, or a backend's name with --data-dir, or set "
+            "[storage] url in the configuration"
         )
     if data_dir is None and config.network.data_dir is not None:
         data_dir = Path(config.network.data_dir)
