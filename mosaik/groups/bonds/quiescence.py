@@ -21,7 +21,7 @@ holds for all its bonded members. The core is told when each peer was last heard
 when they would have with heartbeats. See `mosaik.consensus.quiescence` for why this is safe.
 
 If a node with many groups fails, they wake a few at a time (`FailoverQueue`). A group does not wait for
-its turn if it has a request or a message, or if it loses a second peer.
+its turn if it has a request or a message, or if it loses a second peer or its quorum.
 
 A node with a single group does not make it quiescent, because the pings would cost as much.
 """
@@ -58,6 +58,8 @@ class Quiescence:
 
     Attributes:
         is_quiescent: The core's timers are stopped. Its next step must begin with `resume`.
+        is_queued: It is quiescent although it has lost a peer. Requests must wait for the next step,
+            or they could be forwarded to a silent leader.
         check_at: The time from which every turn must end with `check`.
     """
 
@@ -72,12 +74,15 @@ class Quiescence:
         self._peering = peering
         self._request_turn = request_turn
         self._request_step = request_step
-        self.is_quiescent = False
+        self.is_quiescent = self.is_queued = False
         self.check_at = -inf
         #: The bonds whose connections stand in for heartbeats, and those that expect a `Wake`.
         self._watched: list[Bond] = []
         self._to_wake: list[Bond] = []
         self._is_leader = False
+        #: The other voters, and how many of them this replica needs for a quorum.
+        self._voters: list[bytes] = []
+        self._needed = 0
         #: The leader's last index at the last check, or -1 after a wake-up.
         self._last_index = -1
         #: The lost peer for which this replica is in the `FailoverQueue`.
@@ -95,6 +100,9 @@ class Quiescence:
         Returns:
             The time of the core's next step if the replica has just become quiescent.
         """
+        if self.is_queued:
+            self._request_step()  # A request or a message has caused this turn.
+            return None
         if self._lost is not None and not self._is_failover_over(core) and self._offer is None:
             return None
         before, self._last_index = self._last_index, core.view.last_index if core else -1
@@ -112,20 +120,24 @@ class Quiescence:
             return None
         for bond in self._bonds:
             bond.send(_position(core.view))
-        self._begin(list(self._bonds), config, is_leader=True)
+        self._begin(core, list(self._bonds), config)
         return until
 
     def on_peer_lost(self, peer: PeerId, config: ConsensusConfig) -> None:
         """Step the core, now or in this group's turn, because a bond has ended or is silent."""
-        if not self.is_quiescent or self._lost not in (None, peer):
+        if not self.is_quiescent or self._lost not in (None, peer) or not self._has_quorum(peer):
             self._request_step()
         elif self._lost is None:
-            self._lost, self.check_at = peer, -inf
+            self._lost, self.is_queued, self.check_at = peer, True, -inf
             self._peering.failovers.add(self._request_step, 2 * config.heartbeat_interval)
+
+    def _has_quorum(self, lost: PeerId) -> bool:
+        remaining = [peer for peer in self._voters if peer != lost]
+        return sum(map(self._bonds.contains_peer, remaining)) >= self._needed
 
     def _is_failover_over(self, core: Consensus | None) -> bool:
         """Leave the queue and return True if there is a leader other than the lost peer."""
-        view = core.view if core is not None and not self.is_quiescent else None
+        view = core.view if core is not None else None
         if view and view.online and view.leader and view.leader.peer != self._lost:
             self._end_failover()
         return self._lost is None
@@ -148,7 +160,7 @@ class Quiescence:
             self._decline()
         else:
             self._offer = None
-            self._begin([bond], config, is_leader=False)
+            self._begin(core, [bond], config)
         return until
 
     def _decline(self) -> None:
@@ -156,9 +168,12 @@ class Quiescence:
         if offer is not None:
             offer[0].send(Wake())
 
-    def _begin(self, bonds: list[Bond], config: ConsensusConfig, *, is_leader: bool) -> None:
+    def _begin(self, core: Consensus, bonds: list[Bond], config: ConsensusConfig) -> None:
         self._end_failover()
-        self.is_quiescent, self._is_leader = True, is_leader
+        self.is_quiescent, self._is_leader = True, core.view.is_leader
+        voters = core.view.configuration.voters
+        self._voters = [voter.peer for voter in voters if voter != core.replica]
+        self._needed = len(voters) // 2 + (core.replica not in voters)
         self._watched, self._to_wake = bonds, list(bonds)
         for bond in bonds:
             on_silence = partial(self.on_peer_lost, bond.remote, config)
@@ -196,7 +211,9 @@ class Quiescence:
         """Wake the replica and its peers. Return the first input of the core's next step."""
         watched, self._watched = self._watched, []
         to_wake, self._to_wake = self._to_wake, []
-        self.is_quiescent, self._last_index = False, -1
+        if self.is_queued:
+            self._request_turn()  # For the requests that have waited for this step.
+        self.is_quiescent, self.is_queued, self._last_index = False, False, -1
         for bond in to_wake:
             bond.send(Wake())
         return Resumed(tuple((bond.remote, bond.unwatch_silence()) for bond in watched))

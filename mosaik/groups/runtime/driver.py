@@ -480,7 +480,7 @@ class Driver:
 
     def _step(self) -> None:
         turn_start, now = time.perf_counter(), self._loop.time()
-        if self._has_requests:
+        if self._has_requests and not self.quiescence.is_queued:
             self._collect_inputs(self._leadership, now)
         core, log_io, keeps_house = self._core, self._log, now >= self._housekeeping_due
         has_sent = has_written = False

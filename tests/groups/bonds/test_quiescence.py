@@ -156,6 +156,33 @@ async def test_request_wakes_group_that_waits_for_its_turn_to_fail_over(
     await followers[0].group.execute(Counter.Increment(1))
 
 
+async def test_request_of_waiting_group_is_not_forwarded_to_silent_leader(
+    world: World, members: list[Member], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(peering, "_MAX_FAILOVERS", 0)
+    leader, *followers = members
+    world.hub.isolate(leader.node.peer)
+    await leave_time(3 * CONFIG.election_timeout)
+    await followers[0].group.execute(Counter.Increment(1))
+
+
+@pytest.mark.parametrize("survivor", ["leader", "follower"])
+async def test_group_that_loses_its_quorum_does_not_wait_for_its_turn(
+    members: list[Member], monkeypatch: pytest.MonkeyPatch, survivor: str
+) -> None:
+    members[2].node.crash()
+    await until(lambda: all(len(each.group.bonds()) == 1 for each in members[:2]))
+    await members[0].group.execute(Counter.Increment(1))
+    await quiescent(members[:2])
+    await leave_time(2 * CONFIG.election_timeout)  # Until the last timers have fired.
+    monkeypatch.setattr(peering, "_MAX_FAILOVERS", 0)
+    last, other = sorted(
+        members[:2], key=lambda each: each.group.is_leader != (survivor == "leader")
+    )
+    other.node.crash()
+    await until(lambda: last.group.leader is None, 5)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("failure", ["crash", "partition"])
 async def test_many_quiescent_groups_replace_failed_node_and_become_quiescent_again(
