@@ -32,8 +32,11 @@ class End:
                 raise ProtocolViolation("planted by the test")
             self.events.append((stream.id, frame))
 
-        stream.on_frame = on_frame
-        stream.on_close = lambda code, reason, died: self.events.append((stream.id, code))
+        def on_close(code: int, reason: str, died: bool) -> None:
+            self.events.append((stream.id, code))
+
+        link: Link = stream
+        link.on_frame, link.on_close = on_frame, on_close
 
     def on_stream(self, stream: Stream) -> None:
         self.accepted.append(stream)

@@ -106,7 +106,11 @@ async def test_changed_entry_is_examined_only_by_groups_that_it_concerns(
     node, examined = await world.node(), set[bytes]()
     groups = join_many([node], 5, CONFIG)
     await until(lambda: len(node.entry().entry.groups) == 5)
-    monkeypatch.setattr(Mesh, "reconcile", lambda mesh: examined.add(mesh._config.group_id))
+
+    def reconcile(mesh: Mesh) -> None:
+        examined.add(mesh._config.group_id)
+
+    monkeypatch.setattr(Mesh, "reconcile", reconcile)
     (await world.node()).add_groups(groups[3].id)
     await until(lambda: bool(examined))
     assert examined == {groups[3].id}

@@ -61,6 +61,10 @@ def fail_store(member: Member) -> None:
     member.group._running.release_store(error)
 
 
+def do_nothing(_: object) -> None:
+    """Stand in for a method that wakes a group."""
+
+
 def has_leader(members: list[Member]) -> bool:
     return any(each.group.is_leader for each in members)
 
@@ -128,11 +132,11 @@ async def test_planted_bug_without_wake_up_leaves_group_without_leader(
     owner: type,
     method: str,
 ) -> None:
-    monkeypatch.setattr(SharedConnection, "_notify_watchers", lambda _: None)  # also for a stall
+    monkeypatch.setattr(SharedConnection, "_notify_watchers", do_nothing)  # also for a stall
     await leave_time(CONFIG.heartbeat_interval)  # A wake-up may be under way.
     await quiescent(members)
     leader, *followers = sorted(members, key=lambda each: not each.group.is_leader)
-    monkeypatch.setattr(owner, method, lambda _: None)
+    monkeypatch.setattr(owner, method, do_nothing)
     FAILURES[failure](world, leader)
     await leave_time(3 * CONFIG.election_timeout)
     assert not has_leader(followers)
