@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ from mosaik.storage.store.format.segments import (
     pack,
     read,
     read_valid,
+    segment_after,
     valid_prefix,
 )
 from mosaik.storage.store.repair import splice
@@ -251,7 +253,7 @@ def test_suspect_tail_begins_at_the_corrupt_entry_of_a_run(tmp_path: Path) -> No
     corrupt_payload(disk, 4)
     with closing(open_disk(disk, tmp_path)) as store:
         log = store.log(identity())
-        assert (log.get_range(0, 99), log.suspect) == (ENTRIES[:3], IndexRange(4, 8))
+        assert (list(log.get_range(0, 99)), log.suspect) == (ENTRIES[:3], IndexRange(4, 8))
 
 
 @pytest.mark.parametrize("covered", [3, 4])
@@ -291,6 +293,19 @@ def test_entries_after_a_snapshot_survive_the_loss_of_an_earlier_header(
         log = store.log(identity())
         log.prune_prefix(covered)
         assert log.get_range(0, 99) == written[covered:]
+
+
+def test_entries_after_a_snapshot_are_found_whatever_count_and_length_an_earlier_run_claims() -> (
+    None
+):
+    [segment], written = pack(MIXED, as_runs=True), list(Entries[Any](MIXED))
+    start = HEAD_SIZE + len(MIXED[0].encoded)
+    for count, length in product(range(8), range(0, 150, 5)):
+        fields = count.to_bytes(2) + length.to_bytes(4)
+        blob = segment.blob[: start + 2] + fields + segment.blob[start + 8 :]
+        rest = segment_after(1, blob, end_of(written[:5]))
+        assert rest is not None
+        assert list(read(reader_of({6: rest.blob}), 6, 7, ALL)) == written[5:], (count, length)
 
 
 def test_verify_finds_an_entry_that_was_corrupt_before_its_run_was_encoded(tmp_path: Path) -> None:

@@ -178,17 +178,19 @@ def segment_after(first: int, blob: bytes, entry: LogId) -> Segment | None:
         return Segment(following, first - 1 + _MAX_ENTRIES, bytes(HEAD_SIZE))
     if last < following:
         return None
-    rest = _records_after(expanded(first, blob), first, entry)
-    return Segment(following, last, _head(following, last) + rest)
+    return Segment(following, last, _head(following, last) + _records_after(blob, first, entry))
 
 
 def _records_after(blob: bytes, first: int, previous: LogId) -> bytes:
-    """Return the records of an expanded segment that follow an entry, or none if they are not found."""
-    index = previous.index + 1
+    """Return the records of a segment that follow an entry, or none if they are not found."""
+    index, unverified = previous.index + 1, b""
     with suppress(Corruption):
-        return blob[_offset(blob, first, index) :]
-    # A corrupt header hides the later records, which are therefore not expanded. The entry may be
-    # inside a run. The link to `previous` tells the real record from a payload that looks like it.
+        entries = expanded(first, blob)
+        unverified = entries[_offset(entries, first, index) :]
+        _ = decode_run(unverified, expected=index)
+        return unverified
+    # A corrupt header may hide the later records from the expansion, and the entry may be inside one
+    # of those runs. The link to `previous` tells the real record from a payload that looks like it.
     for start in reversed(range(max(first, index - MAX_RUN_ENTRIES), index + 1)):
         for offset, run in _scan_for_records(blob, start):
             if (
@@ -196,7 +198,7 @@ def _records_after(blob: bytes, first: int, previous: LogId) -> bytes:
                 and (rest := run.part(index, run.last)).previous == previous.checksum
             ):
                 return rest.encoded + blob[offset + len(run.encoded) :]
-    return b""
+    return unverified
 
 
 def _scan_for_records(blob: bytes, first: int) -> Iterator[tuple[int, Run]]:
