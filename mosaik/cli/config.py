@@ -40,7 +40,9 @@ def load_key_and_machine(config: Config) -> tuple[GroupKey, StateMachine[Any, An
         ConfigError: A setting is missing or invalid.
     """
     if config.network.name is None:
-        raise ConfigError("the node's network has no name; set [network] name")
+        raise ConfigError(
+            "the node's network has no name; set [network] name in ./mosaik.toml or the --config file"
+        )
     if config.group.key_file is None:
         raise ConfigError(
             "the group has no key; create one with `mosaik key generate group.key` and set [group] key_file"

@@ -124,14 +124,24 @@ def format_error(error: BaseException) -> str:
     text = str(error) or type(error).__name__
     cause = error.__cause__
     while cause is not None:
-        if str(cause) and str(cause) not in text:
+        if not _is_described(cause, text):
             text += f" ({cause})"
         cause = cause.__cause__
     return " ".join(text.split())
 
 
+def _is_described(cause: BaseException, text: str) -> bool:
+    if isinstance(cause, OSError) and cause.strerror:
+        # The error number alone is not worth a repetition.
+        parts = (cause.strerror, cause.filename, cause.filename2)
+        return all(str(part) in text for part in parts if part is not None)
+    return str(cause) in text
+
+
 def format_members(report: GroupReport) -> list[str]:
     """Format the members of a group as a table. A dash stands for an unknown value."""
+    if not report.members:
+        return ["no members are known yet"]
     rows = [
         (
             member.peer[:10],

@@ -91,7 +91,7 @@ class AdminServer:
         Raises:
             BindError: The address is in use or does not belong to this machine.
         """
-        listening = await listening_socket(address, "admin='HOST:PORT' or [admin] listen")
+        listening = await listening_socket(address, "--admin, admin= or [admin] listen")
         if ip_address(listening.getsockname()[0]).is_loopback:
             app = partial(_require_local_name, app, address.host.lower())
         server = cls(app, listening, str(HostPort(address.host, listening.getsockname()[1])))

@@ -94,7 +94,8 @@ def connect_socket(data_dir: Path) -> socket.socket:
     except (FileNotFoundError, ConnectionRefusedError, NotADirectoryError) as error:
         raise DialError(
             f"no `mosaik node` runs in {data_dir}. For a stopped node, use `mosaik log`. "
-            "A node that is embedded in another program has no control socket"
+            "A node that is embedded in another program has no control socket; "
+            "use `mosaik status`, or `group.backup()` in that program"
         ) from error
     except (OSError, IdentityError) as error:
         raise DialError(f"cannot connect to the node in {data_dir}: {error}") from error

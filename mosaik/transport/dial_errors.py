@@ -61,7 +61,8 @@ def handshake_error(error: Exception) -> DialError:
     if isinstance(error, ssl.SSLError | ConnectionError | ProtocolViolation):
         detail = str(error) or "the connection was closed"
         return DialError(
-            f"the TLS handshake failed ({detail}); is that a mosaik node?", DialCause.TLS
+            f"the TLS handshake failed ({detail}); the port may belong to another service",
+            DialCause.TLS,
         )
     return DialError(str(error) or type(error).__name__)
 

@@ -18,6 +18,7 @@ from examples import journal
 from mosaik import ConfigError, Network
 from mosaik.cli import main
 from mosaik.cli.config import load_config, load_key_and_machine
+from mosaik.cli.output import format_error
 from mosaik.machines import KeyValue, Map
 from tests.cli.stores import make_store
 
@@ -286,3 +287,19 @@ def test_node_prints_the_error_that_ended_its_group_once(tmp_path: Path) -> None
     done = run("node", "--data-dir", "d", "--storage", "sqlit", cwd=tmp_path)
     assert done.returncode == 1
     assert done.stderr.count("did you mean sqlite?") == 1
+
+
+@pytest.mark.parametrize(
+    ("message", "suffix"),
+    [
+        ("cannot read a.toml: Permission denied", ""),
+        ("cannot read a.toml", " ([Errno 13] Permission denied: 'a.toml')"),
+        ("cannot start: Permission denied", " ([Errno 13] Permission denied: 'a.toml')"),
+    ],
+)
+def test_error_line_shows_an_os_error_only_if_it_adds_a_reason_or_a_file(
+    message: str, suffix: str
+) -> None:
+    error = ConfigError(message)
+    error.__cause__ = OSError(errno.EACCES, "Permission denied", "a.toml")
+    assert format_error(error) == message + suffix

@@ -64,7 +64,8 @@ def test_node_command_with_a_busy_port_prints_one_line_and_fails(tmp_path: Path)
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     (line,) = done.stderr.splitlines()
     assert f"cannot listen on {address}" in line
-    assert "choose another address" in line
+    assert "choose another address with --admin" in line
+    assert line.count("Address already in use") == 1
     assert done.returncode != 0
 
 

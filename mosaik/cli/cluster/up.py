@@ -199,6 +199,7 @@ def _instructions(config: Path, nodes: list[_Node], report: GroupReport) -> list
         *format_table(rows),
         "",
         f"Dashboard: {dashboard}",
+        f"Logs:      {config.with_name('node*.log')}",
         "",
         "Try this in another terminal:",
         "",

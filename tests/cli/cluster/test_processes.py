@@ -151,6 +151,8 @@ async def test_cluster_up_serves_the_commands_and_cleans_up(
         config = Path(re.findall(r"export MOSAIK_CONFIG=(\S+)", text)[0])
         nodes = [line.split() for line in lines if line.startswith("node")]
         assert len(nodes) == 3
+        logs = Path(re.findall(r"Logs: +(\S+)", text)[0])
+        assert len(list(logs.parent.glob(logs.name))) == 3
         dashboard = re.findall(r"Dashboard: (\S+)", text)[0]
         with await asyncio.to_thread(urlopen, dashboard) as page:
             assert page.headers.get_content_type() == "text/html"
