@@ -14,18 +14,18 @@ from mosaik.primitives.membership import Configuration, Replica, Timeouts
 __all__ = [
     "LAST_VOTER",
     "Accepted",
+    "BootstrapProgress",
     "Done",
     "DownloadSnapshot",
     "Effects",
     "Event",
-    "Fetch",
     "EventKind",
+    "Fetch",
     "Outgoing",
+    "Persist",
     "ReadReady",
     "Refused",
     "View",
-    "BootstrapProgress",
-    "Persist",
 ]
 
 

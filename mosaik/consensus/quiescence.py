@@ -17,6 +17,7 @@ from math import inf
 
 from mosaik.consensus.inputs import Resumed
 from mosaik.consensus.membership.reconfigure import CAUGHT_UP_HEARTBEATS
+from mosaik.consensus.raft import follower, leader
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.progress import Progress
 from mosaik.consensus.state.quorum import has_majority
@@ -72,10 +73,5 @@ def _is_up_to_date(core: Core, replica: Replica, progress: Progress) -> bool:
 def on_resumed(core: Core, resumed: Resumed) -> None:
     """Continue the timers from the times at which the peers were last known to be alive."""
     heard = dict(resumed.heard)
-    core.leader.resumed_round = core.leader.round
-    for replica, progress in core.leader.progress.items():
-        progress.last_heard = max(progress.last_heard, heard.get(replica.peer, -inf))
-    if core.leader_id is not None and (at := heard.get(core.leader_id.peer)) is not None:
-        state = core.follower
-        core.set_election_timer(core.election_deadline + max(0.0, at - state.lease_start))
-        state.lease_start = state.last_contact = max(at, state.lease_start)
+    leader.on_resumed(core, heard)
+    follower.on_resumed(core, heard)

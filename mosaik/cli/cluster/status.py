@@ -142,10 +142,13 @@ async def _watch(operator: Operator, *, as_json: bool) -> NoReturn:
 def _lines(report: GroupReport) -> list[str]:
     health = "NO QUORUM" if not report.has_quorum else "degraded" if report.problems else "healthy"
     machine = f"{printable(report.machine)}, version {report.machine_version}"
+    tolerated = (sum(member.role == "voter" for member in report.members) - 1) // 2
+    warning = ["", "With fewer than three voters, the group tolerates no failure."]
     return [
         f"group {report.group[:10]} ({machine}): {health}",
         f"term {report.term}, commit index {report.commit_index:,}, reported by {report.peer[:10]}",
         "",
         *format_members(report),
         *format_problems(report),
+        *(warning if health == "healthy" and not tolerated else []),
     ]

@@ -13,6 +13,7 @@ follower sends one for each round, and one whenever more entries become durable.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from math import inf
 from typing import Any
 
@@ -41,6 +42,7 @@ __all__ = [
     "on_in_transit",
     "on_leader_lost",
     "on_offer",
+    "on_resumed",
     "on_snapshot",
     "reject_stale_leader",
 ]
@@ -175,6 +177,14 @@ def on_in_transit(core: Core, peer: bytes) -> None:
     if core.role is RaftRole.FOLLOWER and leader is not None and leader.peer == peer:
         core.follower.lease_start = core.now
         core.reset_election_timer()
+
+
+def on_resumed(core: Core, heard: Mapping[bytes, float]) -> None:
+    """Continue the election timer from the time at which the leader was last known to be alive."""
+    if core.leader_id is not None and (at := heard.get(core.leader_id.peer)) is not None:
+        state = core.follower
+        core.set_election_timer(core.election_deadline + max(0.0, at - state.lease_start))
+        state.lease_start = state.last_contact = max(at, state.lease_start)
 
 
 def on_leader_lost(core: Core) -> None:

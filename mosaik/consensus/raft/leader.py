@@ -25,6 +25,7 @@ proves that no other leader existed when the round began. Linearizable reads rel
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from math import inf
 
 from mosaik.consensus.effects import EventKind
@@ -55,6 +56,7 @@ __all__ = [
     "on_fetched",
     "on_in_transit",
     "on_proposal",
+    "on_resumed",
     "on_timeouts_changed",
     "retain_index",
     "start_round",
@@ -328,6 +330,14 @@ def on_in_transit(core: Core, peer: bytes) -> None:
     for replica, progress in core.leader.progress.items():
         if replica.peer == peer:
             progress.last_heard = core.now
+
+
+def on_resumed(core: Core, heard: Mapping[bytes, float]) -> None:
+    """Count each peer as heard at the given time, after a quiescent period."""
+    core.leader.resumed_round = core.leader.round
+    for replica, progress in core.leader.progress.items():
+        if replica.peer in heard:
+            progress.last_heard = max(progress.last_heard, heard[replica.peer])
 
 
 def on_append_entries_reply(core: Core, sender: Replica, reply: AppendEntriesReply) -> None:

@@ -106,6 +106,7 @@ async def test_administration_commands_print_tables_and_json(shell: Shell) -> No
     assert status.startswith(f"group {shell.group.id.short} (KeyValue, version 1): healthy\n")
     assert f"{peer.short}  leader  up, volatile  {address}" in status
     assert await shell.run("member list") in status
+    assert "tolerates no failure" in status
     assert (await shell.json("status"))["has_quorum"]
     assert [each["peer"] for each in await shell.json("member list")] == [peer.hex()]
     assert await shell.run(f"leader transfer {address}") == f"the leader is {peer.short}\n"

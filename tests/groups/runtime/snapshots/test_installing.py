@@ -14,6 +14,7 @@ from mosaik.consensus import Accepted, Effects, Input, Persist, Submit, View
 from mosaik.errors import CorruptEntry, MosaikError
 from mosaik.groups import GroupConfig, Pending
 from mosaik.groups.bonds.bond import BondTable
+from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.request import ExecuteCalls
 from mosaik.groups.runtime.snapshots.contents import Capture
@@ -62,7 +63,7 @@ class Replica:
             on_storage_error=self.failed.append,
             on_fatal=self.failed.append,
             on_left=lambda: None,
-            count_groups=lambda: 1,
+            peering=Peering(cast("Any", None), lambda link: None),
         )
         self.driver.snapshots.attach(self.archive, self._checksum_at)
         self.driver.attach(cast("Any", self.core), cast("Any", self))
