@@ -49,6 +49,8 @@ log = logging.getLogger("mosaik.groups")
 CLAIM_TIMEOUT: Final = 7.0
 #: The seconds that each other group of the node adds to the time between two polls of the gate.
 _POLL_PER_GROUP: Final = 0.002
+#: The same while a handshake is queued. The bond will cause a step.
+_QUEUED_POLL_PER_GROUP: Final = 0.02
 #: Missing initial voters are logged after this many bootstrap delays.
 _DELAYS_BEFORE_WARNING: Final = 3.0
 
@@ -94,7 +96,9 @@ class BootstrapGuard:
 
         This bounds the work of many groups that all wait for their peers.
         """
-        return now + _POLL_PER_GROUP * (self._count_groups() - 1)
+        is_queued = any(map(self._mesh.is_queued, self._claimants))
+        per_group = _QUEUED_POLL_PER_GROUP if is_queued else _POLL_PER_GROUP
+        return now + per_group * (self._count_groups() - 1)
 
     def gate(self) -> BootstrapGate:
         """Compute the gate for the next step of a replica without a log."""

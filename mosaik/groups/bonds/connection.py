@@ -27,6 +27,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
 from mosaik.errors import ProtocolViolation
+from mosaik.groups.bonds.dialer import TurnQueue
 from mosaik.groups.bonds.wire import BondFormed, EntryUpdate, Ping, Pong, bond_codec
 from mosaik.groups.config import ConsensusConfig
 from mosaik.primitives.ids import PeerId
@@ -38,6 +39,8 @@ __all__ = ["MAX_HANDSHAKES", "ConnectionHost", "MonitoredBond", "SharedConnectio
 
 #: The most concurrent outgoing handshakes on one connection.
 MAX_HANDSHAKES: Final = 32
+#: The most groups whose new bond, dialled by this side of a connection, is still causing work.
+_MAX_SETTLING: Final = 12
 #: The most peers for which a connection remembers the version of the entry that it has sent.
 _MAX_REMEMBERED: Final = 1024
 
@@ -100,6 +103,7 @@ class SharedConnection:
     Attributes:
         streams: The link's multiplexer.
         entry: The newest entry that the peer has sent.
+        turns: The groups that want to dial; see `BondPacer`.
         handshakes: Held during an outgoing handshake.
         formed_at: The event loop's time at which the link became shared.
     """
@@ -109,6 +113,7 @@ class SharedConnection:
         self._loop = asyncio.get_running_loop()
         self.streams: Final = Multiplexer(link, self)
         self.entry = entry
+        self.turns: Final = TurnQueue(_MAX_SETTLING)
         self.handshakes: Final = asyncio.Semaphore(MAX_HANDSHAKES)
         self.formed_at: Final = self._loop.time()
         self._sent: dict[PeerId, PeerVersion] = {}

@@ -1,9 +1,17 @@
-"""Limits on outgoing connections: per address, and for unverified peers.
+"""Limits on outgoing connections: per address, per shared connection, and for unverified peers.
 
 Theory of operation
 -------------------
 **Dial limits.** All groups of a node share one connection per peer, so only one group dials an
 address at a time. The others then use its connection or, if the dial failed, skip the address.
+
+**Pacing.** A new bond wakes its group, which may then bootstrap, elect a leader or catch up. If a
+thousand groups did so at once, they would delay each other beyond their timeouts and start again,
+without end. So a group dials on a shared connection only in its turn, and keeps the turn until the
+new bond has had its effect (`BondPacer`). Only groups that both nodes run ask for a turn, and a group
+that needs further peers ends its turn. So neither an absent node nor the order in which the nodes join
+their groups holds up the queue. A group never waits for a turn to complete its mesh, because it may
+hold a turn on another connection that cannot end before then. Every turn also has a timeout.
 
 **Peer search.** An *unverified* peer lists the group in its entry but has not proved the key. Any
 node in the network can create any number of such entries, with addresses that take seconds to time
@@ -22,14 +30,25 @@ import asyncio
 import contextlib
 import math
 import random
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
+from mosaik.consensus import View
+from mosaik.groups.config import ConsensusConfig
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 
-__all__ = ["FAILURE_DELAY", "IDLE_FACTOR", "MAX_ATTEMPTS", "DialLimit", "DialLimits", "PeerSearch"]
+__all__ = [
+    "FAILURE_DELAY",
+    "IDLE_FACTOR",
+    "MAX_ATTEMPTS",
+    "BondPacer",
+    "DialLimit",
+    "DialLimits",
+    "PeerSearch",
+    "TurnQueue",
+]
 
 
 #: Seconds for which the failure of a dial also counts for the groups that would repeat it.
@@ -69,6 +88,120 @@ class DialLimits:
     def for_address(self, peer: PeerId, address: str) -> DialLimit:
         """Return the limit on concurrent dials to this address of ``peer``, creating it if needed."""
         return self._limits.setdefault((peer, address), DialLimit())
+
+
+class TurnQueue:
+    """A queue of groups, of which at most ``limit`` have a turn at one time.
+
+    A thousand simultaneous elections would delay each other beyond their timeouts, and start again.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+        self._waiting: dict[Callable[[], None], float] = {}
+        self._running: dict[Callable[[], None], asyncio.TimerHandle] = {}
+
+    def add(self, wake: Callable[[], None], timeout: float) -> None:
+        """Call ``wake`` in its turn. The turn lasts until `remove`, or at most ``timeout`` seconds."""
+        self._waiting[wake] = timeout
+        self._admit()
+
+    def remove(self, wake: Callable[[], None]) -> None:
+        """End a group's turn, or its wait."""
+        self._waiting.pop(wake, None)
+        if (timer := self._running.pop(wake, None)) is not None:
+            timer.cancel()
+            self._admit()
+
+    def has_turn(self, wake: Callable[[], None]) -> bool:
+        """Return True if a group's turn has begun and not ended."""
+        return wake in self._running
+
+    def _admit(self) -> None:
+        while self._waiting and len(self._running) < self._limit:
+            wake = next(iter(self._waiting))
+            timeout = self._waiting.pop(wake)
+            self._running[wake] = asyncio.get_running_loop().call_later(timeout, self.remove, wake)
+            wake()
+
+
+#: Seconds between two checks whether a new bond has had its effect.
+_SETTLE_POLL: Final = 0.05
+
+
+class BondPacer:
+    """The turns of one group's dials on shared connections.
+
+    Args:
+        config: The group's parameters.
+        bonded: Returns the peers that the group has a bond with.
+        view: Returns the state of the replica, or None while its log is not open.
+
+    Attributes:
+        unheard: The peers that have sent nothing on their newest bond. Their log may not be open yet.
+    """
+
+    def __init__(
+        self,
+        config: ConsensusConfig,
+        bonded: Callable[[], Collection[PeerId]],
+        view: Callable[[], View | None],
+    ) -> None:
+        self._timeout = config.bootstrap_delay + config.election_timeout
+        self._bonded = bonded
+        self._view = view
+        self._loop = asyncio.get_running_loop()
+        self._waiting: dict[PeerId, asyncio.Event] = {}
+        self._exempt: set[PeerId] = set()
+        self.unheard: Final[set[PeerId]] = set()
+
+    @contextlib.asynccontextmanager
+    async def turn(self, queue: TurnQueue, peer: PeerId) -> AsyncGenerator[None]:
+        """Wait for a turn to dial ``peer``. If the block forms a bond, the turn outlasts it."""
+        started = self._waiting[peer] = asyncio.Event()
+        if peer in self._exempt:
+            started.set()
+        else:
+            queue.add(started.set, self._timeout)
+        try:
+            await started.wait()
+            yield
+        finally:
+            del self._waiting[peer]
+            self._exempt.discard(peer)
+            self._end_when_settled(queue, started.set, peer)
+
+    def exempt(self, peer: PeerId) -> None:
+        """Let the next dial of ``peer`` skip the queue, because it completes the mesh."""
+        self._exempt.add(peer)
+        if peer in self._waiting:
+            self._waiting[peer].set()
+
+    def on_bonded(self, peer: PeerId) -> None:
+        """Record a new bond, which either side may have dialled."""
+        self._exempt.discard(peer)
+        self.unheard.add(peer)
+        if peer in self._waiting:
+            self._waiting[peer].set()
+
+    def _end_when_settled(self, queue: TurnQueue, wake: Callable[[], None], peer: PeerId) -> None:
+        if queue.has_turn(wake) and self._is_settling(peer):
+            # Poll, because no single event covers the log, the core and the bonds.
+            self._loop.call_later(_SETTLE_POLL, self._end_when_settled, queue, wake, peer)
+        else:
+            queue.remove(wake)
+
+    def _is_settling(self, peer: PeerId) -> bool:
+        """Return True if the bond with ``peer`` is about to cause work, or is causing it."""
+        bonded, view = self._bonded(), self._view()
+        if peer not in bonded:
+            return False
+        if view is None or peer in self.unheard:
+            return True
+        if view.bootstrap_progress is not None:
+            return len(bonded) + 1 >= view.bootstrap_progress.expected
+        has_quorum = len(bonded) >= len(view.configuration.voters) // 2
+        return has_quorum and not (view.online and view.bootstrapped)
 
 
 #: The most concurrent attempts on unverified peers.

@@ -43,6 +43,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 from mosaik._util.logging import RateLimitedLog
+from mosaik.consensus import View
 from mosaik.errors import (
     CodecError,
     GroupMismatch,
@@ -56,7 +57,7 @@ from mosaik.groups.bonds.admission import NO_TICKET, Admission
 from mosaik.groups.bonds.bond import Bond, BondEvent, BondTable, BondTermination
 from mosaik.groups.bonds.comparison import Comparisons
 from mosaik.groups.bonds.connection import SharedConnection
-from mosaik.groups.bonds.dialer import IDLE_FACTOR, DialLimit, PeerSearch
+from mosaik.groups.bonds.dialer import IDLE_FACTOR, BondPacer, DialLimit, PeerSearch
 from mosaik.groups.bonds.handshake import Handshake, HandshakeFailed
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.schemas import SchemaCheck
@@ -108,6 +109,11 @@ def _log_failure(code: int | None, message: str, *arguments: object) -> None:
 
 class BondListener(Protocol):
     """The consumer of a mesh's events: the group's driver."""
+
+    @property
+    def view(self) -> View | None:
+        """The state of the replica, or None while its log is not open."""
+        ...
 
     def member_peers(self) -> Iterable[PeerId]:
         """Return the peers that the log names as members."""
@@ -164,6 +170,9 @@ class Mesh:
         self._queued: set[PeerId] = set()
         #: The subset whose dial has connected.
         self._handshaking: set[PeerId] = set()
+        self._pacer = BondPacer(
+            config.consensus, lambda: [bond.remote for bond in bonds], lambda: listener.view
+        )
         #: The delay before redialling each peer if its next bond ends before it is stable.
         self._backoffs: dict[PeerId, float] = {}
         self._admission = Admission(config, self.reconcile)
@@ -356,7 +365,7 @@ class Mesh:
         shared = self.peering.connection_to(peer)
         if shared is not None:
             self._queued.add(peer)
-            async with shared.handshakes:
+            async with self._pacer.turn(shared.turns, peer), shared.handshakes:
                 self._queued.discard(peer)
                 if shared.is_usable and not self.bonds.contains_peer(peer):
                     return await self._dial_and_handshake(peer, address, shared)
@@ -558,6 +567,7 @@ class Mesh:
             if shared is not None:
                 bond.introduce(other.peer())
         self.bonds.add(bond)
+        self._pacer.on_bonded(bond.remote)
         self._schemas.forget(bond.remote)
         self._known[bond.remote] = None
         self._node.feed(entry)
@@ -581,6 +591,7 @@ class Mesh:
         if not self.bonds.remove(bond):
             return False
         self.statuses.on_unbonded(bond)
+        self._pacer.unheard.discard(bond.remote)
         self._listener.on_unbonded(bond, termination)
         return True
 
@@ -596,6 +607,7 @@ class Mesh:
         elif isinstance(message, PeerBonded):
             self._mark_known(PeerId.from_bytes(message.peer))
         else:
+            self._pacer.unheard.discard(bond.remote)
             self._listener.on_message(bond, message)
 
     def _on_entry_update(self, bond: Bond, raw: bytes) -> None:
@@ -617,6 +629,7 @@ class Mesh:
         if self._node.entry_of(peer) is not None:
             self._known[peer] = None
         if self._missing(peer) is not None:
+            self._pacer.exempt(peer)
             self._start_redial(peer, 0.0, _MIN_BACKOFF)
 
     async def _learn_peers(self, link: Link, raws: Iterable[bytes]) -> None:

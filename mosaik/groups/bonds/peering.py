@@ -27,14 +27,14 @@ from typing import Final, Protocol
 from mosaik.errors import TooManyGroups
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.connection import ConnectionHost, SharedConnection
-from mosaik.groups.bonds.dialer import DialLimits
+from mosaik.groups.bonds.dialer import DialLimits, TurnQueue
 from mosaik.groups.config import FAMILY_SIZE, GroupConfig
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import MAX_ENTRY_SIZE, MAX_GROUPS, PeerEntry, SignedPeerEntry
 from mosaik.transport.contract import Link
 from mosaik.transport.multiplex import Multiplexer, Stream
 
-__all__ = ["FailoverQueue", "PeeredGroup", "Peering"]
+__all__ = ["PeeredGroup", "Peering"]
 
 #: Seconds, per listed group, between two changes of the groups in this node's entry.
 _PAUSE_PER_GROUP: Final = 0.001
@@ -58,36 +58,6 @@ class PeeredGroup(Protocol):
         ...
 
 
-class FailoverQueue:
-    """The quiescent groups that have lost a peer. It wakes `_MAX_FAILOVERS` of them at a time.
-
-    A thousand simultaneous elections would delay each other beyond their timeouts, and start again.
-    """
-
-    def __init__(self) -> None:
-        self._waiting: dict[Callable[[], None], float] = {}
-        self._running: dict[Callable[[], None], asyncio.TimerHandle] = {}
-
-    def add(self, wake: Callable[[], None], timeout: float) -> None:
-        """Call ``wake`` in its turn. The turn lasts until `remove`, or at most ``timeout`` seconds."""
-        self._waiting[wake] = timeout
-        self._admit()
-
-    def remove(self, wake: Callable[[], None]) -> None:
-        """End a group's turn, or its wait."""
-        self._waiting.pop(wake, None)
-        if (timer := self._running.pop(wake, None)) is not None:
-            timer.cancel()
-            self._admit()
-
-    def _admit(self) -> None:
-        while self._waiting and len(self._running) < _MAX_FAILOVERS:
-            wake = next(iter(self._waiting))
-            timeout = self._waiting.pop(wake)
-            self._running[wake] = asyncio.get_running_loop().call_later(timeout, self.remove, wake)
-            wake()
-
-
 class Peering:
     """The connections and catalog subscriptions of one node, shared by its groups.
 
@@ -104,7 +74,7 @@ class Peering:
         self._node = node
         self._host: Final = ConnectionHost(accept, self.learn, self._on_peer_entry, self._on_closed)
         self.dial_limits: Final = DialLimits()
-        self.failovers: Final = FailoverQueue()
+        self.failovers: Final = TurnQueue(_MAX_FAILOVERS)
         self._connections: dict[Multiplexer, SharedConnection] = {}
         self._preferred: dict[PeerId, SharedConnection] = {}
         self._groups: dict[Digest, tuple[GroupConfig, PeeredGroup]] = {}

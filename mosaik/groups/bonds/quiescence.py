@@ -20,7 +20,7 @@ quiescent only while its leader is quiescent too and its node is alive, and a le
 holds for all its bonded members. The core is told when each peer was last heard, and its timers expire
 when they would have with heartbeats. See `mosaik.consensus.quiescence` for why this is safe.
 
-If a node with many groups fails, they wake a few at a time (`FailoverQueue`). A group does not wait for
+If a node with many groups fails, they wake a few at a time (`TurnQueue`). A group does not wait for
 its turn if it has a request or a message, or if it loses a second peer or its quorum.
 
 A node with a single group does not make it quiescent, because the pings would cost as much.
@@ -85,7 +85,7 @@ class Quiescence:
         self._needed = 0
         #: The leader's last index at the last check, or -1 after a wake-up.
         self._last_index = -1
-        #: The lost peer for which this replica is in the `FailoverQueue`.
+        #: The lost peer for which this replica is in the queue of failovers.
         self._lost: PeerId | None = None
         self._offer: tuple[Bond, Quiesce] | None = None
 

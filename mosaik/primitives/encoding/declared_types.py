@@ -17,7 +17,7 @@ from mosaik.errors import CodecError
 from mosaik.primitives.encoding.annotations import annotations_within, is_union
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.records import is_record
-from mosaik.primitives.encoding.type_info import type_info
+from mosaik.primitives.encoding.type_info import cached_by_type, type_info
 from mosaik.primitives.encoding.wire_type import wire_type
 from mosaik.primitives.ids import Digest
 
@@ -58,6 +58,7 @@ def require_encodable(of: Any) -> None:
         raise
 
 
+@cached_by_type
 def require_round_trip(of: Any) -> None:
     """Check that a type is encodable and that its values decode to equal values.
 

@@ -8,6 +8,7 @@ import pytest
 
 from mosaik.errors import DialError
 from mosaik.groups import ConsensusConfig, GroupKey
+from mosaik.groups.bonds import connection
 from mosaik.machines import Counter
 from mosaik.primitives.ids import PeerId
 from mosaik.transport import Link
@@ -16,15 +17,17 @@ from tests.groups.test_group import CounterGroup
 from tests.waiting import leave_time, until
 
 
-def join_many(nodes: list[FakeNode], count: int, config: ConsensusConfig) -> list[CounterGroup]:
-    """Join ``count`` groups on each of the nodes."""
+def join_many(
+    nodes: list[FakeNode], count: int, config: ConsensusConfig, first: int = 0
+) -> list[CounterGroup]:
+    """Join ``count`` groups, numbered from ``first``, on each of the nodes."""
     return [
         node.groups.with_key(GroupKey.from_secret(f"group {number} of many on the same nodes"))
         .with_state_machine(Counter())
         .with_log_storage(FakeStore())
         .with_consensus_config(config)
         .join()
-        for number in range(count)
+        for number in range(first, first + count)
         for node in nodes
     ]
 
@@ -61,3 +64,44 @@ async def test_failed_dial_is_not_repeated_by_every_waiting_group(
     await until(lambda: all(len(group.bonds()) for group in groups), 5)
     assert dialled.count(silent) == 1
     await asyncio.gather(*(group.close() for group in groups))
+
+
+#: A turn does not time out while a test runs.
+PATIENT = fast(bootstrap_expect=3, election_timeout=50.0, max_missed_heartbeats=1000)
+
+
+async def test_dials_wait_while_earlier_groups_have_not_come_online(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection, "_MAX_SETTLING", 1)
+    one, other = await world.node(), await world.node()
+    groups = join_many([one, other], 12, fast(bootstrap_delay=600.0, max_missed_heartbeats=1000))
+    await until(lambda: sum(len(group.bonds()) for group in groups[::2]) >= 2, 20)
+    await leave_time(0.3)
+    # Each node has one turn, and one dial that opens a connection. There may be two connections.
+    assert sum(len(group.bonds()) for group in groups[::2]) <= 6
+    await asyncio.gather(*(group.close() for group in groups))
+
+
+async def test_groups_without_their_third_node_give_up_their_turns(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection, "_MAX_SETTLING", 1)
+    groups = join_many([await world.node(), await world.node()], 8, PATIENT)
+    await until(lambda: all(len(group.bonds()) for group in groups), 20)
+    await asyncio.gather(*(group.close() for group in groups))
+
+
+async def test_dial_that_completes_mesh_needs_no_turn(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise groups with turns on different connections could wait for each other."""
+    hub, *spokes = [await world.node() for _ in range(3)]
+    groups = join_many([*spokes, hub], 1, PATIENT)
+    await until(lambda: all(len(group.bonds()) == 2 for group in groups), 20)
+    for spoke in groups[:2]:
+        for shared in spoke._running.mesh.peering._connections.values():
+            monkeypatch.setattr(shared.turns, "_limit", 0)
+    later = join_many([*spokes, hub], 2, PATIENT, first=1)
+    await until(lambda: all(len(group.bonds()) == 2 for group in later), 20)
+    await asyncio.gather(*(group.close() for group in [*groups, *later]))

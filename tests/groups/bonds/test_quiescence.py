@@ -12,7 +12,6 @@ import pytest_asyncio
 from mosaik.consensus import Consensus
 from mosaik.errors import StorageUnavailable
 from mosaik.groups import ConsensusConfig, GroupKey
-from mosaik.groups.bonds import peering
 from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.machines import Counter
@@ -63,6 +62,11 @@ def fail_store(member: Member) -> None:
 
 def do_nothing(_: object) -> None:
     """Stand in for a method that wakes a group."""
+
+
+def stop_failovers(members: list[Member], monkeypatch: pytest.MonkeyPatch) -> None:
+    for each in members:
+        monkeypatch.setattr(each.group._running.mesh.peering.failovers, "_limit", 0)
 
 
 def has_leader(members: list[Member]) -> bool:
@@ -152,7 +156,7 @@ async def test_only_group_of_node_keeps_its_heartbeats(members: list[Member]) ->
 async def test_request_wakes_group_that_waits_for_its_turn_to_fail_over(
     members: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(peering, "_MAX_FAILOVERS", 0)
+    stop_failovers(members, monkeypatch)
     leader, *followers = members
     leader.node.crash()
     await until(lambda: all(len(each.group.bonds()) == 1 for each in followers))
@@ -163,7 +167,7 @@ async def test_request_wakes_group_that_waits_for_its_turn_to_fail_over(
 async def test_request_of_waiting_group_is_not_forwarded_to_silent_leader(
     world: World, members: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(peering, "_MAX_FAILOVERS", 0)
+    stop_failovers(members, monkeypatch)
     leader, *followers = members
     world.hub.isolate(leader.node.peer)
     await leave_time(3 * CONFIG.election_timeout)
@@ -179,7 +183,7 @@ async def test_group_that_loses_its_quorum_does_not_wait_for_its_turn(
     await members[0].group.execute(Counter.Increment(1))
     await quiescent(members[:2])
     await leave_time(2 * CONFIG.election_timeout)  # Until the last timers have fired.
-    monkeypatch.setattr(peering, "_MAX_FAILOVERS", 0)
+    stop_failovers(members, monkeypatch)
     last, other = sorted(
         members[:2], key=lambda each: each.group.is_leader != (survivor == "leader")
     )

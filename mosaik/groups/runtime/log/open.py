@@ -56,10 +56,6 @@ T = TypeVar("T")
 #: Limits on the most recent entries that the core starts with in memory.
 _NEWEST_BYTES: Final = 256 * 1024
 _NEWEST_ENTRIES: Final = 1024
-#: One of many starting groups waits for an iteration of the loop below this many seconds, and the
-#: most seconds that it waits.
-_SHORT_ITERATION: Final = 0.02
-_MAX_START_DELAY: Final = 2.0
 
 
 _locks: Final[WeakValueDictionary[tuple[int, int, str], asyncio.Lock]] = WeakValueDictionary()
@@ -78,19 +74,6 @@ def _turn_on(writer: Writer) -> asyncio.Lock:
     hold up all writes for longer than an election timeout.
     """
     return _lock_of(writer, "slow jobs")
-
-
-async def _until_loop_is_responsive() -> None:
-    """Wait, for a limited time, until an iteration of the event loop is short.
-
-    Groups that start on an overloaded node time out and retry, which adds to the load.
-    """
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + _MAX_START_DELAY
-    while (before := loop.time()) < deadline:
-        await asyncio.sleep(0)
-        if loop.time() - before < _SHORT_ITERATION:
-            return
 
 
 def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
@@ -441,11 +424,7 @@ async def open_log(
         raise earliest
 
     try:
-        turn = _turn_on(writer)
-        is_crowded = turn.locked()
-        async with turn:
-            if is_crowded:
-                await _until_loop_is_responsive()
+        async with _turn_on(writer):
             return await writer.call(work)
     except BaseException:  # Close the store on cancellation too.
         await writer.close()

@@ -97,6 +97,10 @@ class Companion:
     def _require(self, condition: bool, problem: str) -> None:
         self._world.require(condition, Property.LIVENESS, f"on a shared connection, {problem}")
 
+    @property
+    def view(self) -> None:
+        """Return None: this group has no log."""
+
     def member_peers(self) -> Iterable[PeerId]:
         return ()
 
