@@ -173,7 +173,7 @@ class InTransit(msgspec.Struct, frozen=True):
 
 
 class Resumed(msgspec.Struct, frozen=True):
-    """The end of a period without steps that `Consensus.idle_until` allowed. It must be the first input.
+    """The end of a period with stopped timers; see `mosaik.consensus.quiescence`. It must be the first input.
 
     Attributes:
         heard: The peers with which heartbeats were suspended, each with the monotonic time at which

@@ -7,6 +7,9 @@ driver that knows by other means that they are alive may stop stepping the repli
 `idle_until` allows. Its next step must begin with `Resumed`, which says when each peer was last known to
 be alive. The timers then continue as if a heartbeat had been exchanged at that time.
 
+A driver may also stop the timers of a replica without a leader, to limit its node's elections. `Resumed`
+then restarts an election timer that has expired, so that the replica votes and does not campaign.
+
 Safety does not depend on any of this. To the core, a quiescent period is a pause between two steps, and
 `Resumed` moves only timers. It confirms no round, so a read still needs replies from a quorum.
 """

@@ -181,6 +181,8 @@ def on_in_transit(core: Core, peer: bytes) -> None:
 
 def on_resumed(core: Core, heard: Mapping[bytes, float]) -> None:
     """Continue the election timer from the time at which the leader was last known to be alive."""
+    if core.leader_id is None and core.election_deadline <= core.now:
+        core.reset_election_timer()  # The driver is holding this replica's campaign back.
     if core.leader_id is not None and (at := heard.get(core.leader_id.peer)) is not None:
         state = core.follower
         core.set_election_timer(core.election_deadline + max(0.0, at - state.lease_start))

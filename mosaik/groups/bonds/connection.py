@@ -26,8 +26,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
+from mosaik._util.turn_queue import TurnQueue
 from mosaik.errors import ProtocolViolation
-from mosaik.groups.bonds.dialer import TurnQueue
 from mosaik.groups.bonds.wire import BondFormed, EntryUpdate, Ping, Pong, bond_codec
 from mosaik.groups.config import ConsensusConfig
 from mosaik.primitives.ids import PeerId

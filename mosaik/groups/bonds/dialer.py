@@ -34,6 +34,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Ite
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
+from mosaik._util.turn_queue import TurnQueue
 from mosaik.consensus import View
 from mosaik.groups.config import ConsensusConfig
 from mosaik.primitives.ids import PeerId
@@ -47,7 +48,6 @@ __all__ = [
     "DialLimit",
     "DialLimits",
     "PeerSearch",
-    "TurnQueue",
 ]
 
 
@@ -88,41 +88,6 @@ class DialLimits:
     def for_address(self, peer: PeerId, address: str) -> DialLimit:
         """Return the limit on concurrent dials to this address of ``peer``, creating it if needed."""
         return self._limits.setdefault((peer, address), DialLimit())
-
-
-class TurnQueue:
-    """A queue of groups, of which at most ``limit`` have a turn at one time.
-
-    A thousand simultaneous elections would delay each other beyond their timeouts, and start again.
-    """
-
-    def __init__(self, limit: int) -> None:
-        self._limit = limit
-        self._waiting: dict[Callable[[], None], float] = {}
-        self._running: dict[Callable[[], None], asyncio.TimerHandle] = {}
-
-    def add(self, wake: Callable[[], None], timeout: float) -> None:
-        """Call ``wake`` in its turn. The turn lasts until `remove`, or at most ``timeout`` seconds."""
-        self._waiting[wake] = timeout
-        self._admit()
-
-    def remove(self, wake: Callable[[], None]) -> None:
-        """End a group's turn, or its wait."""
-        self._waiting.pop(wake, None)
-        if (timer := self._running.pop(wake, None)) is not None:
-            timer.cancel()
-            self._admit()
-
-    def has_turn(self, wake: Callable[[], None]) -> bool:
-        """Return True if a group's turn has begun and not ended."""
-        return wake in self._running
-
-    def _admit(self) -> None:
-        while self._waiting and len(self._running) < self._limit:
-            wake = next(iter(self._waiting))
-            timeout = self._waiting.pop(wake)
-            self._running[wake] = asyncio.get_running_loop().call_later(timeout, self.remove, wake)
-            wake()
 
 
 #: Seconds between two checks whether a new bond has had its effect.

@@ -24,10 +24,11 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
+from mosaik._util.turn_queue import TurnQueue
 from mosaik.errors import TooManyGroups
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.connection import ConnectionHost, SharedConnection
-from mosaik.groups.bonds.dialer import DialLimits, TurnQueue
+from mosaik.groups.bonds.dialer import DialLimits
 from mosaik.groups.config import FAMILY_SIZE, GroupConfig
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import MAX_ENTRY_SIZE, MAX_GROUPS, PeerEntry, SignedPeerEntry
@@ -42,6 +43,8 @@ _PAUSE_PER_GROUP: Final = 0.001
 _GROUP_BYTES: Final = 34
 #: The most quiescent groups that are replacing a lost peer at one time.
 _MAX_FAILOVERS: Final = 16
+#: The most groups without a leader whose election timers run at one time.
+_MAX_ELECTIONS: Final = 16
 #: Two connections with one peer that form within this many seconds were dialled simultaneously.
 _CROSSING_WINDOW: Final = 2.0
 
@@ -68,6 +71,7 @@ class Peering:
     Attributes:
         dial_limits: The limits on concurrent dials.
         failovers: The limit on concurrent failovers.
+        elections: The limit on concurrent elections.
     """
 
     def __init__(self, node: HostNode, accept: Callable[[Link], None]) -> None:
@@ -75,6 +79,7 @@ class Peering:
         self._host: Final = ConnectionHost(accept, self.learn, self._on_peer_entry, self._on_closed)
         self.dial_limits: Final = DialLimits()
         self.failovers: Final = TurnQueue(_MAX_FAILOVERS)
+        self.elections: Final = TurnQueue(_MAX_ELECTIONS)
         self._connections: dict[Multiplexer, SharedConnection] = {}
         self._preferred: dict[PeerId, SharedConnection] = {}
         self._groups: dict[Digest, tuple[GroupConfig, PeeredGroup]] = {}

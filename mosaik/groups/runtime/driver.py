@@ -57,6 +57,7 @@ from mosaik.consensus import (
     ReadRequest,
     Received,
     Refused,
+    Resumed,
     SnapshotReceived,
     Submit,
     TransferLeadership,
@@ -112,6 +113,7 @@ from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState, StatePublisher
 from mosaik.groups.runtime.versions.manager import VersionManager
 from mosaik.groups.services.activity import Activity
+from mosaik.groups.services.campaigns import Campaigns
 from mosaik.groups.services.timers import LeaderClock
 from mosaik.groups.services.turns import Turns
 from mosaik.groups.services.watchers import Watchers
@@ -192,6 +194,7 @@ class Driver:
         self._loop = asyncio.get_running_loop()
         self._turns: Final = Turns(self._loop, lambda: self._run_guarded(self._step))
         self.quiescence: Final = Quiescence(bonds, peering, self._turns.request, self._expire)
+        self._campaigns = Campaigns(peer, bonds.contains_peer, peering.elections, self._expire)
         self.versions: Final = VersionManager(
             machine, bonds, self, auto_upgrade=config.consensus.auto_upgrade
         )
@@ -270,6 +273,7 @@ class Driver:
         self._core_due = inf
         self._inbox = []
         self.quiescence.on_detached()
+        self._campaigns.leave()
         self.applier.detach()
         self.snapshots.detach()
         self.transfers.cancel()
@@ -492,6 +496,8 @@ class Driver:
                 inputs = self._with_gate(inputs)
             if self.quiescence.is_quiescent:
                 inputs = [self.quiescence.resume(), *inputs]
+            elif self._campaigns.is_waiting:
+                inputs = [Resumed(()), *inputs]
             effects = core.step(inputs, now, time.time_ns() // 1_000_000)
             self._core_due = effects.deadline
             has_sent, has_written = bool(effects.send), effects.write is not None
@@ -678,6 +684,8 @@ class Driver:
             self.guard.after_step(view)
             if not view.cluster_id:
                 self._core_due = max(self._core_due, self.guard.next_poll(now))
+        if self._campaigns.must_wait(view, self.consensus.election_timeout):
+            self._core_due = inf
 
     def _follow_leader(self, view: View) -> None:
         before, leader = self._leadership, view.leader
