@@ -262,7 +262,7 @@ class Log:
                 runs = self._tail.between(first, self.snapshot_index)
             if runs is None:
                 raise InternalError(f"entry {first} was evicted before it was written")
-            entries = Entries(runs)
+            entries = Entries[Any](runs)
             self.submitted = runs[-1].last
             self._first_pending = self.submitted + 1
         self._reset_to = self._truncate_from = None

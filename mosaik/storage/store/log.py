@@ -101,7 +101,7 @@ class EngineLog(Generic[C]):
     def get(self, index: int) -> Entry[C] | None:
         return next(iter(self.get_range(index, index)), None)
 
-    def get_range(self, first: int, last: int, *, limit: int | None = None) -> Entries[C]:
+    def get_range(self, first: int, last: int, *, limit: int | None = None) -> Sequence[Entry[C]]:
         with self._store.reading(self.slot) as read:
             state = self.slot.state
             first = max(first, state.last_pruned.index + 1)

@@ -75,7 +75,7 @@ def contents(url: str, number: int) -> tuple[HardState, list[Entry[Any]]]:
     with closing(open_storage(url, peer=peer)) as store:
         log = store.log(identity(peer=peer))
         assert log.suspect is None
-        return log.hard_state, log.get_range(1, log.last_id.index)
+        return log.hard_state, list(log.get_range(1, log.last_id.index))
 
 
 def append_corrupt_tail(

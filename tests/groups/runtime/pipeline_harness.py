@@ -54,7 +54,7 @@ class PipelineHarness:
                 CommandRequest(list(names), payloads, pending, many=many, feed=feed)
             )
         else:
-            self.pipeline.submit(ExecuteCalls(names[0], payloads[0], pending))
+            self.pipeline.submit(ExecuteCalls(payloads[0].decode(), payloads[0], pending))
         return pending
 
     def submit_deferrable(self, name: str, can_defer: Callable[[], bool] = lambda: True) -> None:
