@@ -92,12 +92,11 @@ class BootstrapGuard:
             )
 
     def next_poll(self, now: float) -> float:
-        """Return the earliest time at which a replica without a log steps again without an input.
+        """Return the earliest time at which a replica without a log or quorum steps without an input.
 
         This bounds the work of many groups that all wait for their peers.
         """
-        is_queued = any(map(self._mesh.is_queued, self._claimants))
-        per_group = _QUEUED_POLL_PER_GROUP if is_queued else _POLL_PER_GROUP
+        per_group = _QUEUED_POLL_PER_GROUP if self._mesh.has_queued else _POLL_PER_GROUP
         return now + per_group * (self._count_groups() - 1)
 
     def gate(self) -> BootstrapGate:

@@ -293,6 +293,11 @@ class Mesh:
             if self._disproved.get(entry.entry.peer) != entry
         ]
 
+    @property
+    def has_queued(self) -> bool:
+        """Whether any handshake waits behind those of other groups."""
+        return bool(self._queued)
+
     def is_queued(self, peer: PeerId) -> bool:
         """Return True if a handshake with ``peer`` waits behind those of other groups."""
         return peer in self._queued

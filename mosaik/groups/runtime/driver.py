@@ -682,7 +682,7 @@ class Driver:
             self.transfers.on_offer(effects.download.peer, effects.download.snapshot)
         if self.guard is not None:
             self.guard.after_step(view)
-            if not view.cluster_id:
+            if not view.cluster_id or not (view.leader or self._campaigns.has_quorum(view)):
                 self._core_due = max(self._core_due, self.guard.next_poll(now))
         if self._campaigns.must_wait(view, self.consensus.election_timeout):
             self._core_due = inf

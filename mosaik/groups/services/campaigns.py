@@ -63,10 +63,14 @@ class Campaigns:
         self.is_waiting = False
         self._queue.remove(self._on_turn)
 
-    def _can_win(self, view: View) -> bool:
+    def has_quorum(self, view: View) -> bool:
+        """Return True if this replica and its bonded peers include a majority of the voters."""
         voters = [voter.peer for voter in view.configuration.voters]
-        bonded = sum(map(self._is_bonded, voters))
-        return self._peer in voters and bonded >= len(voters) // 2
+        return sum(map(self._is_bonded, voters)) + (self._peer in voters) > len(voters) // 2
+
+    def _can_win(self, view: View) -> bool:
+        is_voter = any(voter.peer == self._peer for voter in view.configuration.voters)
+        return is_voter and self.has_quorum(view)
 
     def _on_turn(self) -> None:
         if self.is_waiting:
