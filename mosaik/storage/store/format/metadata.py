@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Annotated, Final, Generic, TypeVar
 from zlib import crc32
 
 import msgspec
@@ -58,7 +58,7 @@ class StoreRecord(msgspec.Struct, frozen=True, array_like=True):
     store: bytes
     peer: bytes
     url: str
-    format: int = 1
+    format: Annotated[int, msgspec.Meta(ge=1, le=0xFFFF)] = 1
 
     @classmethod
     def new(cls, store: bytes, peer: bytes, url: str) -> StoreRecord:
