@@ -13,7 +13,7 @@ from mosaik.coordination import lease as lease_module
 from mosaik.errors import LeaseLost
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.services.timers import LeaderClock
-from mosaik.machines.key_value import Grant, Put, Renew
+from mosaik.machines.key_value import Get, Grant, Put, Renew
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire
 from mosaik.machines.timers import Timers
@@ -58,7 +58,14 @@ def paused_leader_resumes(cluster: Cluster) -> None:
     lease = execute(cluster, old, Grant(1.5))
     granted = cluster.now
     execute(cluster, old, Put("a", b"", lease=lease))
+    cluster.run_for(0.02)
+    # The replies to this read arrive during the pause. Afterwards they pass for a live quorum.
+    with cluster.loop(old).as_running():
+        read = cluster.group(old).query(Get("a"))
+    read.add_done_callback(lambda _: read.exception())
+    cluster.run_for(0.00001)
     cluster.loop(old).pause()
+    cluster.run_for(0.02)
     heal = cluster.isolate(old)  # So its timer fires before it hears of the renewal.
     new = cluster.leader
     assert execute(cluster, new, Renew(lease))

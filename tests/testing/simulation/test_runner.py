@@ -54,6 +54,7 @@ def test_violation_during_write_fails_run() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(300)
 def test_trace_does_not_depend_on_python_hash_seed() -> None:
     def hashes(hash_seed: str) -> list[str]:
         program = (
