@@ -19,7 +19,7 @@ from __future__ import annotations
 from math import inf
 
 from mosaik.consensus.inputs import Resumed
-from mosaik.consensus.membership.reconfigure import CAUGHT_UP_HEARTBEATS
+from mosaik.consensus.membership.reconfigure import CAUGHT_UP_HEARTBEATS, needs_heartbeat
 from mosaik.consensus.raft import follower, leader
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.progress import Progress
@@ -47,6 +47,8 @@ def _leader_idle_until(core: Core) -> float | None:
     if not has_majority(core.configuration.voters, {core.me, *bonded}):
         return None
     if not all(_is_up_to_date(core, replica, each) for replica, each in bonded.items()):
+        return None
+    if needs_heartbeat(core):
         return None
     # A member without a bond counts as silent after one timeout, and as dead after another.
     own, absent = core.parameters, [each for r, each in progress.items() if r not in bonded]

@@ -48,6 +48,7 @@ __all__ = [
     "cancel_removals",
     "cancel_replacement",
     "has_pending_change",
+    "needs_heartbeat",
     "has_quorum_without",
     "is_caught_up",
     "next_change",
@@ -106,6 +107,16 @@ def has_pending_change(core: Core) -> bool:
     """Return True if `next_change` may have something to do, now or after a commit."""
     state = core.reconfigure
     return bool(state.joiners or state.removals) or any(_due_for_removal(core))
+
+
+def needs_heartbeat(core: Core) -> bool:
+    """Return True if `on_heartbeat` has a member to promote or remove. It changes one per heartbeat."""
+    voters = core.configuration.voters
+    if next_voter(core) is not None or any(_dead_members(core)):
+        return True
+    return any(voter in core.departures.departed for voter in voters) and (
+        _has_surplus_voter(len(voters)) or _best_learner(core, as_successor=True) is not None
+    )
 
 
 def on_elected(core: Core) -> None:
