@@ -130,4 +130,4 @@ def _row(name: str, runs: Sequence[Measurement], ratio: float) -> str:
     rate = median(each.sample.rate for each in runs)
     p99 = median(each.sample.p99 for each in runs)
     cpu = median(1e6 * each.members_cpu / each.sample.completed for each in runs)
-    return f"| {name} | {rate:,.0f} | {p99:.1f} | {cpu:.1f} | {ratio:.2f} |"
+    return f"| {name} | {rate:,.0f} | {p99:.1f} | {cpu:.1f} | {ratio:.3f} |"
