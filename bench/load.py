@@ -16,7 +16,7 @@ __all__ = ["KEYS", "VALUE", "ClosedLoop", "Sample", "key_names"]
 VALUE: Final = "v" * 112
 KEYS: Final = 10_000
 #: Seconds to wait for the last operations.
-_DRAIN_TIMEOUT: Final = 30.0
+_DRAIN_TIMEOUT: Final = 10.0
 
 
 def key_names() -> list[str]:
@@ -69,9 +69,10 @@ class ClosedLoop:
         for number in range(outstanding):
             send(number)
         await asyncio.sleep(self._warm_up + self._seconds)
-        async with asyncio.timeout(_DRAIN_TIMEOUT):
-            while self._drained < outstanding:  # Poll, because `done` may run on another thread.
-                await asyncio.sleep(0.01)
+        while self._drained < outstanding:  # Poll, because `done` may run on another thread.
+            if time.perf_counter() > self._end + _DRAIN_TIMEOUT:
+                raise TimeoutError(f"operations were still unanswered after {_DRAIN_TIMEOUT:g} s")
+            await asyncio.sleep(0.01)
         cpu = time.process_time() - cpu
         if len(self._latencies) < 2:
             raise RuntimeError(f"hardly any operation succeeded; {self._failed} failed")

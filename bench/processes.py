@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import msgspec
 
-__all__ = ["NotRun", "cpu_seconds", "resident_mib", "run_client"]
+__all__ = ["ClientFailed", "NotRun", "cpu_seconds", "resident_mib", "run_client"]
 
 T = TypeVar("T")
 
@@ -20,11 +20,15 @@ class NotRun(Exception):
     """This measurement cannot run on this machine. The message says why."""
 
 
+class ClientFailed(RuntimeError):
+    """A client process failed. The message ends with its error output."""
+
+
 async def run_client(result: type[T], module: str, *arguments: str) -> T:
     """Run a client module in its own process, and parse the result on its last line of output.
 
     Raises:
-        RuntimeError: The client failed. The message includes its error output.
+        ClientFailed: The client failed.
     """
     child = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", module, *arguments),
@@ -39,7 +43,7 @@ async def run_client(result: type[T], module: str, *arguments: str) -> T:
         await child.wait()
         raise
     if child.returncode:
-        raise RuntimeError(f"{module} failed: {errors.decode(errors='replace')[-2000:]}")
+        raise ClientFailed(f"{module} failed: {errors.decode(errors='replace')[-2000:]}")
     return msgspec.json.decode(output.splitlines()[-1], type=result)
 
 

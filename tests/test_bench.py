@@ -7,14 +7,18 @@ import json
 import os
 import subprocess
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from bench.groups.compare import Measurement, compare
 from bench.groups.grpc import GrpcConnection
 from bench.groups.on_etcd import Etcd, connect
 from bench.groups.relay import direct_routes
 from bench.groups.system import Workload
-from bench.processes import NotRun
+from bench.groups.tables import tables
+from bench.load import Sample
+from bench.processes import ClientFailed, NotRun
 from bench.report import Report
 
 
@@ -55,3 +59,24 @@ async def test_grpc_client_writes_distinct_keys_and_reports_refused_call(tmp_pat
         pytest.skip(str(reason))
     finally:
         await etcd.stop()
+
+
+async def test_compare_lists_failed_measurement_and_continues_on_new_members(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    system = Mock(start=AsyncMock(), stop=AsyncMock(), has_reads=True)
+    system.name = "stalls"
+    small, large, read = Workload("put", 1), Workload("put", 1, 4096), Workload("get", 1)
+
+    async def measure(_: object, workload: Workload, seconds: float) -> Measurement:
+        if workload == large:
+            raise ClientFailed("Traceback\nTimeoutError: unanswered\n")
+        return Measurement(Sample(10, 1, 2, 0, 10, 1), 1, 1)
+
+    monkeypatch.setattr("bench.groups.compare.measure", measure)
+    monkeypatch.setattr("bench.groups.compare._failover", AsyncMock(return_value=0.5))
+    comparison = await compare([system], [small, large, read], runs=2, seconds=1)
+    assert [each.workload for each in comparison.results] == [small]
+    assert comparison.failovers == {"stalls": [0.5, 0.5]}
+    assert system.start.await_count == system.stop.await_count == 4
+    assert "4 KiB, one at a time: `TimeoutError: unanswered` in 2 of" in tables(comparison)

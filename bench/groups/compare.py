@@ -5,7 +5,8 @@ from __future__ import annotations
 import sys
 import tempfile
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -15,9 +16,9 @@ import msgspec
 from bench.groups.relay import routes
 from bench.groups.system import System, Target, Workload
 from bench.load import Sample
-from bench.processes import NotRun, cpu_seconds, resident_mib, run_client
+from bench.processes import ClientFailed, NotRun, cpu_seconds, resident_mib, run_client
 
-__all__ = ["Comparison", "Result", "compare", "measure"]
+__all__ = ["Comparison", "Failure", "Result", "compare", "measure"]
 
 _CLIENT = "bench.groups.client"
 
@@ -50,12 +51,21 @@ class Result(msgspec.Struct, frozen=True):
     failed: int
 
 
+class Failure(msgspec.Struct, frozen=True):
+    """A measurement that ended with an error. A workload of None stands for the failover."""
+
+    system: str
+    workload: Workload | None
+    error: str
+
+
 class Comparison(msgspec.Struct, frozen=True):
     """The results, and by system the seconds of each failover or the reason why it did not run."""
 
     results: list[Result]
     failovers: dict[str, list[float]]
     not_run: dict[str, str]
+    failures: list[Failure] = []
 
 
 class Measurement(NamedTuple):
@@ -76,6 +86,8 @@ async def compare(
 ) -> Comparison:
     """Start each system in turn, run the workloads in order and kill its leader, ``runs`` times.
 
+    A measurement that fails is left out of the medians, and listed in `Comparison.failures`.
+
     Args:
         systems: The systems.
         workloads: The workloads. Gets must follow puts that have written all keys.
@@ -85,27 +97,48 @@ async def compare(
     """
     measured: defaultdict[tuple[Workload, str], list[Measurement]] = defaultdict(list)
     comparison = Comparison([], {}, {})
+
+    async def run_step(system: System, workload: Workload | None) -> str:
+        if workload is None:
+            failover = await _failover(system)
+            comparison.failovers.setdefault(system.name, []).append(failover)
+            return f"failover: {failover:.2f} s"
+        result = await measure(system, workload, seconds)
+        measured[workload, system.name].append(result)
+        return f"{workload}: {result.sample.rate:,.0f}/s"
+
     for number, system in ((n, each) for n in range(1, runs + 1) for each in systems):
-        with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as directory:
-            async with routes(Path(directory), delay) as addresses:
-                try:
-                    await system.start(Path(directory, "data"), addresses)
-                    for workload in workloads:
-                        if system.has_reads or workload.operation == "put":
-                            result = await measure(system, workload, seconds)
-                            measured[workload, system.name].append(result)
-                            line = f"{system.name}, {workload}: {result.sample.rate:,.0f}/s"
-                            print(f"run {number}/{runs}: {line}", file=sys.stderr, flush=True)
-                    if not delay:
-                        failover = await _failover(system)
-                        comparison.failovers.setdefault(system.name, []).append(failover)
-                except NotRun as reason:
-                    comparison.not_run[system.name] = str(reason)
-                finally:
-                    await system.stop()
+        offered = [each for each in workloads if system.has_reads or each.operation == "put"]
+        steps: list[Workload | None] = [*offered] if delay else [*offered, None]
+        while steps and system.name not in comparison.not_run:
+            try:
+                async with _running(system, delay):
+                    while steps:
+                        line = f"{system.name}, {await run_step(system, steps[0])}"
+                        print(f"run {number}/{runs}: {line}", file=sys.stderr, flush=True)
+                        del steps[0]
+            except NotRun as reason:
+                comparison.not_run[system.name] = str(reason)
+            except ClientFailed as error:
+                print(f"run {number}/{runs}: {system.name}: {error}", file=sys.stderr, flush=True)
+                last_line = str(error).strip().splitlines()[-1]
+                comparison.failures.append(Failure(system.name, steps.pop(0), last_line))
+                # New members take the remaining steps. They have no keys to read.
+                steps = [each for each in steps if each is None or each.operation == "put"]
     for workload, name in sorted(measured, key=lambda key: workloads.index(key[0])):
         comparison.results.append(_medians(name, workload, measured[workload, name]))
     return comparison
+
+
+@asynccontextmanager
+async def _running(system: System, delay: float) -> AsyncGenerator[None]:
+    with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as directory:
+        async with routes(Path(directory), delay) as addresses:
+            try:
+                await system.start(Path(directory, "data"), addresses)
+                yield
+            finally:
+                await system.stop()
 
 
 async def measure(system: System, workload: Workload, seconds: float) -> Measurement:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from itertools import groupby
 from statistics import median
 
@@ -25,7 +26,7 @@ def describe(workload: Workload) -> str:
 
 
 def tables(comparison: Comparison) -> str:
-    """Return the tables, and a line for each system that did not run."""
+    """Return the tables, and a line for each system that did not run or measurement that failed."""
     parts = [f"{name}: not run: {reason}." for name, reason in comparison.not_run.items()]
     for workload, group in groupby(comparison.results, lambda each: each.workload):
         results = list(group)
@@ -39,6 +40,13 @@ def tables(comparison: Comparison) -> str:
         ]
         head = "| system | seconds to the next write (median, range) |\n|---|--:|"
         parts += ["**Failover**", "\n".join([head, *rows])]
+    failures = [
+        f"- {each.system}. {describe(each.workload) if each.workload else 'Failover'}: "
+        f"`{each.error}` in {count} of its runs."
+        for each, count in Counter(comparison.failures).items()
+    ]
+    if failures:
+        parts += ["**Failed measurements**, which the medians leave out", "\n".join(failures)]
     return "\n\n".join(parts)
 
 
