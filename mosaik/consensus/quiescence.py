@@ -42,7 +42,7 @@ def idle_until(core: Core) -> float | None:
 def _leader_idle_until(core: Core) -> float | None:
     progress = core.leader.progress
     bonded = {replica: each for replica, each in progress.items() if core.is_bonded(replica)}
-    if len(bonded) < len(core.peers) or core.clock.is_catching_up:
+    if len(bonded) < len(core.peers):
         return None  # A peer may want to join, or belong to another cluster.
     if not has_majority(core.configuration.voters, {core.me, *bonded}):
         return None
@@ -59,6 +59,7 @@ def _leader_idle_until(core: Core) -> float | None:
     margin = 2 * own.heartbeat_interval
     ends = [each.last_heard + timeout for each in absent for timeout in timeouts]
     until = min((end for end in ends if core.now < end + margin), default=inf)
+    until = min(until, core.clock.step_due)
     return until if until > core.now else None
 
 

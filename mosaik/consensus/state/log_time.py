@@ -9,7 +9,8 @@ keeps a log clock that advances by monotonic time, and trusts the wall clock onl
 * If the wall clock is behind, log time keeps advancing. Within `SLEW_LIMIT_MS` it runs 1% slow until the wall
   clock has caught up. A larger lead would take months to remove, so then it runs at the true rate.
 * If the wall clock is ahead by more than `TOLERANCE_MS`, the leader follows it only after a majority of the
-  voters has been ahead for `STEP_AFTER` seconds. Voters report their wall clocks in their replies.
+  voters has been ahead for `STEP_AFTER` seconds. Voters report their wall clocks in their replies. A
+  quiescent group wakes at the end of that time, and compares the clocks again.
 
 The leader sends its log time with every message, so its successor continues from there whatever its own wall
 clock says. A leader that has heard no log time since it started cannot measure how long the group was down.
@@ -62,9 +63,9 @@ class LogClock:
         self._wrong = False
 
     @property
-    def is_catching_up(self) -> bool:
-        """Whether a majority's wall clocks are ahead, so that `step_forward` must keep being called."""
-        return self._ahead_since != float("inf")
+    def step_due(self) -> float:
+        """The monotonic time from which `step_forward` will step, if the wall clocks are still ahead."""
+        return self._ahead_since + STEP_AFTER
 
     def tick(self, now: float, wall_ms: int) -> None:
         """Advance log time to the start of a step."""
@@ -120,12 +121,15 @@ class LogClock:
             A message to log, if it stepped.
         """
         assert self._ms is not None
-        ahead = self._majority_ms(me, voters) - self._ms
+        majority_ms = self._majority_ms(me, voters)
+        if not majority_ms:
+            return None  # The group was quiescent. The replies to this heartbeat bring new reports.
+        ahead = majority_ms - self._ms
         if ahead <= TOLERANCE_MS:
             self._ahead_since = inf
             return None
         self._ahead_since = min(self._ahead_since, self._now)
-        if self._now - self._ahead_since < STEP_AFTER:
+        if self._now < self.step_due:
             return None
         self._ms += ahead
         self._offset_ms, self._ahead_since = self._wall_ms - self._ms, inf

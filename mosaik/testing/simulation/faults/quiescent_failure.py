@@ -12,8 +12,8 @@ from mosaik.testing.simulation.world.world import World
 
 __all__ = ["check_quiescent_failure"]
 
-#: Virtual seconds within which an idle group must be quiescent. It stays awake until log time has
-#: caught up with the wall clocks, and a learner takes ten heartbeats.
+#: Virtual seconds within which an idle group must be quiescent. It wakes when log time catches up with
+#: the wall clocks, and a learner takes ten heartbeats.
 _QUIESCENCE_TIMEOUT: Final = STEP_AFTER + 10.0
 #: Virtual seconds within which there must be a new leader, as after a failure with heartbeats.
 _FAILOVER_TIMEOUT: Final = 4.0
