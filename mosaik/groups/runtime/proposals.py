@@ -39,7 +39,7 @@ They leave with the next command, in its batch and ahead of it. If none comes, t
 **Under load, batches are filled.** Each batch costs every member a fixed amount of work, as much as
 dozens of commands. Results arrive a few at a time, so callers that submit again at once would make the
 batches ever smaller. While at least `BUSY_COMMANDS` are in flight, the queue therefore waits until it
-holds as many commands or a full batch, for `MAX_FILL_DELAY` at most. Two batches still overlap.
+holds as many commands or `FILLED_COMMANDS`, for `MAX_FILL_DELAY` at most. Batches still overlap.
 
 **Silence leaves the outcome unknown.** Batches in flight fail with `OutcomeUnknown` when their
 leader has not replied, or has not been the leader, for ``timeout`` seconds. They also fail when
@@ -73,6 +73,7 @@ from mosaik.groups.services.activity import Activity
 
 __all__ = [
     "BUSY_COMMANDS",
+    "FILLED_COMMANDS",
     "MAX_DEFERRAL",
     "MAX_FILL_DELAY",
     "Dispatcher",
@@ -98,6 +99,8 @@ _MAX_DEFERRED_COMMANDS: Final = 32
 BUSY_COMMANDS: Final = 32
 #: With more, the seconds for which it may wait for further commands.
 MAX_FILL_DELAY: Final = 0.02
+#: A batch of this size never waits. Waiting for more would leave the members idle.
+FILLED_COMMANDS: Final = 128
 
 #: Accepted batches fail after this many timeouts in which nothing is applied.
 _STALL_TIMEOUTS: Final = 5
@@ -369,7 +372,7 @@ class ProposalPipeline:
         if self._accepted:
             inflight -= self._accepted[0].applied_count
         if (
-            self._queued >= min(inflight, MAX_BATCH_COMMANDS)
+            self._queued >= min(inflight, FILLED_COMMANDS)
             or self._queued_bytes >= MAX_BATCH_BYTES
             or any(each.is_urgent for each in self._queue)
         ):

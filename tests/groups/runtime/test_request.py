@@ -9,7 +9,7 @@ import pytest
 
 from mosaik.errors import Offline, OutcomeUnknown, Rejected
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.proposals import BUSY_COMMANDS, MAX_FILL_DELAY
+from mosaik.groups.runtime.proposals import BUSY_COMMANDS, FILLED_COMMANDS, MAX_FILL_DELAY
 from mosaik.groups.runtime.request import (
     MAX_BATCH_BYTES,
     MAX_BATCH_COMMANDS,
@@ -164,3 +164,11 @@ async def test_busy_pipeline_sends_deferred_commands_ahead_of_a_forwarded_one() 
     harness.pipeline.requests()[-1].can_defer = lambda: True
     assert sizes_after_turn(harness) == []
     assert sizes_after_turn(harness, may_defer=False) == [1]
+
+
+async def test_batch_of_filled_size_does_not_wait_for_larger_one_in_flight() -> None:
+    harness = busy_harness(3 * FILLED_COMMANDS)
+    submit(harness, FILLED_COMMANDS - 2)
+    assert sizes_after_turn(harness) == []
+    submit(harness, 1)
+    assert sizes_after_turn(harness) == [FILLED_COMMANDS]
