@@ -39,6 +39,8 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             refusing writes. Used only while the log has no settings.
         commit_delay: How long a busy leader may wait for more entries, before it announces a commit
             in a message of its own.
+        confirm_delay: How long the leader waits for the fastest quorum to confirm a read, before it
+            asks all members. With 0, it asks all at once.
         window: The maximum number of unacknowledged AppendEntries messages per follower.
         message_bytes: The maximum bytes of entries in one AppendEntries, unless a single entry is
             larger.
@@ -62,6 +64,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     volatile: bool = False
     reset_on_state_loss: bool = False
     commit_delay: float = 0.0
+    confirm_delay: float = 0.0
     window: int = 64
     message_bytes: int = 256 * 1024
     write_bytes: int = 256 * 1024

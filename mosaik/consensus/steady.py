@@ -57,6 +57,6 @@ def _has_requests(core: Core) -> bool:
 def next_deadline(core: Core) -> float:
     """Return when the next timer of a steady replica expires."""
     if core.is_leader:
-        return min(core.leader.heartbeat_deadline, core.leader.announce_deadline)
+        return core.leader.next_deadline
     silent_at = core.follower.last_contact + core.parameters.bootstrap_timeout
     return min(core.election_deadline, silent_at)

@@ -576,8 +576,7 @@ def _conclude(core: Core) -> None:
 def _next_deadline(core: Core) -> float:
     """Return the latest time for the next step if no input arrives."""
     poll = core.now + core.parameters.heartbeat_interval / 2
-    deadline = min(core.election_deadline, core.leader.heartbeat_deadline, core.transfer.deadline)
-    deadline = min(deadline, core.leader.announce_deadline)
+    deadline = min(core.election_deadline, core.leader.next_deadline, core.transfer.deadline)
     if _needs_polling(core):
         deadline = min(deadline, poll)
     elif not core.is_leader:

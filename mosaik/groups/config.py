@@ -363,6 +363,7 @@ class ConsensusConfig:
             # A follower verifies a message in one step. This size takes one or two milliseconds.
             message_bytes=32 * 1024,
             commit_delay=0.005,
+            confirm_delay=0.005,
         )
 
 

@@ -20,12 +20,14 @@ stored it. Older entries are committed with it, never by counting their replicas
 counts itself only for entries that are durable in its own store.
 
 Every message carries a *round* number, which the reply echoes. A round that a majority has acknowledged
-proves that no other leader existed when the round began. Linearizable reads rely on that.
+proves that no other leader existed when the round began. Linearizable reads rely on that. A round for the
+leader's own reads goes only to the fastest quorum, which saves the other members a step each. If it is not
+confirmed within ``confirm_delay``, a round to all members follows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from math import inf
 
 from mosaik.consensus.effects import EventKind
@@ -59,6 +61,7 @@ __all__ = [
     "on_resumed",
     "on_timeouts_changed",
     "retain_index",
+    "start_quorum_round",
     "start_round",
     "track_members",
 ]
@@ -113,12 +116,33 @@ def on_bonded(core: Core, peer: bytes) -> None:
 
 def start_round(core: Core) -> int:
     """Start a round by sending AppendEntries to every bonded member. Return the round's number."""
+    core.leader.confirm_deadline = inf
+    return _send_round(core, core.leader.progress)
+
+
+def start_quorum_round(core: Core) -> int:
+    """Start a round that goes to only as many voters as a quorum needs. Return the round's number."""
+    state, voters, delay = core.leader, core.configuration.voters, core.parameters.confirm_delay
+    if not delay:
+        return start_round(core)
+    # Of the voters that have acknowledged the newest round, the fastest one replied first.
+    ranked = sorted(
+        (-progress.acked_round, progress.last_heard, replica)
+        for replica, progress in state.progress.items()
+        if replica in voters and core.is_bonded(replica)
+    )
+    needed = len(voters) // 2 + (core.me not in voters)
+    state.confirm_deadline = min(state.confirm_deadline, core.now + delay)
+    return _send_round(core, [replica for _, _, replica in ranked[:needed]])
+
+
+def _send_round(core: Core, recipients: Iterable[Replica]) -> int:
     state = core.leader
     state.round += 1
     state.round_started_at[state.round] = core.now
-    for replica, progress in state.progress.items():
+    for replica in recipients:
         if core.is_bonded(replica):
-            _send_next(core, replica, progress, send_if_empty=True)
+            _send_next(core, replica, state.progress[replica], send_if_empty=True)
     if len(core.configuration.voters) == 1:
         _update_confirmed_round(core)  # A sole voter needs no reply.
     return state.round
@@ -136,6 +160,8 @@ def on_proposal(core: Core, *, is_forwarded: bool) -> None:
 def broadcast(core: Core) -> None:
     """Send every member the entries that it lacks, and the commit index if that has advanced."""
     state = core.leader
+    if core.now >= state.confirm_deadline:
+        start_round(core)
     if not state.needs_broadcast and core.now < state.announce_deadline:
         return
     deadline = min(state.announce_deadline, state.committed_at + core.parameters.commit_delay)
@@ -411,6 +437,8 @@ def _update_confirmed_round(core: Core) -> None:
     rounds = {replica: progress.acked_round for replica, progress in state.progress.items()}
     rounds[core.me] = state.round
     state.confirmed_round = confirmed = committed_index(core.configuration.voters, rounds)
+    if confirmed == state.round:
+        state.confirm_deadline = inf
     started_at = state.round_started_at.get(confirmed)
     if started_at is not None:
         state.quorum_confirmed_at = max(state.quorum_confirmed_at, started_at)

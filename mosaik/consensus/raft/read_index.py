@@ -93,7 +93,9 @@ def start_queued(core: Core) -> None:
     state = core.reads
     if not (state.queued and core.is_bootstrap_committed and leader.has_committed_in_term(core)):
         return
-    round_ = leader.start_round(core)
+    # A member that has forwarded a read needs the round's message, which carries the commit index.
+    is_local = all(read.origin is None for read in state.queued)
+    round_ = leader.start_quorum_round(core) if is_local else leader.start_round(core)
     state.pending += [PendingRead(read, round_, core.commit_index) for read in state.queued]
     state.queued = []
     release_confirmed(core)  # A sole voter confirms its own round.

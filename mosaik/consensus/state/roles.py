@@ -102,6 +102,8 @@ class LeaderState:
         announce_deadline: When the members that lack only the commit index must be sent it.
         round: The number of the current heartbeat round. It keeps increasing across terms.
         round_started_at: The start times of the last confirmed round and all later ones.
+        confirm_deadline: When all members must be asked, because a round that went only to a quorum is
+            unconfirmed.
         confirmed_round: The newest round that a quorum has acknowledged.
         quorum_confirmed_at: The start time of that round.
         resumed_round: The round at the end of the last quiescent period.
@@ -120,10 +122,16 @@ class LeaderState:
     announce_deadline: float = inf
     round: int = 0
     round_started_at: dict[int, float] = field(default_factory=dict[int, float])
+    confirm_deadline: float = inf
     confirmed_round: int = 0
     resumed_round: int = 0
     quorum_confirmed_at: float = -inf
     last_led_term: int = 0
+
+    @property
+    def next_deadline(self) -> float:
+        """When the leader must next send a message, even without an input."""
+        return min(self.heartbeat_deadline, self.announce_deadline, self.confirm_deadline)
 
     def on_append(self) -> None:
         """Schedule the replication of new entries."""
@@ -136,7 +144,7 @@ class LeaderState:
     def on_step_down(self) -> None:
         """Stop replicating."""
         self.progress = {}
-        self.heartbeat_deadline = self.announce_deadline = inf
+        self.heartbeat_deadline = self.announce_deadline = self.confirm_deadline = inf
         self.needs_broadcast = self.is_busy = False
 
     def on_reset(self) -> None:

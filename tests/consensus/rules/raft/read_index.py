@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from mosaik.consensus.messages import AppendEntries, ReadIndexReply
 from mosaik.consensus.raft import election, follower, leader, read_index
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject
 from tests.consensus.rules.registry import bug, edits, rule
+from tests.consensus.transcript import Transcript
 
 __all__: list[str] = []
 
@@ -141,7 +144,11 @@ def only_asked_leader_confirms_read() -> None:
     "a round for reads does not resend the entries of a probe",
     bug(
         "every round resends them",
-        edits(leader.start_round, "_send_next(", "progress.probe_sent = False; _send_next("),
+        edits(
+            leader._send_round,
+            "_send_next(",
+            "state.progress[replica].probe_sent = False; _send_next(",
+        ),
     ),
 )
 def read_round_does_not_repeat_probe() -> None:
@@ -172,3 +179,61 @@ def observer_notices_silent_leader() -> None:
     do(transcript, "cut 4/1,2,3", "run 10")
     assert core_of(transcript, 4).leader_id is None
     assert not core_of(transcript, 4).follower.online
+
+
+def group_with_confirm_delay(*numbers: int) -> Transcript:
+    transcript = group(*numbers)
+    first = core_of(transcript, 1)
+    first.parameters = replace(first.parameters, confirm_delay=0.005)
+    return transcript
+
+
+def recipients(transcript: Transcript) -> set[int]:
+    """Return the numbers of the nodes to which a message is under way."""
+    return {one.peer[0] for _, one in transcript._under_way}
+
+
+@rule(
+    "a round for the leader's own reads goes to a quorum, and to all members if that does not reply",
+    bug("it goes to all at once", edits(leader.start_quorum_round, "ranked[:needed]", "ranked")),
+    bug("it goes to too few", edits(leader.start_quorum_round, "[:needed]", "[: needed - 1]")),
+    bug(
+        "the others are never asked",
+        edits(leader.broadcast, "core.now >= state.confirm_deadline", "False"),
+    ),
+    bug(
+        "the others are asked although it is confirmed",
+        edits(leader._update_confirmed_round, "state.confirm_deadline = inf", "pass"),
+    ),
+    bug(
+        "a silent voter is asked again",
+        edits(leader.start_quorum_round, "-progress.acked_round", "0"),
+    ),
+)
+def read_round_goes_to_fastest_quorum() -> None:
+    transcript = group_with_confirm_delay(1, 2, 3, 4, 5)
+    do(transcript, "read 1")
+    assert len(recipients(transcript)) == 2
+    assert any(READ in line for line in do(transcript, "deliver"))
+    do(transcript, "tick 0.006")
+    assert not recipients(transcript)
+
+    do(transcript, "read 1")
+    silent = recipients(transcript)
+    first, second = {2, 3, 4, 5} - silent
+    do(transcript, "drop all", "tick 0.006")
+    assert recipients(transcript) == {2, 3, 4, 5}
+    lines = do(transcript, f"deliver 1>{first} {first}>1 1>{second} {second}>1", "drop all")
+    assert any(READ in line for line in lines)
+    do(transcript, "read 1")
+    assert recipients(transcript) == {first, second}
+
+
+@rule(
+    "the round for a forwarded read reaches the member that forwarded it",
+    bug("it goes to a quorum", edits(read_index.start_queued, "read.origin is None", "True")),
+)
+def forwarded_read_round_goes_to_all_members() -> None:
+    transcript = group_with_confirm_delay(1, 2, 3)
+    do(transcript, "read 3", "deliver 3>1")
+    assert recipients(transcript) == {2, 3}
