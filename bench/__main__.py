@@ -21,7 +21,7 @@ from bench import machines, many_groups, monitoring, snapshots
 from bench.baseline import compare as baseline
 from bench.chart import draw, draw_disk_usage
 from bench.clients import crowd, locks, startup
-from bench.groups.compare import compare
+from bench.groups.compare import Comparison, Failure, compare
 from bench.groups.on_etcd import Etcd
 from bench.groups.on_mosaik import Mosaik
 from bench.groups.on_pysyncobj import PySyncObj
@@ -54,7 +54,7 @@ DELAY = 0.001
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the benchmarks and print their tables."""
+    """Run the benchmarks and print their tables. Return 1 if a measurement of mosaik failed."""
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
     parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
     parser.add_argument("--puts", type=int, default=3_000_000, help="length of the snapshot runs")
@@ -71,8 +71,10 @@ def main(arguments: Sequence[str]) -> int:
     )
     options = parser.parse_args(arguments)
     results: dict[str, object] = {"machine": _machine()}
+    failures: list[Failure] = []
     for name in options.only:
         report = PARTS[name](options)
+        failures += report.data.failures if isinstance(report.data, Comparison) else []
         text = f"{_machine()}\n\n{report.text}"
         results[name] = report._asdict()
         if not options.json:
@@ -81,7 +83,7 @@ def main(arguments: Sequence[str]) -> int:
             write(DOCS / "reference" / "benchmarks.md", name, text)
     if options.json:
         print(msgspec.json.format(msgspec.json.encode(results).decode()))
-    return 0
+    return int(any(each.system.startswith("mosaik") for each in failures))
 
 
 def _storage(options: argparse.Namespace) -> Report:

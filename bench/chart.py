@@ -34,7 +34,7 @@ def draw(path: Path, results: Sequence[Result]) -> None:
         }
         label = "{:.2f} ms" if is_latency else "{:,.0f}/s"
         bars = [values.get(name, 0) for name in systems]
-        labels = [label.format(bar) if bar else "not offered" for bar in bars]
+        labels = [label.format(bar) if bar else "no result" for bar in bars]
         _bars(axes, describe(workload), dict(zip(systems, bars, strict=True)), labels)
     panels[0].invert_yaxis()
     _save(figure, path)

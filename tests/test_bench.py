@@ -78,5 +78,6 @@ async def test_compare_lists_failed_measurement_and_continues_on_new_members(
     comparison = await compare([system], [small, large, read], runs=2, seconds=1)
     assert [each.workload for each in comparison.results] == [small]
     assert comparison.failovers == {"stalls": [0.5, 0.5]}
+    assert [each.workload for each in comparison.failures] == [large, read] * 2
     assert system.start.await_count == system.stop.await_count == 4
     assert "4 KiB, one at a time: `TimeoutError: unanswered` in 2 of" in tables(comparison)

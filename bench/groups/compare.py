@@ -124,7 +124,9 @@ async def compare(
                 last_line = str(error).strip().splitlines()[-1]
                 comparison.failures.append(Failure(system.name, steps.pop(0), last_line))
                 # New members take the remaining steps. They have no keys to read.
-                steps = [each for each in steps if each is None or each.operation == "put"]
+                for read in [each for each in steps if each and each.operation == "get"]:
+                    comparison.failures.append(Failure(system.name, read, "skipped"))
+                    steps.remove(read)
     for workload, name in sorted(measured, key=lambda key: workloads.index(key[0])):
         comparison.results.append(_medians(name, workload, measured[workload, name]))
     return comparison
