@@ -166,7 +166,7 @@ class Mesh:
         self._next_admission_at = 0.0
         #: The peers with an outgoing dial or handshake in progress.
         self._dialled: set[PeerId] = set()
-        #: The subset that waits for its turn to handshake on a shared connection.
+        #: The subset that waits for its turn to handshake on a shared connection, or has it.
         self._queued: set[PeerId] = set()
         #: The subset whose dial has connected.
         self._handshaking: set[PeerId] = set()
@@ -295,11 +295,11 @@ class Mesh:
 
     @property
     def has_queued(self) -> bool:
-        """Whether any handshake waits behind those of other groups."""
+        """Whether any handshake on a shared connection is queued or running."""
         return bool(self._queued)
 
     def is_queued(self, peer: PeerId) -> bool:
-        """Return True if a handshake with ``peer`` waits behind those of other groups."""
+        """Return True if a handshake with ``peer`` on a shared connection is queued or running."""
         return peer in self._queued
 
     def mismatch(self) -> GroupMismatch | SchemaMismatch | None:
@@ -371,7 +371,6 @@ class Mesh:
         if shared is not None:
             self._queued.add(peer)
             async with self._pacer.turn(shared.turns, peer), shared.handshakes:
-                self._queued.discard(peer)
                 if shared.is_usable and not self.bonds.contains_peer(peer):
                     return await self._dial_and_handshake(peer, address, shared)
         return self.bonds.contains_peer(peer)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 import pytest
 
 from mosaik.errors import DialError
 from mosaik.groups import ConsensusConfig, GroupKey
-from mosaik.groups.bonds import connection
+from mosaik.groups.bonds import bootstrap_guard, connection
+from mosaik.groups.bonds.mesh import Mesh
 from mosaik.machines import Counter
 from mosaik.primitives.ids import PeerId
 from mosaik.transport import Link
@@ -105,3 +107,24 @@ async def test_dial_that_completes_mesh_needs_no_turn(
     later = join_many([*spokes, hub], 2, PATIENT, first=1)
     await until(lambda: all(len(group.bonds()) == 2 for group in later), 20)
     await asyncio.gather(*(group.close() for group in [*groups, *later]))
+
+
+@pytest.mark.slow
+async def test_group_does_not_bootstrap_alone_during_handshake_on_shared_connection(
+    world: World, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    nodes, initiate = [await world.node(), await world.node()], Mesh._initiate
+    config = fast(bootstrap_delay=0.5, max_missed_heartbeats=1000)
+    groups = join_many(nodes, 1, config)
+    await until(lambda: all(len(group.bonds()) for group in groups), 20)
+
+    async def slowly(mesh: Mesh, link: Link) -> Any:
+        await leave_time(2.0)
+        return await initiate(mesh, link)
+
+    monkeypatch.setattr(Mesh, "_initiate", slowly)
+    monkeypatch.setattr(bootstrap_guard, "CLAIM_TIMEOUT", 1.0)
+    groups += join_many(nodes, 1, config, first=1)
+    await asyncio.gather(*(group.when().online() for group in groups))
+    assert "after no handshake" not in caplog.text
+    await asyncio.gather(*(group.close() for group in groups))
