@@ -22,7 +22,8 @@ counts itself only for entries that are durable in its own store.
 Every message carries a *round* number, which the reply echoes. A round that a majority has acknowledged
 proves that no other leader existed when the round began. Linearizable reads rely on that. A round for the
 leader's own reads goes only to the fastest quorum, which saves the other members a step each. If it is not
-confirmed within ``confirm_delay``, a round to all members follows.
+confirmed within ``confirm_delay``, a round to all members follows. While rounds take longer than that, they
+go to all members at once.
 """
 
 from __future__ import annotations
@@ -123,11 +124,11 @@ def start_round(core: Core) -> int:
 def start_quorum_round(core: Core) -> int:
     """Start a round that goes to only as many voters as a quorum needs. Return the round's number."""
     state, voters, delay = core.leader, core.configuration.voters, core.parameters.confirm_delay
-    if not delay:
+    if state.round_trip >= delay:
         return start_round(core)
     # Of the voters that have acknowledged the newest round, the fastest one replied first.
     ranked = sorted(
-        (-progress.acked_round, progress.last_heard, replica)
+        (-progress.acked_round, progress.acked_round_at, replica)
         for replica, progress in state.progress.items()
         if replica in voters and core.is_bonded(replica)
     )
@@ -378,7 +379,7 @@ def on_append_entries_reply(core: Core, sender: Replica, reply: AppendEntriesRep
         return
     progress.last_heard = core.now
     if reply.round > progress.acked_round:
-        progress.acked_round = reply.round
+        progress.acked_round, progress.acked_round_at = reply.round, core.now
     if reply.success:
         core.clock.record_wall_clock(sender, reply.wall_ms)
         match_index = min(reply.match_index, core.log.last.index)
@@ -436,11 +437,14 @@ def _update_confirmed_round(core: Core) -> None:
     state = core.leader
     rounds = {replica: progress.acked_round for replica, progress in state.progress.items()}
     rounds[core.me] = state.round
-    state.confirmed_round = confirmed = committed_index(core.configuration.voters, rounds)
+    confirmed = committed_index(core.configuration.voters, rounds)
+    is_newer, state.confirmed_round = confirmed > state.confirmed_round, confirmed
     if confirmed == state.round:
         state.confirm_deadline = inf
     started_at = state.round_started_at.get(confirmed)
     if started_at is not None:
+        if is_newer:
+            state.round_trip = core.now - started_at
         state.quorum_confirmed_at = max(state.quorum_confirmed_at, started_at)
         state.round_started_at = {n: t for n, t in state.round_started_at.items() if n >= confirmed}
 

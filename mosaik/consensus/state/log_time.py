@@ -123,7 +123,7 @@ class LogClock:
         assert self._ms is not None
         majority_ms = self._majority_ms(me, voters)
         if not majority_ms:
-            return None  # The group was quiescent. The replies to this heartbeat bring new reports.
+            return None  # A majority has not reported recently, for example after quiescence.
         ahead = majority_ms - self._ms
         if ahead <= TOLERANCE_MS:
             self._ahead_since = inf

@@ -45,6 +45,7 @@ class Progress:
         fetch_index: The first index being fetched from the leader's store for this member; 0 if none.
         prev_log: The entry before ``next_index``, if it was the last one sent or fetched.
         acked_round: The newest round that the member has acknowledged.
+        acked_round_at: When it first did so.
         sent_commit: The commit index that the member can derive from the last message.
         positions_sent_at: When it was last sent the acknowledged positions of all members.
         needs_new_term: The member has a suspect tail that only an entry of a later term can clear.
@@ -65,6 +66,7 @@ class Progress:
     fetch_index: int = 0
     prev_log: LogId | None = None
     acked_round: int = 0
+    acked_round_at: float = -inf
     sent_commit: int = 0
     positions_sent_at: float = -inf
     needs_new_term: bool = False

@@ -106,6 +106,7 @@ class LeaderState:
             unconfirmed.
         confirmed_round: The newest round that a quorum has acknowledged.
         quorum_confirmed_at: The start time of that round.
+        round_trip: The seconds that a quorum took to acknowledge that round.
         resumed_round: The round at the end of the last quiescent period.
         elected_at: When this replica last became leader.
         last_led_term: The last term that this replica has led since it opened its store; 0 if none.
@@ -124,6 +125,7 @@ class LeaderState:
     round_started_at: dict[int, float] = field(default_factory=dict[int, float])
     confirm_deadline: float = inf
     confirmed_round: int = 0
+    round_trip: float = 0.0
     resumed_round: int = 0
     quorum_confirmed_at: float = -inf
     last_led_term: int = 0

@@ -69,6 +69,7 @@ class Scenario:
         message_bytes, write_bytes, tail_entries, tail_bytes, window: See `Parameters`.
         joiners: Maximum number of nodes that join later.
         jitter: The jitter of the election timeout. Without it, votes split.
+        delay: The value of `commit_delay` and `confirm_delay`.
         snapshot_every: The number of applied entries between two snapshots, or 0 for none.
     """
 
@@ -92,6 +93,7 @@ class Scenario:
     jitter: float = 0.5
     joiners: int = 2
     reset_on_state_loss: bool = False
+    delay: float = 0.0
     snapshot_every: int = 0
 
     def parameters(self, plan: NodePlan) -> Parameters:
@@ -109,6 +111,8 @@ class Scenario:
             observer=plan.observer,
             volatile=plan.volatile,
             reset_on_state_loss=self.reset_on_state_loss,
+            commit_delay=self.delay,
+            confirm_delay=self.delay,
             window=self.window,
             message_bytes=self.message_bytes,
             write_bytes=self.write_bytes,

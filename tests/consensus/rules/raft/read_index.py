@@ -237,3 +237,35 @@ def forwarded_read_round_goes_to_all_members() -> None:
     transcript = group_with_confirm_delay(1, 2, 3)
     do(transcript, "read 3", "deliver 3>1")
     assert recipients(transcript) == {2, 3}
+
+
+@rule(
+    "the quorum for a read consists of the voters that acknowledged the last round first",
+    bug(
+        "a later reply makes a voter look slow",
+        edits(leader.start_quorum_round, "progress.acked_round_at", "progress.last_heard"),
+    ),
+)
+def read_after_write_goes_to_fastest_voter() -> None:
+    for near, far in ((2, 3), (3, 2)):
+        transcript = group_with_confirm_delay(1, 2, 3)
+        leader.start_round(core_of(transcript, 1))
+        do(transcript, "submit 1 a", f"deliver 1>{near} persist={near} {near}>1", "tick 0.002")
+        do(transcript, "deliver", "tick 0.002", "submit 1 b")
+        do(transcript, f"deliver persist=1 1>{near} persist={near} {near}>1", "drop all", "read 1")
+        assert far not in recipients(transcript)
+
+
+@rule(
+    "while rounds take longer than the wait for a quorum, a round for reads goes to all members",
+    bug(
+        "each read takes two rounds",
+        edits(leader.start_quorum_round, "state.round_trip >= delay", "not delay"),
+    ),
+)
+def distant_voters_are_all_asked_at_once() -> None:
+    transcript = group_with_confirm_delay(1, 2, 3)
+    do(transcript, "read 1", "tick 0.02", "tick 0.02", "deliver", "read 1")
+    assert recipients(transcript) == {2, 3}
+    do(transcript, "deliver", "read 1")
+    assert len(recipients(transcript)) == 1
