@@ -108,7 +108,7 @@ async def compare(
         return f"{workload}: {result.sample.rate:,.0f}/s"
 
     for number, system in ((n, each) for n in range(1, runs + 1) for each in systems):
-        offered = [each for each in workloads if system.has_reads or each.operation == "put"]
+        offered = [each for each in workloads if system.runs_all or each.is_small_put]
         steps: list[Workload | None] = [*offered] if delay else [*offered, None]
         while steps and system.name not in comparison.not_run:
             try:

@@ -27,7 +27,7 @@ _STREAMS: Final = 64
 class Etcd:
     """Three members with default settings, which sync every append. They use no TLS."""
 
-    has_reads = True
+    runs_all = True
 
     def __init__(self) -> None:
         self.name = "etcd"

@@ -26,7 +26,7 @@ NETWORK: Final = "mosaik-bench"
 class Mosaik:
     """Three nodes on one storage backend, with default settings."""
 
-    has_reads = True
+    runs_all = True
     cluster: Cluster
 
     def __init__(self, storage: str, *, admin: bool = False) -> None:

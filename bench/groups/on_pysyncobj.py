@@ -34,7 +34,7 @@ _PROFILES: Final[dict[str, dict[str, Any]]] = {
 class PySyncObj:
     """Three members whose journal is on disk but never synced. ``profile`` names their settings."""
 
-    has_reads = False
+    runs_all = False
 
     def __init__(self, profile: str) -> None:
         self.name = f"PySyncObj, {profile}"

@@ -24,6 +24,11 @@ class Workload(msgspec.Struct, frozen=True):
     value_size: int = 112
 
     @property
+    def is_small_put(self) -> bool:
+        """Whether it puts values of less than 1 KiB."""
+        return self.operation == "put" and self.value_size < 1024
+
+    @property
     def value(self) -> bytes:
         """The value that a put stores."""
         return b"v" * self.value_size
@@ -55,13 +60,13 @@ class System(Protocol):
 
     Attributes:
         name: Its name and version.
-        has_reads: It offers linearizable reads.
+        runs_all: It runs all workloads. Otherwise it runs only the puts of small values.
         pids: The process ids of the running members.
         addresses: The address at which a client reaches each member.
     """
 
     name: str
-    has_reads: bool
+    runs_all: bool
     pids: list[int]
     addresses: list[str]
 
