@@ -135,7 +135,8 @@ def _snapshots(options: argparse.Namespace) -> Report:
 
 def _machines(options: argparse.Namespace) -> Report:
     logging.getLogger("mosaik").setLevel(logging.ERROR)  # the members warn that they are volatile
-    return Report.of_tables(run_async(machines.run(options.runs * options.seconds)))
+    rates = run_async(machines.run(options.runs * options.seconds))
+    return Report.of_tables(f"{rates}\n\n{run_async(machines.snapshot_stalls(1_000_000))}")
 
 
 def _clients(options: argparse.Namespace) -> Report:

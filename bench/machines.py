@@ -7,15 +7,19 @@ share of the work that it can have: every command is applied three times, and no
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from random import randrange
 from statistics import median
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from bench.load import KEYS, VALUE
+from bench.snapshot_member import record_stalls
 from mosaik import (
     ConsensusConfig,
     Digest,
@@ -28,7 +32,7 @@ from mosaik import (
 )
 from mosaik.machines import ApplyContext, StateMachine
 
-__all__ = ["run"]
+__all__ = ["run", "snapshot_stalls"]
 
 OUTSTANDING: Final = 256
 #: The two groups take turns of this many seconds, so that both see the same background load.
@@ -137,6 +141,57 @@ async def _turn(group: Group[Any, Any, Any], build: Callable[[str], Any]) -> _Tu
 
     await asyncio.gather(*(write() for _ in range(OUTSTANDING)))
     return _Turn(count / (time.perf_counter() - started), (time.process_time() - cpu) / count * 1e6)
+
+
+@dataclass
+class _Account:
+    balance: int
+
+
+class _Large(Machine, name="large"):
+    texts: dict[str, str] = {}
+    accounts: dict[str, _Account] = {}
+
+    @command
+    def write(self, attribute: str, start: int, stop: int) -> None:
+        for key in (f"key-{number:012}" for number in range(start, stop)):
+            if attribute == "texts":
+                self.texts[key] = key.upper()
+            else:
+                self.accounts.setdefault(key, _Account(0)).balance += 1
+
+
+async def _snapshot_row(attribute: str, label: str, keys: int) -> str:
+    """Take snapshots of one large attribute while commands modify it, and return the medians."""
+    config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.05)
+    seconds: list[float] = []
+    longest: list[float] = []
+    async with Network("bench", listen="127.0.0.1:0") as network:
+        builder = network.groups().with_key(GroupKey.generate()).with_consensus_config(config)
+        async with builder.with_state_machine(_Large()).join() as group:
+            for start in range(0, keys, 10_000):
+                await group.execute_once(_Large.write(attribute, start, min(keys, start + 10_000)))
+            for _ in range(3):
+                gc.collect()  # Filling the state has made a full collection due.
+                stalls, started = [0.0], time.perf_counter()
+                watcher = asyncio.create_task(record_stalls(stalls))
+                snapshot = asyncio.ensure_future(group.snapshot())
+                while not snapshot.done():
+                    start = randrange(keys)
+                    await group.execute(_Large.write(attribute, start, start + 1))
+                await snapshot
+                watcher.cancel()
+                seconds.append(time.perf_counter() - started)
+                longest.append(max(stalls) * 1000)
+    return f"| {label} | {median(seconds):.1f} | {median(longest):.0f} | {max(longest):.0f} |"
+
+
+async def snapshot_stalls(keys: int) -> str:
+    """Return a table of how long the snapshot of a large `Machine` stalls the event loop."""
+    kinds = {"texts": "strings", "accounts": "mutable dataclasses"}
+    rows = [await _snapshot_row(attribute, label, keys) for attribute, label in kinds.items()]
+    head = f"| values of {keys:,} keys | snapshot s | longest stall ms, median | worst of 3 |"
+    return "\n".join([head, "|---|--:|--:|--:|", *rows])
 
 
 async def run(seconds: float) -> str:

@@ -62,7 +62,8 @@ async def _wait_caught_up(group: Group[Any, Any, Any]) -> None:
         return
 
 
-async def _record_stalls(stalls: list[float]) -> None:
+async def record_stalls(stalls: list[float]) -> None:
+    """Append by how many seconds each short sleep ends late, until cancelled."""
     while True:
         before = time.perf_counter()
         await asyncio.sleep(0.002)
@@ -82,7 +83,7 @@ async def _join(options: argparse.Namespace) -> Join:
         group = stage.join()
         gc.freeze()  # as `mosaik node` does
         await group.when().leader_elected()
-        watcher = asyncio.create_task(_record_stalls(stalls))
+        watcher = asyncio.create_task(record_stalls(stalls))
         await group.when().online()
         await _wait_caught_up(group)
         join = Join(time.perf_counter() - started, peak_memory(), downloads.count, max(stalls))

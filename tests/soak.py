@@ -24,6 +24,7 @@ import msgspec
 
 from tests.admin.million import around
 from tests.docs.follow import follow
+from tests.machines.values.generative import check_example
 from tests.testing.storage.soak import (
     BACKENDS,
     CORRUPTION_ROUNDS,
@@ -151,6 +152,11 @@ def _fuzz(number: int) -> Mapping[str, int]:
     return {"minutes": 1}
 
 
+def _state(number: int) -> Mapping[str, int]:
+    """Run 1,000 examples of the generative test of declared state."""
+    return sum(map(check_example, range(1000 * number, 1000 * (number + 1))), Counter[str]())
+
+
 def _howto(_: int) -> Mapping[str, int]:
     """Follow the backend how-to in an empty directory, as a new user would."""
     return follow(STATE / "howto")
@@ -196,6 +202,9 @@ PARTS: Final[Mapping[str, SoakPart]] = {
             ("fencing", "300 faults of lock holders, leaders and clocks, checking exclusion"),
         )
     },
+    "state": SoakPart(
+        "20,000 random machines, restored and snapshotted", 20, _state, "mosaik.machines.machine"
+    ),
     "fuzz": SoakPart("30 minutes of fuzzing all decoders", 30, _fuzz),
     "stalls": SoakPart("30 replays of 10,000,000 entries without a stall", 30, _stalls),
     "million": SoakPart("1,000,000 entries copied through every durable backend", 1, _million),

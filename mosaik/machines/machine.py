@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Mapping
 from itertools import chain
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
@@ -11,10 +12,10 @@ from mosaik.machines.calls import Command, Query, describe_misuse
 from mosaik.machines.declarations.annotations import remember_scope
 from mosaik.machines.declarations.definition import Definition, declare_methods, is_mutable
 from mosaik.machines.declarations.emitter import Emitter
-from mosaik.machines.declarations.shared_dict import SharedDict
-from mosaik.machines.declarations.state import StateHasher
 from mosaik.machines.events import EventHistory
 from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
+from mosaik.machines.values.copying import copy_value
+from mosaik.machines.values.shapes import ATOMS
 from mosaik.primitives.ids import Digest
 
 __all__ = ["Machine"]
@@ -41,7 +42,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     is the plain method. Callers receive copies of results, never the machine's own objects.
 
     Every annotated attribute that is not `ClassVar` or `Final` is state. Each instance gets its own
-    copy of the default, and `reset`, `snapshot` and `restore` cover it. For state that cannot be
+    copy of the default, and `reset`, `snapshot` and `restore` cover it.
+    A restore rebuilds it exactly. For state that cannot be
     declared, create it in `__init__` and override those three methods.
 
     The class statement takes two keywords, and a subclass inherits both:
@@ -91,7 +93,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     @classmethod
     def __define(cls, types: tuple[Any, ...]) -> Definition:
         bases = [each for each in cls.__mro__ if each not in Machine.__mro__]
-        return Definition(cls, bases, cls.__version, types)
+        definition = Definition(cls, bases, cls.__version, types)
+        if cls.restore is not Machine.restore:
+            # It may keep references into the state, such as an index, which would bypass a guard.
+            definition.state.guardable.clear()
+        return definition
 
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         # The state is created here, so that a subclass need not call `__init__`.
@@ -117,11 +123,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     def __getstate__(self) -> dict[str, Any]:
         derived = ("_Machine__definition", "_Machine__context", "_Machine__is_querying")
-        return {
-            name: value.plain() if isinstance(value, SharedDict) else value
-            for name, value in vars(self).items()
-            if name not in derived
-        }
+        return {name: value for name, value in vars(self).items() if name not in derived}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         Machine.__init__(self, *state.get("_Machine__types", ()))
@@ -238,18 +240,19 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         return self.__definition.schema(version)
 
     def state_defaults(self) -> Mapping[str, str]:
-        attributes = self.__definition.state.attributes
-        return {name: each.default_fingerprint() for name, each in attributes.items()}
+        return self.__definition.state.default_fingerprints()
 
     def apply(self, command: Command[Any], context: ApplyContext) -> Any:
         handler = self.__definition.commands.get(type(command))
         if handler is None:
             raise CodecError(f"{command!r} is not a command of {type(self).__name__}")
         values: Any = self.__dict__
-        events = self.__events
+        events, state = self.__events, self.__definition.state
         values["_Machine__context"] = context
         try:
             result = handler.run(self, command)
+            if type(result) not in ATOMS:
+                result = copy_value(result)
             if events.pending:
                 events.publish()
         except BaseException:
@@ -257,6 +260,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             raise
         finally:
             values["_Machine__context"] = None
+            if state.guardable:
+                state.guard_large_dicts(values)
         return result
 
     def query(self, query: Query[Any]) -> Any:
@@ -275,7 +280,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             ) from error
         vars(self)["_Machine__is_querying"] = True
         try:
-            return handler.run(self, decoded)
+            with self.__definition.state.keeping_keys(vars(self)):
+                return copy_value(handler.run(self, decoded))
         finally:
             vars(self)["_Machine__is_querying"] = False
 
@@ -286,11 +292,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the declared state, and return its chunks. An override may append further chunks."""
-        state = self.__definition.state
-        # A class with its own `restore` may keep references into the state, such as an index.
-        if type(self).restore is Machine.restore:
-            state.share_large_dicts(vars(self), lambda: self.__is_querying)
-        return chain(self.__events.snapshot(), state.snapshot(vars(self)))
+        chunks = self.__definition.state.snapshot(vars(self), lambda: self.__is_querying)
+        return chain(self.__events.snapshot(), chunks)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the declared state. Given an iterator, it leaves any appended chunks in it."""
@@ -298,9 +301,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     def state_digest(self) -> Hasher | None:
         """Return a hasher for the declared state, or None if the class overrides `snapshot`."""
-        if type(self).snapshot is not Machine.snapshot:
-            return None
-        return StateHasher(self.__definition.state)
+        return hashlib.sha256() if type(self).snapshot is Machine.snapshot else None
 
 
 def _tuple_of(*types: Any) -> Any:

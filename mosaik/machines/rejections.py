@@ -7,23 +7,30 @@ A name from a peer or a snapshot therefore imports nothing and selects no other 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from copy import deepcopy
 from typing import Any, get_type_hints
 
 from mosaik.errors import CodecError, Rejected
-from mosaik.primitives.encoding.declared_types import require_encodable
+from mosaik.machines.values.classes import require_storable
+from mosaik.machines.values.copying import copy_value
 
-__all__ = ["declared_types", "detach", "find_rejection", "lineage"]
+__all__ = ["declared_types", "detach", "find_rejection", "lineage", "rebuild"]
 
 
 def detach(rejection: Rejected) -> Rejected:
     """Return a copy that shares nothing with the machine: neither its state nor its stack frames."""
     try:
-        return deepcopy(rejection)
+        return rebuild(type(rejection), *copy_value((rejection.args, vars(rejection))))
     except Exception:  # noqa: BLE001 - an uncopyable rejection is still a rejection
         return rejection.with_traceback(None)
+
+
+def rebuild(cls: type[Rejected], arguments: Iterable[Any], attributes: dict[str, Any]) -> Rejected:
+    """Create a rejection without its `__init__`, whose parameters need not be the exception's `args`."""
+    rejection = cls.__new__(cls, *arguments)
+    vars(rejection).update(attributes)
+    return rejection
 
 
 def lineage(cls: type[Rejected]) -> list[tuple[str, str]]:
@@ -62,6 +69,6 @@ def declared_types(cls: type[Rejected]) -> list[Any]:
     encodable: list[Any] = []
     for hint in hints:
         with suppress(CodecError):
-            require_encodable(hint)
+            require_storable(hint)
             encodable.append(hint)
     return encodable

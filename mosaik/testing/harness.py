@@ -103,8 +103,7 @@ class MachineHarness(Generic[C, Q, R]):
         if differing or digest_of(result) != digest_of(other):
             raise SnapshotDiffers(
                 f"after {preview(command)}, two replicas differ in {differing or 'the result'}. A "
-                "command must be deterministic, the state must have its declared types, and no "
-                "mutable object may be stored in two places"
+                "command must be deterministic, and restore() must rebuild exactly what snapshot() saw"
             )
         if isinstance(result, Rejected):
             raise result

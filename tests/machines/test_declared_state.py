@@ -6,9 +6,9 @@ import copy
 import os
 import subprocess
 import sys
+import weakref
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from datetime import date
 from itertools import count
 from typing import Any
 
@@ -63,6 +63,11 @@ def test_snapshot_is_unaffected_by_later_changes_in_place() -> None:
     assert_snapshot_equivalent(Mixed, [*fills, Mixed.take()])
 
 
+@dataclass
+class Box:
+    number: int
+
+
 class Lists(Machine, name="lists"):
     lists: dict[int, list[int]] = {}
 
@@ -105,15 +110,23 @@ def test_snapshot_of_a_large_dict_is_unaffected_by_any_access_to_its_values(acce
     assert machine.lists == without_snapshot.lists
 
 
-def test_large_dict_copies_only_values_that_a_snapshot_still_needs() -> None:
+def test_snapshot_leaves_the_objects_of_a_large_dict_in_place() -> None:
     machine = many_lists()
-    first, second = machine.lists[1], machine.lists[2]
+    first = machine.lists[1]
     chunks = machine.snapshot()
-    new = machine.lists[0] = [5]
-    assert machine.lists[0] is new
-    assert machine.lists[1] is machine.lists[1] is not first
+    assert machine.lists[1] is first
+    list(chunks)
+    assert machine.lists[1] is first
+
+
+def test_abandoned_snapshot_keeps_no_value_alive() -> None:
+    machine: Any = many_lists()
+    machine.lists[0] = kept = Box(0)
+    chunks, reference = machine.snapshot(), weakref.ref(kept)
+    del machine.lists[0], kept
+    assert reference() is not None
     del chunks
-    assert machine.lists[2] is second
+    assert reference() is None
 
 
 def test_query_that_assigns_state_fails() -> None:
@@ -142,7 +155,7 @@ def test_digest_differs_if_one_item_is_missing(attribute: str) -> None:
 
 
 @pytest.mark.parametrize("total", [0, 1])
-def test_digest_survives_the_restore_of_an_int_as_a_float(total: int) -> None:
+def test_digest_survives_the_restore_of_an_int_that_is_declared_as_a_float(total: int) -> None:
     source, target = Mixed(), Mixed()
     source.total = total
     target.restore(source.snapshot())
@@ -179,13 +192,6 @@ def test_restore_refuses_an_unknown_attribute_and_a_truncated_snapshot() -> None
         SeatsV2().restore(list(new.snapshot())[:-1])
 
 
-def test_snapshot_fails_if_it_could_not_be_restored() -> None:
-    machine: Any = Mixed()
-    machine.flat[1] = None
-    with pytest.raises(CodecError, match=r"Mixed\.flat does not match its annotation"):
-        list(machine.snapshot())
-
-
 def test_subclass_can_append_its_own_chunks() -> None:
     class WithBlob(Seats):
         def __init__(self) -> None:
@@ -211,7 +217,6 @@ _numbers = count()
 
 class Faulty(Machine, name="faulty"):
     one: list[list[int]] = []
-    other: list[list[int]] = []
 
     @command
     def reject_late(self) -> None:
@@ -221,15 +226,6 @@ class Faulty(Machine, name="faulty"):
     @query
     def write(self) -> None:
         self.one.append([])
-
-    @command
-    def share(self) -> None:
-        self.one.append([])
-        self.other.append(self.one[0])
-
-    @command
-    def modify(self) -> None:
-        self.one[0].append(1)
 
     @command
     def number(self) -> int:
@@ -243,29 +239,9 @@ def test_harness_reports_a_state_change_by_a_rejected_command_or_a_query() -> No
         MachineHarness(Faulty).query(Faulty.write())
 
 
-def test_harness_reports_nondeterminism_and_an_object_in_two_places() -> None:
-    faulty = MachineHarness(Faulty)
+def test_harness_reports_nondeterminism() -> None:
     with pytest.raises(SnapshotDiffers, match="differ in the result"):
-        faulty.execute(Faulty.number())
-    faulty.execute(Faulty.share())
-    with pytest.raises(SnapshotDiffers, match="differ in other"):
-        faulty.execute(Faulty.modify())
-
-
-@pytest.mark.parametrize("size", [1, 1000])
-@pytest.mark.parametrize("value", [(1, 2), {"a"}, date(2020, 1, 1)])
-def test_snapshot_refuses_an_untyped_value_that_a_restore_would_change(
-    value: object, size: int
-) -> None:
-    class Loose(Machine, name="loose"):
-        items: dict[int, Any] = {}
-
-    machine = Loose()
-    machine.items = {number: {"plain": [1, float("nan"), None]} for number in range(size)}
-    list(machine.snapshot())
-    machine.items[0] = value
-    with pytest.raises(CodecError, match=r"Loose\.items.*would arrive as a .*instead of Any"):
-        list(machine.snapshot())
+        MachineHarness(Faulty).execute(Faulty.number())
 
 
 def test_undeclared_mutable_record_is_refused() -> None:

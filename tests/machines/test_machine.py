@@ -242,7 +242,7 @@ def test_undeclared_attribute_is_an_error_unless_it_is_an_immutable_setting() ->
 
 BAD_BODIES: Final = {
     "@command\ndef f(self, p: Path) -> None: ...": r"Bad\.f, argument 'p'.*Path cannot be encoded",
-    "@command\ndef f(self) -> Path: ...": r"Bad\.f, result.*Path cannot be encoded",
+    "@command\ndef f(self) -> Path: ...": r"Bad\.f, result.*Path cannot be saved",
     "@command\ndef f(self, x: Missing) -> None: ...": r"Bad\.f.*Missing.*above the machine",
     "@command\ndef f(self, x) -> None: ...": r"Bad\.f, argument 'x': annotate",
     "@command\ndef f(self): ...": r"Bad\.f: annotate the result",
@@ -262,7 +262,7 @@ BAD_BODIES: Final = {
     "items = {}": r"Bad\.items has no annotation",
     "items: list[int]": r"Bad\.items has no default",
     "items: list[int] = ['a']": r"Bad\.items: the default is not",
-    "items: list[Path] = []": r"Bad\.items.*Path cannot be encoded",
+    "items: list[Path] = []": r"Bad\.items.*Path cannot be saved",
 }
 
 

@@ -120,5 +120,5 @@ def test_codec_keeps_annotated_data_and_replaces_other_objects_by_text() -> None
     ],
 )
 def test_codec_picks_the_nearest_loaded_subclass(names: Any, expected: type) -> None:
-    encoded = msgspec.msgpack.encode(["rejected", names, [], {}])
+    encoded = msgspec.msgpack.encode({"names": names, "arguments": [], "attributes": {}})
     assert type(ResultCodec([]).decode(encoded)) is expected

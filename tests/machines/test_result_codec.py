@@ -44,15 +44,16 @@ VALUES = [
 
 
 @pytest.mark.parametrize("value", VALUES, ids=repr)
-def test_result_has_the_same_encoding_alone_and_in_a_list(value: Any) -> None:
+def test_result_is_the_same_with_and_without_the_shortcuts(value: Any) -> None:
     codec = ResultCodec((Pair, Named))
     encoded = codec.encode(value)
-    assert codec.encode([value]) == msgspec.msgpack.encode(["list", [msgspec.Raw(encoded)]])
+    assert codec.encode(value) == encoded  # The first encoding fills a cache.
     for _ in range(2):  # The first decoding fills a cache.
         decoded = codec.decode(encoded)
         assert (type(decoded), repr(decoded)) == (type(value), repr(value))
         assert codec.encode(decoded) == encoded
 
 
-def test_flat_struct_that_its_constructor_changes_is_unavailable() -> None:
-    assert ResultCodec((Doubled,)).encode(Doubled(1)) == b""
+def test_flat_struct_is_decoded_without_its_post_init() -> None:
+    codec = ResultCodec((Doubled,))
+    assert [codec.decode(codec.encode(Doubled(1))).number for _ in range(2)] == [2, 2]

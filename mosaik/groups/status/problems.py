@@ -87,7 +87,7 @@ CATALOG: Final = {
     "snapshot_failed": (
         "warning",
         "The last attempt to take a snapshot failed with {error}, so the log keeps growing.",
-        "The node retries. Check the snapshot store; the node's log has the error.",
+        "The node retries. Its log has the error, which is in the snapshot store or in the state.",
     ),
     "catching_up": (
         "warning",

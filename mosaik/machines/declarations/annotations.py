@@ -4,25 +4,18 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping
-from contextlib import suppress
-from copy import deepcopy
 from inspect import currentframe
 from types import SimpleNamespace
 from typing import Annotated, Any, Final, TypeVar, get_args, get_origin, get_type_hints
 from weakref import WeakKeyDictionary
 
-from msgspec import inspect
-
 from mosaik.errors import CodecError, ConfigError
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.declared_types import require_round_trip
-from mosaik.primitives.encoding.type_info import find_unhashable, walk_type
 
 __all__ = [
     "Bindings",
     "bare",
     "bind_variables",
-    "copier",
     "evaluate",
     "remember_scope",
     "require_supported",
@@ -112,20 +105,3 @@ def bind_variables(cls: type, arguments: tuple[Any, ...]) -> dict[type, Bindings
     for base in reversed(vars(cls).get("__orig_bases__", cls.__bases__)):
         found |= bind_variables(bare(base), tuple(substitute(a, own) for a in get_args(base)))
     return found | {cls: own}
-
-
-def copier(of: Any) -> Callable[[Any], Any] | None:
-    """Return a function that copies values of a type deeply, or None if they are immutable."""
-    if not find_unhashable(of):
-        return None
-    if any(isinstance(part, inspect.AnyType | inspect.CustomType) for part in walk_type(of)):
-        return deepcopy
-    codec: Codec[Any] = Codec(of, limit=sys.maxsize)
-
-    def copy(value: Any) -> Any:
-        # The codec is several times faster than `deepcopy`, but needs a value of the declared type.
-        with suppress(CodecError):
-            return codec.decode(codec.encode(value))
-        return deepcopy(value)
-
-    return copy

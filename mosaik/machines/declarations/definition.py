@@ -23,14 +23,14 @@ from mosaik.machines.calls import Command
 from mosaik.machines.declarations.annotations import (
     bare,
     bind_variables,
-    copier,
     evaluate,
     require_supported,
     substitute,
 )
 from mosaik.machines.declarations.methods import NAME_FIELD, Method
-from mosaik.machines.declarations.sets import stable_set_type
 from mosaik.machines.declarations.state import Attribute, DeclaredState
+from mosaik.machines.values.classes import require_storable
+from mosaik.machines.values.sets import stable_set_type
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.records import is_record
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
@@ -51,7 +51,7 @@ class Handler(NamedTuple):
         method: The declaration.
         call_type: Its struct, with the machine's type arguments.
         result_type: The type of its result, likewise.
-        run: Calls the method of a machine with the arguments of a call, and copies the result.
+        run: Calls the method of a machine with the arguments of a call.
         arguments_version: Returns the version that a call's arguments need. None if it is always 1.
     """
 
@@ -154,7 +154,7 @@ class Definition:
         require_supported(call_type, where)
         result_type = substitute(method.result, bindings)
         arguments = {name: substitute(of, bindings) for name, of in method.arguments.items()}
-        run = _runner(method, arguments, result_type)
+        run = _runner(method, arguments)
         return Handler(method, call_type, result_type, run, required_version_of(call_type))
 
     def schema(self, version: int) -> dict[str, str]:
@@ -206,6 +206,7 @@ class Definition:
                         "it as Final if it is a setting that __init__ assigns"
                     )
                 of = substitute(evaluate(annotation, base, where), self._bindings[base])
+                require_supported(of, where, require_storable)
                 attributes[name] = Attribute(where, of, members[name])
         return attributes
 
@@ -220,9 +221,9 @@ def _union(types: list[Any]) -> Any:
     return reduce(lambda one, other: one | other, types) if types else _Nothing
 
 
-def _runner(method: Method, arguments: dict[str, Any], result: Any) -> Callable[[Any, Any], Any]:
+def _runner(method: Method, arguments: dict[str, Any]) -> Callable[[Any, Any], Any]:
     """Return a function that runs a call on a machine."""
-    function, copy, values_of = method.function, copier(result), msgspec.structs.astuple
+    function, values_of = method.function, msgspec.structs.astuple
     sets = {name: cls for name, of in arguments.items() if (cls := stable_set_type(of))}
     keywords = inspect.getfullargspec(inspect.unwrap(function)).kwonlyargs
 
@@ -236,5 +237,4 @@ def _runner(method: Method, arguments: dict[str, Any], result: Any) -> Callable[
         named = {name: values.pop(name) for name in keywords}
         return function(machine, *values.values(), **named)
 
-    run = run_general if sets or keywords else run_positional
-    return run if copy is None else lambda machine, call: copy(run(machine, call))
+    return run_general if sets or keywords else run_positional

@@ -15,16 +15,11 @@ from mosaik.errors import Rejected
 from mosaik.machines.events import INTERNAL, EventHistory
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = ["Emitter", "is_event_chunk"]
+__all__ = ["Emitter"]
 
 _MAX_EVENT_BYTES: Final = 1 << 20
 _MARK: Final = b"\0events"
 _codec: Final[Codec[Any]] = Codec(Any, limit=sys.maxsize)
-
-
-def is_event_chunk(chunk: bytes) -> bool:
-    """Return True if a chunk of a machine's snapshot belongs to its events."""
-    return chunk.startswith(_MARK)
 
 
 class Emitter:
@@ -65,6 +60,6 @@ class Emitter:
         first = next(remaining, None)
         remaining = remaining if first is None else chain([first], remaining)
         self.history.clear()
-        if first is not None and is_event_chunk(first):
+        if first is not None and first.startswith(_MARK):
             self.history.restore(chunk.removeprefix(_MARK) for chunk in remaining)
         return remaining

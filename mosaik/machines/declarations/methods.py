@@ -26,7 +26,7 @@ import msgspec
 from mosaik.errors import ConfigError
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.declarations.annotations import evaluate, require_supported, variables_of
-from mosaik.primitives.encoding.declared_types import require_encodable
+from mosaik.machines.values.classes import require_storable
 from mosaik.primitives.encoding.records import since_of
 
 __all__ = ["NAME_FIELD", "Method", "TypedMethod", "command", "query"]
@@ -91,7 +91,7 @@ class Method:
         if signature.return_annotation is _EMPTY:
             raise ConfigError(f"{where}: annotate the result, with `-> None` if there is none")
         self.result = evaluate(signature.return_annotation, owner, where)
-        require_supported(self.result, f"{where}, result", require_encodable)
+        require_supported(self.result, f"{where}, result", require_storable)
         self._identity = (
             self.base,
             self.name,

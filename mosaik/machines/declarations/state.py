@@ -1,19 +1,17 @@
-"""The declared state of a `Machine`: its initial values, snapshots and digest.
+"""The declared state of a `Machine`: its initial values and its snapshots.
 
 Theory of operation
 -------------------
 A snapshot must show the state at one log position, while later commands modify that state in place.
-So `DeclaredState.snapshot` captures every attribute before it returns:
+`DeclaredState.snapshot` starts a `Capture` before it returns, and a worker thread writes what the
+capture shows. Starting one takes a shallow copy of an attribute that is a container of immutable
+items or a guarded dict, and a walk through any other attribute.
 
-* A dict, list or set of immutable values is copied shallowly, and encoded later on a worker thread.
-* So is a large dict of mutable values. It becomes a `SharedDict`, which protects them meanwhile.
-* Anything else is encoded at once, which is cheaper than a deep copy.
+A large dict of mutable values is replaced by a guarded one after the command that made it large. So
+every replica does that at the same log position, whenever it takes its snapshots.
 
-Each chunk is an attribute's name followed by a *part*: up to `_PART_ITEMS` items of a dict, list or
-set, or the whole of any other value. An empty name ends the series. Every part is decoded once before
-it is written. The encoder does not check types, and the log must not be pruned on the strength of a
-snapshot that cannot be restored. Decoding proves nothing for `Any`, which would turn a tuple into a
-list, so such a part is also compared with its decoded copy.
+A snapshot is one stream of `mosaik.machines.values.stream`. Each attribute is a chunk with its name,
+followed by the chunks of its value. An empty name ends the series.
 
 An attribute that has its default is left out. Code that predates the attribute can therefore restore
 the snapshot, which a rollback needs. An unknown attribute in a snapshot is an error. So is a changed
@@ -24,31 +22,29 @@ from __future__ import annotations
 
 import hashlib
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager
 from itertools import chain
 from typing import Annotated, Any, Final, get_args, get_origin
 
-from msgspec import inspect
-
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.declarations.annotations import bare, copier, require_supported
-from mosaik.machines.declarations.emitter import is_event_chunk
-from mosaik.machines.declarations.sets import stable_set_type
-from mosaik.machines.declarations.shared_dict import Image, SharedDict
+from mosaik.machines.declarations.annotations import bare
+from mosaik.machines.values.capture import Capture
+from mosaik.machines.values.classes import Classes, is_immutable
+from mosaik.machines.values.copying import copy_value
+from mosaik.machines.values.guarded import GUARDED, guard
+from mosaik.machines.values.sets import stable_set_type
+from mosaik.machines.values.shapes import shape_of
+from mosaik.machines.values.stream import Reader, Writer, pack, unpack
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.round_trip import equal
-from mosaik.primitives.encoding.type_info import find_unhashable, walk_type
 
-__all__ = ["Attribute", "DeclaredState", "StateHasher"]
+__all__ = ["Attribute", "DeclaredState"]
 
-#: A worker thread holds the interpreter lock while it handles one part, so parts are small.
-_PART_ITEMS: Final = 2000
-_PART_BYTES: Final = 256 << 10
-#: A dict with at most this many mutable values is encoded at once.
+#: A dict with at most this many mutable values is not guarded.
 _SMALL_DICT: Final = 256
-_CONTAINERS: Final = (dict, list, set)
-_UNORDERED: Final = (inspect.SetType, inspect.FrozenSetType, inspect.AnyType, inspect.CustomType)
-_NAME_END: Final = b"\0"
+_CONTAINERS: Final = (dict, OrderedDict, defaultdict, Counter, list, deque, set, frozenset, tuple)
+_END: Final = b"\0"
 
 
 class Attribute:
@@ -59,183 +55,150 @@ class Attribute:
         of: The attribute's type.
         default: Its value in the empty state.
 
+    Attributes:
+        set_type: The class in which a value is stored if the attribute is a set, or None.
+        is_flat: Whether the attribute is a container whose items are declared immutable.
+
     Raises:
-        ConfigError: The type cannot be encoded, or the default is not of that type.
+        ConfigError: The default is not of the declared type.
     """
 
     def __init__(self, where: str, of: Any, default: Any) -> None:
-        require_supported(of, where)
-        self._where = where
+        self.where: Final = where
+        self.of: Final = of
         self.set_type: Final = stable_set_type(of)
-        #: The class of a value that is split into parts, or None.
-        self.container: Final[Any] = bare(of) if bare(of) in _CONTAINERS else None
-        if self.container and get_origin(of) is Annotated:
-            of = get_args(of)[0]  # A constraint on the length does not hold for each part.
-        self._codec: Codec[Any] = Codec(of, limit=sys.maxsize, strict=True)
-        self._has_immutable_items = bool(get_args(of)) and not any(
-            map(find_unhashable, get_args(of))
-        )
-        #: Copies a value of a dict. None for other attributes, and if the values are immutable.
-        self.copy_value: Final = copier((*get_args(of), Any, Any)[1]) if bare(of) is dict else None
-        self._may_hold_sets = any(isinstance(part, _UNORDERED) for part in walk_type(of))
-        self._has_any = any(_is_any(part) for part in walk_type(of))
-        if self.container and type(default) is not self.container:
-            raise ConfigError(
-                f"{where}: the default must be a plain {self.container.__name__}, as after a restore, "
-                f"not a {type(default).__name__}"
-            )
-        try:
-            self._encoded_default = self._codec.encode(default)
-            self._codec.validate([default], [self._encoded_default])
-        except CodecError as error:
-            raise ConfigError(
-                f"{where}: the default is not of the declared type: {error}"
-            ) from error
-        self._default = self.initial()
+        cls, items = bare(of), get_args(get_args(of)[0] if get_origin(of) is Annotated else of)
+        self.is_flat: Final = cls in _CONTAINERS and bool(items) and all(map(is_immutable, items))
+        if problem := _mismatch(of, default):
+            raise ConfigError(f"{where}: the default is not of the declared type: {problem}")
+        self._default = copy_value(default)
+        self.default: Final = self.initial()
 
     def initial(self) -> Any:
         """Return a new copy of the default."""
-        return self.stored(self._codec.decode(self._encoded_default))
-
-    def default_fingerprint(self) -> str:
-        """Return a short hash of the default, which is equal in every process."""
-        return hashlib.sha256(self._codec.encode_canonical(self._default)).hexdigest()[:16]
+        return self.stored(copy_value(self._default))
 
     def stored(self, value: Any) -> Any:
         """Return a value in the form in which the machine holds it."""
         set_type = self.set_type
         return value if set_type is None or type(value) is set_type else set_type(value)
 
-    def is_default(self, value: Any) -> bool:
-        """Return True if a snapshot may leave the value out."""
-        if not equal(value, self._default):
-            return False
-        if self.set_type:
-            return True
-        # Equality ignores the order of a dict. The round trip turns 0 into 0.0, as a restore does.
-        restored = self.decode(self._codec.encode(value))
-        return self._codec.encode(restored) == self._codec.encode(self._default)
-
-    def capture(self, value: Any) -> Iterable[bytes]:
-        """Return the encoded parts of a value. Later changes to the value do not affect them."""
-        if self.container is None:
-            return [self._encode(value)]
-        if not isinstance(value, self.container):
-            raise CodecError(f"it is a {type(value).__name__}, not a {self.container.__name__}")
-        if isinstance(value, SharedDict) and self.copy_value:
-            return self._encode_image(value.image())
-        items = list(self.container.__iter__(value))
-        parts = self._encode_parts(items, list(value.values()) if self.container is dict else [])
-        return parts if self._has_immutable_items else list(parts)
-
-    def _encode(self, part: Any) -> bytes:
-        encoded = self._codec.encode(part)
-        if self._has_any:
-            try:
-                self._codec.validate([part], [encoded])
-            except CodecError as error:
-                raise CodecError(f"{self._where}: {error.__cause__}") from error
-        return encoded
-
-    def _encode_image(self, image: Image) -> Iterator[bytes]:
-        yield from self._encode_parts(list(image.items), list(image.items.values()))
-        _free(image.items)
-
-    def _encode_parts(self, items: list[Any], values: list[Any]) -> Iterator[bytes]:
-        start, count = 0, 1
-        while start < len(items) or not start:
-            part: Any = items[start : start + count]
-            if self.container is dict:
-                part = dict(zip(part, values[start : start + count], strict=True))
-            elif self.container is set:
-                part = set(part)
-            encoded = self._encode(part)
-            yield encoded
-            start += count
-            count = max(1, min(4 * count, _PART_ITEMS, count * _PART_BYTES // len(encoded)))
-        while items:  # Freeing everything in one step would hold the interpreter lock.
-            del items[-_PART_ITEMS:], values[-_PART_ITEMS:]
-
-    def decode(self, part: bytes) -> Any:
-        """Decode one part."""
-        try:
-            return self._codec.decode(part)
-        except CodecError as error:
-            raise CodecError(f"{self._where} does not match its annotation: {error}") from error
-
-    def merge(self, value: Any, part: Any) -> None:
-        """Add a decoded part to a container."""
-        (value.extend if self.container is list else value.update)(part)
-
-    def digest_items(self, part: bytes) -> Iterator[bytes]:
-        """Return the items of a part, each in an encoding that is equal on every replica."""
-        value = self.decode(part)
-        encode: Callable[[Any], bytes]
-        encode = self._codec.encode_canonical if self._may_hold_sets else self._codec.encode
-        if self.container is dict:
-            return (encode({key: item}) for key, item in value.items())
-        if self.container is None:
-            return iter([encode(value)])
-        return (encode(self.container((item,))) for item in value)
-
 
 class DeclaredState:
-    """All declared attributes of a machine. Its methods take the instance's `__dict__`."""
+    """All declared attributes of a machine. Its methods take the instance's `__dict__`.
+
+    Attributes:
+        guardable: The names of the attributes that may be large dicts of mutable values.
+
+    Raises:
+        ConfigError: A default cannot be saved.
+    """
 
     def __init__(self, machine: str, attributes: Mapping[str, Attribute]) -> None:
         self._machine = machine
         # Sorted, so that the order of definition does not affect snapshots and digests.
         self.attributes: Final = dict(sorted(attributes.items()))
+        defaults = {name: each.default for name, each in self.attributes.items()}
+        self._dicts = [name for name, each in defaults.items() if isinstance(each, dict)]
+        self.guardable: Final = [name for name in self._dicts if not attributes[name].is_flat]
+        factories = {f".{it}": getattr(defaults[it], "default_factory", None) for it in self._dicts}
+        self._classes = Classes([each.of for each in attributes.values()], factories)
+        try:
+            self._fingerprints = {
+                name: self._fingerprint(each) for name, each in attributes.items()
+            }
+        except CodecError as error:
+            raise ConfigError(f"the default of {error}") from error
+
+    def _fingerprint(self, attribute: Attribute) -> str:
+        digest = hashlib.sha256()
+        for tokens in Writer(self._classes).tokens(attribute.default, attribute.where):
+            # Without the headers, which change when a class is renamed.
+            digest.update(pack([it[:1] if isinstance(it, tuple) else it for it in tokens]))
+        return digest.hexdigest()[:16]
+
+    def default_fingerprints(self) -> dict[str, str]:
+        """Return a short hash of each default, which is equal in every process."""
+        return dict(sorted(self._fingerprints.items()))
 
     def reset(self, values: dict[str, Any]) -> None:
         """Give every attribute its default."""
         values.update({name: each.initial() for name, each in self.attributes.items()})
 
-    def share_large_dicts(self, values: dict[str, Any], is_reading: Callable[[], bool]) -> None:
-        """Replace each large dict of mutable values with a `SharedDict`, before a snapshot."""
-        for name, attribute in self.attributes.items():
-            value = values[name]
-            if attribute.copy_value and value.__class__ is dict and len(value) > _SMALL_DICT:
-                values[name] = SharedDict(value, attribute.copy_value, is_reading)
+    def guard_large_dicts(self, values: dict[str, Any]) -> None:
+        """Replace each large dict of mutable values with a guarded one. Call it between commands."""
+        for name in self.guardable:
+            is_large = type(values[name]) in GUARDED and len(values[name]) > _SMALL_DICT
+            # A dict that is also somewhere else must remain one object.
+            if is_large and _references(values, name) == _references({name: {}}, name):
+                values[name] = guard(values[name])
 
-    def snapshot(self, values: Mapping[str, Any]) -> Iterator[bytes]:
-        """Capture the state now, and return an iterator over its chunks."""
-        captured: list[Iterator[bytes]] = []
-        for name, attribute in self.attributes.items():
-            try:
-                if not attribute.is_default(values[name]):
-                    captured.append(self._chunks(name, attribute.capture(values[name])))
-            except CodecError as error:
-                raise CodecError(f"{self._machine}.{name} cannot be saved: {error}") from error
-        return chain(*captured, [_NAME_END])
+    @contextmanager
+    def keeping_keys(self, values: dict[str, Any]) -> Generator[None]:
+        """Remove the keys that a query adds to an attribute by reading from a `defaultdict`."""
+        dicts = [each for name in self._dicts if isinstance(each := values[name], defaultdict)]
+        sizes = [*map(len, dicts)]
+        try:
+            yield
+        finally:
+            for each, size in zip(dicts, sizes, strict=True):
+                while len(each) > size:
+                    each.popitem()
 
-    def _chunks(self, name: str, parts: Iterable[bytes]) -> Iterator[bytes]:
-        for part in parts:
-            self.attributes[name].decode(part)
-            yield name.encode() + _NAME_END + part
+    def snapshot(self, values: dict[str, Any], is_reading: Callable[[], bool]) -> Iterator[bytes]:
+        """Capture the state now, and return an iterator over its chunks.
+
+        The iterator raises `CodecError`, with the path of the value, if the state cannot be saved.
+        """
+        self.guard_large_dicts(values)  # for a dict that no command assigned
+        capture, roots = Capture(is_reading), {name: values[name] for name in self.attributes}
+        for name, value in roots.items():
+            is_flat = self.attributes[name].is_flat and isinstance(value, _CONTAINERS)
+            if is_flat or name in self.guardable:
+                capture.add_container(value, is_flat=is_flat)
+        capture.preserve(roots.values())
+        return self._write(roots, capture)
+
+    def _write(self, roots: dict[str, Any], capture: Capture) -> Iterator[bytes]:
+        with closing(capture), closing(Writer(self._classes, capture)) as writer:
+            unchanged = {
+                name: objects
+                for name, each in self.attributes.items()
+                if (objects := writer.objects_if_equal(roots[name], each.default)) is not None
+            }
+            uses = Counter(chain(*unchanged.values()))
+            for name in sorted(roots, key=unchanged.__contains__):
+                objects = unchanged.get(name)
+                # An attribute that shares an object with another is more than its default.
+                if (
+                    objects is None
+                    or writer.has_written(objects)
+                    or any(uses[it] > 1 for it in objects)
+                ):
+                    yield name.encode() + _END
+                    yield from writer.chunks(roots[name], self.attributes[name].where)
+        yield _END
 
     def restore(self, values: dict[str, Any], chunks: Iterable[bytes]) -> None:
         """Replace the state. It takes no more chunks than `snapshot` produced."""
-        for name, attribute in self.attributes.items():
-            if attribute.container in (dict, list):
-                _free(values[name])  # First, so that memory never holds both states.
+        for name in self.attributes:
+            _free(values[name])  # First, so that memory never holds both states.
         self.reset(values)
-        restored: set[str] = set()
-        for chunk in chunks:
-            if chunk == _NAME_END:
-                return
-            name, attribute, part = self.split(chunk)
-            if name in restored:
-                attribute.merge(values[name], attribute.decode(part))
-            else:
-                values[name] = attribute.stored(attribute.decode(part))
-                restored.add(name)
+        remaining = iter(chunks)
+        with closing(Reader(self._classes)) as reader:
+            for chunk in remaining:
+                if chunk == _END:
+                    return
+                name = self._name_in(chunk)
+                try:
+                    values[name] = reader.read(chain.from_iterable(map(unpack, remaining)))
+                except CodecError as error:
+                    where = self.attributes[name].where
+                    raise CodecError(f"{where} cannot be restored: {error}") from error
         raise CodecError(f"the snapshot of {self._machine} is incomplete")
 
-    def split(self, chunk: bytes) -> tuple[str, Attribute, bytes]:
-        """Return a chunk's attribute, with its name, and the encoded part."""
-        encoded_name, _, part = chunk.partition(_NAME_END)
-        name = encoded_name.decode(errors="replace")
+    def _name_in(self, chunk: bytes) -> str:
+        name = chunk.removesuffix(_END).decode(errors="replace")
         if name not in self.attributes:
             raise CodecError(
                 f"the snapshot holds the attribute {name[:100]!r}, which {self._machine} does not "
@@ -243,48 +206,33 @@ class DeclaredState:
                 "and empty it in migrate(). If this is a rollback, the newer code changed the "
                 "attribute before its version was in force"
             )
-        return name, self.attributes[name], part
+        return name
 
 
-def _is_any(part: inspect.Type) -> bool:
-    return isinstance(part, inspect.AnyType) or getattr(part, "cls", None) is object
+def _mismatch(of: Any, default: Any) -> str:
+    """Describe why a default is not of its type, as far as the codec of commands can tell."""
+    if bare(of) in _CONTAINERS and not isinstance(default, bare(of)):
+        return f"it is a {type(default).__name__}, not a {bare(of).__name__}"
+    try:
+        codec: Codec[Any] = Codec(of, limit=sys.maxsize)
+        encoded = codec.encode(default)
+    except CodecError:  # Only state supports the type.
+        return ""
+    try:
+        codec.decode(encoded)
+    except CodecError as error:
+        return str(error)
+    return ""
 
 
-def _free(container: Any) -> None:
+def _references(values: dict[str, Any], name: str) -> int:
+    return sys.getrefcount(values[name])
+
+
+def _free(value: Any) -> None:
     """Empty a large container in small steps, between which other threads can run."""
-    pop = container.popitem if hasattr(container, "popitem") else container.pop
-    for _ in range(len(container)):
-        pop()
-
-
-class StateHasher:
-    """The digest of a snapshot. It ignores the order of sets and the division into parts."""
-
-    def __init__(self, state: DeclaredState) -> None:
-        self._state = state
-        self._ordered = hashlib.sha256()
-        #: The sum of the hashes of all items of sets.
-        self._unordered = 0
-        self._name = ""
-
-    def update(self, chunk: bytes, /) -> None:
-        """Add the next chunk."""
-        if chunk == _NAME_END:
-            return
-        if is_event_chunk(chunk):
-            self._ordered.update(chunk)
-            return
-        name, attribute, part = self._state.split(chunk)
-        label = name.encode() + _NAME_END
-        if name != self._name:
-            self._name = name
-            self._ordered.update(label)
-        if attribute.container is set:
-            for item in attribute.digest_items(part):
-                self._unordered += int.from_bytes(hashlib.sha256(label + item).digest())
-        else:
-            self._ordered.update(b"".join(attribute.digest_items(part)))
-
-    def digest(self) -> bytes:
-        """Return the digest of all chunks."""
-        return hashlib.sha256(self._ordered.digest() + b"%x" % self._unordered).digest()
+    if isinstance(value, dict | list | deque) and shape_of(value.__class__):
+        container: Any = value
+        pop = container.popitem if hasattr(container, "popitem") else container.pop
+        for _ in range(len(container)):
+            pop()

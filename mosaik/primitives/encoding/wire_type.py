@@ -34,7 +34,7 @@ from mosaik.primitives.encoding.annotations import (
 )
 from mosaik.primitives.encoding.records import RecordField, is_model, is_object_class, is_record
 
-__all__ = ["UNSET_FIELDS", "original_of", "union_member", "wire_type"]
+__all__ = ["UNSET_FIELDS", "original_of", "union_member", "validated_class", "wire_type"]
 
 #: The keys of the tag, and of the names of a model's unset fields. Pydantic allows no such field names.
 _TAG_FIELD: Final = "_type"
@@ -77,7 +77,8 @@ def _needs_tags(part: Any) -> bool:
     return objects > 0 and objects + sum(1 for it in configs if it and not it.array_like) > 1
 
 
-def _validated_class(part: Any) -> Any:
+def validated_class(part: Any) -> Any:
+    """Return the class of the values of a Pydantic type such as `EmailStr`, or None."""
     is_pydantic = isinstance(part, type) and part.__module__.startswith("pydantic.")
     return _VALIDATED.get(part.__name__) if is_pydantic else None
 
@@ -87,7 +88,7 @@ def _is_unsupported(part: Any) -> bool:
         return _needs_tags(part)
     cls = get_origin(part) or part
     has_tag = is_object_class(cls) and "__tag__" in vars(cls)
-    return has_tag or is_model(cls) or _validated_class(cls) is not None
+    return has_tag or is_model(cls) or validated_class(cls) is not None
 
 
 class _Translator:
@@ -113,7 +114,7 @@ class _Translator:
         if is_record(origin):
             return self._stand_in(part, tagged=tagged or "__tag__" in vars(origin))
         if origin is Literal or not args:
-            return _validated_class(part) or part
+            return validated_class(part) or part
         inner = tuple(map(self.translate, args))
         if origin in (Final, typing.Required, typing.NotRequired):
             return inner[0]

@@ -133,7 +133,7 @@ class Scenario:
         coordination: Run `KeyValue` instead of `Map`. Each client is a process with a `Client`, and
             has several calls in flight. See `with_coordination`.
         companion: Run a second group on the same connections. The simulated group then becomes
-            quiescent whenever it is idle.
+            quiescent whenever it is idle. Its nodes also run a `BoxOffice`.
     """
 
     nodes: int = 3

@@ -46,6 +46,7 @@ from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.store_choice import NO_STORE
 from mosaik.groups.services.activity import Activity
 from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.values.shapes import UnsupportedValue
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots import SnapshotArchive
 
@@ -163,7 +164,7 @@ class SnapshotManager:
         self._can_take = True
         self._has_warned_of_results = False
         self.last_error = ""
-        """The class of the error with which the last snapshot failed. Empty if it succeeded."""
+        """Why the last snapshot failed, in words that quote no data. Empty if it succeeded."""
 
     # -- opening and closing ------------------------------------------------------------------------
 
@@ -451,7 +452,8 @@ class SnapshotManager:
             self._serving, self._requests = self._requests, []
             outcome = await self._write_and_record(inventory)
         except Exception as error:  # noqa: BLE001 - a failed snapshot must not end the group
-            self.last_error = type(error).__name__
+            cause = error.__cause__ if isinstance(error.__cause__, UnsupportedValue) else None
+            self.last_error = type(error).__name__ + (f" ({cause})" if cause else "")
             self._host.activity.counters.snapshot_failures += 1
             self._pause_after("the snapshot failed, so the log was not pruned", error)
             self._serving, self._requests = [*self._serving, *self._requests], []

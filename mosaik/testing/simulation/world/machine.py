@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.machines import ApplyContext, Map
+from mosaik.testing.simulation.checks.box_office import BoxOffice
 from mosaik.testing.simulation.checks.results import ContextSummary
 from mosaik.testing.simulation.checks.versions import required_version
 
@@ -30,6 +31,7 @@ class RecordingMap(Map[str, int]):
         restored: The summary of the contexts in the restored snapshot.
         contexts: The contexts of the commands that were applied after that snapshot.
         migrations: The versions to which the state was migrated.
+        office: A `Machine` that gets one command for each of the map's, or None.
     """
 
     def __init__(self, on_snapshot: Callable[[], None], on_restore: Callable[[], None]) -> None:
@@ -37,11 +39,14 @@ class RecordingMap(Map[str, int]):
         self.restored = ContextSummary()
         self.contexts: list[ApplyContext] = []
         self.migrations: list[int] = []
+        self.office: BoxOffice | None = None
         self._on_snapshot: Final = on_snapshot
         self._on_restore: Final = on_restore
 
     def apply(self, command: Any, context: ApplyContext) -> Any:
         self.contexts.append(context)
+        if self.office:
+            self.office.apply(BoxOffice.sell(), context)
         return super().apply(command, context)
 
     def schema(self, version: int) -> Mapping[str, str]:
@@ -50,17 +55,21 @@ class RecordingMap(Map[str, int]):
 
     def reset(self) -> None:
         self.restored, self.contexts = ContextSummary(), []
+        if self.office:
+            self.office.reset()
         super().reset()
 
     def snapshot(self) -> Iterable[bytes]:
         self._on_snapshot()
         summary = msgspec.msgpack.encode(self.restored.extended(self.contexts))
-        return chain([summary], super().snapshot())
+        return chain([summary], self.office.snapshot() if self.office else (), super().snapshot())
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         remaining = iter(chunks)
         self.restored = msgspec.msgpack.decode(next(remaining), type=ContextSummary)
         self.contexts = []
+        if self.office:
+            self.office.restore(remaining)
         super().restore(remaining)
         self._on_restore()
 

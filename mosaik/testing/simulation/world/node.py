@@ -19,6 +19,7 @@ from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
 from mosaik.storage import writer
 from mosaik.testing.simulation.checks import MonitoredNode, PlainStore
+from mosaik.testing.simulation.checks.box_office import BoxOffice
 from mosaik.testing.simulation.checks.results import MachineState
 from mosaik.testing.simulation.checks.versions import required_version, version_in_force
 from mosaik.testing.simulation.world.context import RunContext
@@ -245,6 +246,7 @@ class SimNode(MonitoredNode):
                 contexts=[*machine.contexts],
                 version=group.machine_version,
                 migrations=[*machine.migrations],
+                observed=machine.office.observed if machine.office else None,
             )
             self.machine_states.append(state)
 
@@ -317,6 +319,8 @@ class SimNode(MonitoredNode):
             self.key_value = RecordingKeyValue(self._context, self.name)
             return self.key_value
         self.machine = self._create_map()
+        if self._context.scenario.companion:
+            self.machine.office = BoxOffice()
         return self.machine
 
     def _create_map(self) -> RecordingMap:

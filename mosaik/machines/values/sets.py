@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
-from mosaik.machines.declarations.annotations import bare
+from mosaik.primitives.encoding.annotations import class_in
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = ["stable_set_type"]
+__all__ = ["StableFrozenSet", "StableSet", "stable_set_type"]
 
 _encode: Final = Codec[Any](Any).encode_canonical
 
@@ -50,5 +50,5 @@ class StableFrozenSet(frozenset[Any]):
 
 def stable_set_type(of: Any) -> type[Any] | None:
     """Return the class that holds values of a declared set type, or None for any other type."""
-    cls = bare(of)
+    cls = class_in(of)
     return StableSet if cls is set else StableFrozenSet if cls is frozenset else None

@@ -1,0 +1,291 @@
+"""The classes that a machine declares, and the names under which its values are saved.
+
+Saved bytes can name only a standard class or a declared one, so reading them imports nothing. A
+declared class is found by its name. If no class has that name any more, it is found by its fields.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import abc
+from collections.abc import Iterable, Mapping
+from enum import Enum
+from functools import lru_cache
+from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin
+
+import msgspec
+
+from mosaik.errors import CodecError
+from mosaik.machines.values.shapes import ATOMS, STANDARD, Names, Shape, UnsupportedValue, shape_of
+from mosaik.primitives.encoding.annotations import annotations_within, class_in, is_union, unaliased
+from mosaik.primitives.encoding.records import RecordField, fields_of, is_model, is_record
+from mosaik.primitives.encoding.wire_type import validated_class
+
+__all__ = ["Classes", "Header", "Layout", "is_immutable", "is_immutable_class", "require_storable"]
+
+_STANDARD_NAMES: Final = {shape.cls: name for name, shape in STANDARD.items()}
+_CONTAINERS: Final = (tuple, frozenset)
+#: The most layouts that one `Classes` remembers. Each takes about as many bytes as its names.
+_MAX_LAYOUTS: Final = 1024
+
+
+def _classes_within(of: Any) -> Iterable[tuple[str, Any, Any]]:
+    """Yield the path, the annotation and the class of each part of a type that stands for values."""
+    for path, part in annotations_within(of):
+        cls = get_origin(part) or part
+        is_indirect = is_union(part) or cls is Annotated or unaliased(part) is not part
+        if isinstance(cls, type) and not is_indirect:
+            yield path, part, validated_class(cls) or cls
+
+
+def require_storable(of: Any) -> None:
+    """Check that the values of a type can be saved.
+
+    Raises:
+        CodecError: The message names the path to the offending field and the remedy.
+    """
+    for path, part, cls in _classes_within(of):
+        if problem := _unstorable(part, cls):
+            raise CodecError(f"at {path}: {problem}" if path else problem)
+
+
+def _unstorable(part: Any, cls: Any) -> str:
+    if is_record(cls):
+        try:
+            for field in fields_of(cls):
+                if field.since > 1:
+                    field.fixed_default()
+        except TypeError as error:
+            return f"Since in {cls.__name__}: {error}"
+        except NameError as error:
+            return f"{error}; define the names that {cls.__name__} uses at module level"
+        except KeyError as error:
+            return f"annotate the field {error} of {cls.__name__}"
+    is_abstract = cls.__module__ == abc.__name__ and issubclass(cls, abc.Collection)
+    is_typed_dict = hasattr(cls, "__total__")
+    if not (cls in ATOMS or cls in (Any, object) or is_abstract or is_typed_dict or shape_of(cls)):
+        return (
+            f"{cls.__module__}.{cls.__qualname__} cannot be saved; use a dataclass, a standard "
+            "container, or the text, number or bytes that it can be made from"
+        )
+    if issubclass(cls, abc.Mapping | abc.Set) and get_args(part):
+        key = shape_of(each) if isinstance(each := class_in(get_args(part)[0]), type) else None
+        if key is not None and key.is_mutable:
+            return f"a key or an item of a set must be immutable; make {key.cls.__name__} frozen"
+    return ""
+
+
+def is_immutable(of: Any) -> bool:
+    """Return True if a type says that no command can modify its values, at any depth."""
+    for _, part, cls in _classes_within(of):
+        if cls in ATOMS:
+            continue
+        shape = shape_of(cls)
+        if shape is None or shape.is_mutable or (cls in _CONTAINERS and not get_args(part)):
+            return False
+        if is_model(cls) and (
+            cls.__private_attributes__ or cls.model_config.get("extra") == "allow"
+        ):
+            return False
+    return True
+
+
+@lru_cache(maxsize=1024)
+def is_immutable_class(cls: Any) -> bool:
+    """Return True if the instances of a class hold nothing mutable, if its annotations are true."""
+    if cls in ATOMS or ((shape := shape_of(cls)) is not None and shape.is_scalar):
+        return True
+    try:
+        return is_record(cls) and fields_of(cls) is not None and is_immutable(cls)
+    except (NameError, KeyError):
+        return False
+
+
+class Header(msgspec.Struct, frozen=True, array_like=True):
+    """The saved description of a class and of the parts of its values.
+
+    Attributes:
+        name: The name of the class, or of the function for `is_factory`.
+        module: Where the class is defined. Empty unless another declared class has the same name.
+        fields: The fields that the writer's class has.
+        names: The names of the parts.
+        is_factory: Whether the value is the factory of a `defaultdict`, and not an instance.
+    """
+
+    name: str
+    module: str = ""
+    fields: Names = ()
+    names: Names = ()
+    is_factory: bool = False
+
+
+class Layout(NamedTuple):
+    """How to build a value from the parts that follow a header. The class may have changed since.
+
+    Attributes:
+        shape: The shape of the class.
+        names: The names of the saved parts.
+        added: The fields that the saved parts lack, which get their defaults.
+        removed: The saved fields that the class lacks.
+    """
+
+    shape: Shape
+    names: Names
+    added: tuple[RecordField, ...] = ()
+    removed: Names = ()
+
+
+class _Factory(Shape):
+    """The factory of a `defaultdict`. It is code, so only its name is saved."""
+
+    def build(self, empty: Any, names: Names, parts: Any) -> Any:
+        return self.cls
+
+
+_encode_header: Final = msgspec.msgpack.Encoder().encode
+_decode_header: Final = msgspec.msgpack.Decoder(Header).decode
+
+
+class Classes:
+    """The classes that may occur in the values of one machine.
+
+    Args:
+        types: The declared types.
+        factories: Functions that may be the factory of a `defaultdict`, by a lasting name.
+        drop_factories: Save any other such function as None, instead of refusing it.
+    """
+
+    def __init__(
+        self,
+        types: Iterable[Any],
+        factories: Mapping[str, Any] | None = None,
+        *,
+        drop_factories: bool = False,
+    ) -> None:
+        self._drop_factories = drop_factories
+        self._declared: dict[Any, None] = {}
+        self._factories: dict[str, Any] = {
+            **{cls.__name__: cls for cls in ATOMS},
+            "None": None,
+            **(factories or {}),
+        }
+        self._headers: dict[object, bytes] = {}
+        self._layouts: dict[bytes, Layout] = {}
+        self.declare(types)
+
+    def declare(self, types: Iterable[Any]) -> None:
+        """Add the classes within these types."""
+        for cls in (cls for of in types for _, _, cls in _classes_within(of)):
+            found = [cls]
+            if is_model(cls):  # `Box(...)` may stand for a `Box[int]`, and validation adds a zone.
+                found += [cls.__pydantic_generic_metadata__["origin"] or cls]
+                found += [sys.modules["pydantic_core"].TzInfo]
+            for each in found:
+                if each not in self._declared and each not in _STANDARD_NAMES and shape_of(each):
+                    self._declared[each] = None
+                    self._headers, self._layouts = {}, {}
+
+    def header(self, cls: Any, names: Names, omitted: Names = ()) -> bytes:
+        """Return the encoded header of values with these parts. `omitted` fields are not mentioned.
+
+        Raises:
+            UnsupportedValue: The class is not declared.
+        """
+        key = (cls, names, omitted)
+        if (encoded := self._headers.get(key)) is None:
+            name, module = self._name(cls)
+            fields = names if issubclass(cls, Enum) else _field_names(cls)
+            fields = tuple(each for each in fields if each not in omitted)
+            encoded = _encode_header(Header(name, module, fields, names))
+            if self.layout(encoded).shape.cls is not cls:
+                raise UnsupportedValue(f"two classes are named {cls.__qualname__}; rename one")
+            _remember(self._headers, key, encoded)
+        return encoded
+
+    def factory_header(self, factory: Any) -> bytes:
+        """Return the encoded header of the factory of a `defaultdict`. It raises as `header` does."""
+        if isinstance(factory, type) and factory not in ATOMS:
+            return _encode_header(Header(*self._name(factory), is_factory=True))
+        for name, each in self._factories.items():
+            if each is factory:
+                return _encode_header(Header(name, is_factory=True))
+        if self._drop_factories:
+            return self.factory_header(None)
+        raise UnsupportedValue(
+            "a function cannot be saved. The factory of a defaultdict must be a class, or the "
+            "factory of an attribute's default"
+        )
+
+    def _name(self, cls: Any) -> tuple[str, str]:
+        if cls in _STANDARD_NAMES:
+            return _STANDARD_NAMES[cls], "."
+        if cls not in self._declared:
+            raise UnsupportedValue(
+                f"the class {cls.__qualname__} is not declared; name it in the annotation, in a "
+                "union if there are several"
+            )
+        is_unique = sum(_name_of(each) == _name_of(cls) for each in self._declared) == 1
+        return _name_of(cls), "" if is_unique else _module_of(cls)
+
+    def layout(self, encoded: bytes) -> Layout:
+        """Return the layout for an encoded header.
+
+        Raises:
+            UnsupportedValue: No declared class matches it, or several do.
+        """
+        if (layout := self._layouts.get(encoded)) is None:
+            layout = _remember(self._layouts, encoded, self._layout(_decode_header(encoded)))
+        return layout
+
+    def _layout(self, header: Header) -> Layout:
+        if header.is_factory and not header.module and header.name in self._factories:
+            return Layout(_Factory(self._factories[header.name]), ())
+        shape = STANDARD[header.name] if header.module == "." else shape_of(self._find(header))
+        assert shape is not None
+        if header.is_factory:
+            return Layout(_Factory(shape.cls), ())
+        names = tuple(map(sys.intern, header.names))
+        if not is_record(shape.cls):
+            return Layout(shape, names)
+        added = tuple(each for each in fields_of(shape.cls) if each.name not in header.fields)
+        removed = tuple(name for name in header.fields if name not in _field_names(shape.cls))
+        return Layout(shape, names, added, removed)
+
+    def _find(self, header: Header) -> Any:
+        wanted = set(header.fields)
+        named = [cls for cls in self._declared if _name_of(cls) == header.name]
+        found = named or [
+            cls for cls in self._declared if wanted and wanted <= {*_field_names(cls)}
+        ]
+        if len(found) > 1:
+            found = [cls for cls in found if _module_of(cls) == header.module] or found
+        if len(found) > 1:
+            found = [cls for cls in found if wanted == {*_field_names(cls, since=1)}]
+        if len(found) != 1:
+            raise UnsupportedValue(
+                f"the class {header.name[:100]} is not declared, or not only once. If it was "
+                "renamed, set its __tag__ to the old name"
+            )
+        return found[0]
+
+
+def _remember(cache: dict[Any, Any], key: Any, value: Any) -> Any:
+    if len(cache) >= _MAX_LAYOUTS:
+        cache.clear()
+    cache[key] = value
+    return value
+
+
+def _name_of(cls: Any) -> str:
+    return str(vars(cls).get("__tag__", cls.__name__))
+
+
+def _module_of(cls: Any) -> str:
+    return f"{cls.__module__}.{cls.__qualname__}"
+
+
+def _field_names(cls: Any, since: int = sys.maxsize) -> Names:
+    """Return the fields of a record class up to a version, or the members of an enum."""
+    if issubclass(cls, Enum):
+        return tuple(cls.__members__)
+    return tuple(it.name for it in fields_of(cls) if it.since <= since) if is_record(cls) else ()

@@ -1,0 +1,368 @@
+"""How the values of each supported class are taken apart and put together again.
+
+A value is an *atom*, or has a *shape* that splits it into *parts*, which are values too. Splitting is
+shallow. Records are split and built through their instance dicts and slots, so attributes that are not
+fields survive, and no `__init__`, `__post_init__`, validator or property runs.
+"""
+
+from __future__ import annotations
+
+import sys
+import types
+from collections import (
+    ChainMap,
+    Counter,
+    OrderedDict,
+    UserDict,
+    UserList,
+    UserString,
+    defaultdict,
+    deque,
+)
+from collections.abc import Callable, Sequence
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from enum import Enum
+from functools import cached_property, lru_cache
+from typing import Any, Final, Generic
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import msgspec
+
+from mosaik.errors import CodecError
+from mosaik.machines.values.guarded import GUARDED
+from mosaik.machines.values.sets import StableFrozenSet, StableSet
+from mosaik.primitives.encoding.records import is_model, is_object_class
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.position import Cursor, Index, Term
+
+__all__ = ["ATOMS", "STANDARD", "Names", "Shape", "Split", "UnsupportedValue", "shape_of"]
+
+ATOMS: Final = frozenset((type(None), bool, int, float, str, bytes))
+
+#: The names of the parts of a record. Other values have none.
+Names = tuple[str, ...]
+Split = tuple[Names, Sequence[Any]]
+
+#: The flag of a class that is written in C.
+_IMMUTABLE_TYPE: Final = 1 << 8
+_FIELDS_SET: Final = "__pydantic_fields_set__"
+#: Attributes that a library derives from the class or the fields.
+_DERIVED: Final = ("__orig_class__", "__msgspec_cached_hash__")
+
+
+class UnsupportedValue(CodecError):
+    """A value cannot be saved exactly. The message quotes no data, so a status may show it."""
+
+
+class Shape:
+    """The conversion between the values of one class and their parts.
+
+    Attributes:
+        cls: The class.
+        is_mutable: Whether a value can change, or is otherwise told apart by its identity.
+        is_scalar: Whether the parts are always immutable.
+        is_object: Whether a value has attributes. `new` then works even if it is frozen.
+        is_unordered: Whether the order of the parts depends on the process.
+    """
+
+    is_mutable = is_object = is_scalar = is_unordered = False
+
+    def __init__(self, cls: Any) -> None:
+        self.cls: Final = cls
+
+    def split(self, value: Any) -> Split:
+        """Return the parts of a value, in a sequence that later changes to the value do not affect."""
+        return (), tuple(value)
+
+    def new(self) -> Any:
+        """Return an empty mutable value. Its parts may refer to it, so it must exist before them."""
+        return self.cls()
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        """Return the value with these parts. A mutable value is built in `empty`, from `new`."""
+        return tuple.__new__(self.cls, parts)
+
+    def hashed(self, parts: Sequence[Any]) -> int:
+        """Return how many of the first parts are keys."""
+        return len(parts) if self.is_unordered else 0
+
+    def step(self, names: Names, parts: Sequence[Any], at: int) -> str:
+        """Return the step of a path that leads from a value to one of its parts."""
+        return f".{names[at]}" if names else "[item]"
+
+
+class _Scalar(Shape):
+    is_scalar = True
+
+    def __init__(self, cls: Any, split: Callable[[Any], Any], build: Any = None) -> None:
+        super().__init__(cls)
+        self._split, self._build = split, build or cls
+
+    def split(self, value: Any) -> Split:
+        return (), self._split(value)
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        return self._build(*parts)
+
+    def step(self, names: Names, parts: Sequence[Any], at: int) -> str:
+        return ""
+
+
+class _Member(Shape):
+    """A member of an enum. Its value identifies it if that is an atom, and otherwise its name."""
+
+    is_scalar = True
+
+    def split(self, value: Any) -> Split:
+        return (value.name or "",), (value.value if type(value.value) in ATOMS else None,)
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        return self.cls[names[0]] if parts[0] is None else self.cls(parts[0])
+
+
+class _NamedTuple(Shape):
+    def split(self, value: Any) -> Split:
+        _require_no_attributes(value)
+        return self.cls._fields, tuple(value)
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        fields = dict(zip(names, parts, strict=True))
+        return tuple.__new__(self.cls, [fields[name] for name in self.cls._fields])
+
+
+class _Set(Shape):
+    is_unordered = True
+
+    def __init__(self, cls: Any) -> None:
+        super().__init__(cls)
+        self.is_mutable = issubclass(cls, set)
+
+    def split(self, value: Any) -> Split:
+        base: Any = set if self.is_mutable else frozenset
+        return (), list(base.__iter__(value))  # A stable set would sort its items at once.
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        items = (part for part in parts)  # Other threads can run between the steps of a generator.
+        if empty is None:
+            return self.cls(items)
+        empty.update(items)
+        return empty
+
+
+class _List(Shape):
+    is_mutable = True
+
+    def split(self, value: Any) -> Split:
+        return (), [bytes(value)] if self.cls is bytearray else list(value)
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        empty.extend(parts[0] if self.cls is bytearray else parts)
+        return empty
+
+
+class _Deque(_List):
+    def split(self, value: Any) -> Split:
+        return (), [*value, value.maxlen]
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        empty.__init__(parts[:-1], parts[-1])
+        return empty
+
+
+class _Dict(Shape):
+    """A dict's parts are its keys, then its values, then the factory of a `defaultdict`."""
+
+    is_mutable = True
+
+    def __init__(self, cls: Any, base: Any) -> None:
+        super().__init__(cls)
+        self._base = base
+
+    def split(self, value: Any) -> Split:
+        _require_no_attributes(value)
+        parts = [*self._base.keys(value), *self._base.values(value)]
+        if self._base is defaultdict:
+            parts.append(value.default_factory)
+        return (), parts
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        count = len(parts) // 2
+        for at in range(count):
+            empty[parts[at]] = parts[count + at]
+        if self._base is defaultdict:
+            empty.default_factory = parts[-1]
+        return empty
+
+    def hashed(self, parts: Sequence[Any]) -> int:
+        return len(parts) // 2
+
+    def step(self, names: Names, parts: Sequence[Any], at: int) -> str:
+        count = len(parts) // 2
+        return "[key]" if at < count else "[value]" if at < 2 * count else ".default_factory"
+
+
+class _Object(Shape):
+    """An instance whose whole state is in its dict and its slots."""
+
+    is_object = True
+
+    def __init__(self, cls: Any) -> None:
+        super().__init__(cls)
+        self.is_mutable = not _is_frozen(cls)
+        members = {name: each for base in cls.__mro__[::-1] for name, each in vars(base).items()}
+        self._slots: dict[str, Any] = {
+            name: each
+            for base in cls.__mro__[::-1]
+            for name, each in vars(base).items()
+            if isinstance(each, types.MemberDescriptorType) and name not in _DERIVED
+        }
+        # A query may fill a cache on one replica alone. A frozen object computes the same again.
+        caches = [name for name, each in members.items() if isinstance(each, cached_property)]
+        self._derived = frozenset((*_DERIVED, *(() if self.is_mutable else caches)))
+        self._has_dict = bool(cls.__dictoffset__)
+
+    def split(self, value: Any) -> Split:
+        state: dict[str, Any] = value.__dict__ if self._has_dict else {}
+        if self._slots or not self._derived.isdisjoint(state):
+            state = {name: each for name, each in state.items() if name not in self._derived}
+            for name, slot in self._slots.items():
+                try:  # noqa: SIM105 - `suppress` would double the time
+                    state[name] = slot.__get__(value)
+                except AttributeError:
+                    pass
+            if _FIELDS_SET in state:  # This set is mutable even in a frozen model.
+                state[_FIELDS_SET] = tuple(sorted(state[_FIELDS_SET]))
+        return tuple(state), tuple(state.values())
+
+    def new(self) -> Any:
+        return object.__new__(self.cls)
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        value, slots = self.new() if empty is None else empty, self._slots
+        for name, part in zip(names, parts, strict=True):
+            if name not in slots:
+                value.__dict__[name] = part
+            else:
+                slots[name].__set__(value, set(part) if name == _FIELDS_SET else part)
+        return value
+
+
+class _Struct(_Object):
+    """msgspec creates a struct only through its constructor, which calls `__post_init__`."""
+
+    def __init__(self, cls: Any) -> None:
+        super().__init__(cls)
+        self._constructor = cls
+        if hasattr(cls, "__post_init__"):
+            body = {"__post_init__": lambda _: None}  # pyright: ignore[reportUnknownLambdaType]
+            self._constructor = types.new_class(
+                cls.__name__, (cls,), {}, lambda it: it.update(body)
+            )
+
+    def new(self) -> Any:
+        # The lists make the garbage collector track the struct, whatever it will hold.
+        return self._construct({name: [] for name in self.cls.__struct_fields__})
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        fields, given = self.cls.__struct_fields__, dict(zip(names, parts, strict=True))
+        if empty is None and names == fields:
+            return self._construct(given)
+        value = super().build(empty, names, parts)
+        for name in fields:
+            if name not in given:
+                self._slots[name].__delete__(value)
+        return value
+
+    def _construct(self, fields: dict[str, Any]) -> Any:
+        value = self._constructor(**fields)
+        if self._constructor is not self.cls:
+            vars(object)["__class__"].__set__(value, self.cls)
+        return value
+
+
+def _require_no_attributes(value: Any) -> None:
+    for name in getattr(value, "__dict__", ()):
+        raise UnsupportedValue(
+            f"the attribute {name!r} of a {type(value).__name__} cannot be saved; keep it elsewhere"
+        )
+
+
+def _is_frozen(cls: Any) -> bool:
+    """Return True if the instances of a class cannot change and are compared by their fields."""
+    if config := getattr(cls, "__struct_config__", None):
+        return bool(config.frozen and config.eq)
+    if is_model(cls):
+        return bool(cls.model_config.get("frozen"))
+    if made := getattr(cls, "__dataclass_params__", None):
+        return bool(made.frozen and cls.__eq__ is not object.__eq__)
+    return cls.__setattr__.__name__ == "_frozen_setattrs" and cls.__eq__ is not object.__eq__
+
+
+def _split_clock(value: Any) -> tuple[Any, ...]:
+    return value.replace(tzinfo=None).isoformat(), value.tzinfo, value.fold
+
+
+def _clock(cls: Any) -> Shape:
+    def build(text: str, zone: Any, fold: int) -> Any:
+        return cls.fromisoformat(text).replace(tzinfo=zone, fold=fold)
+
+    return _Scalar(cls, _split_clock, build)
+
+
+def _split_zone(zone: ZoneInfo) -> tuple[str]:
+    if zone.key is None:
+        raise UnsupportedValue("a ZoneInfo from a file cannot be saved; create it from its key")
+    return (zone.key,)
+
+
+def _reduced(value: Any) -> Any:
+    return value.__reduce__()[1]
+
+
+_STANDARD_SHAPES: Final = (
+    Shape(tuple),
+    _NamedTuple(Cursor),
+    *map(_List, (list, bytearray)),
+    _Deque(deque),
+    *map(_Set, (set, frozenset, StableSet, StableFrozenSet)),
+    *(_Dict(cls, cls) for cls in (dict, OrderedDict, defaultdict, Counter)),
+    *map(_Object, (ChainMap, UserDict, UserList, UserString)),
+    *map(_clock, (datetime, time)),
+    *(_Scalar(cls, _reduced) for cls in (timedelta, timezone, Decimal, msgspec.msgpack.Ext)),
+    *(_Scalar(cls, lambda it: (bytes(it),), cls.from_bytes) for cls in (Digest, PeerId)),
+    *(_Scalar(cls, lambda it: (int(it),)) for cls in (Index, Term)),
+    _Scalar(date, lambda it: (it.toordinal(),), date.fromordinal),
+    _Scalar(ZoneInfo, _split_zone),
+    _Scalar(UUID, lambda it: (it.hex,)),
+    _Scalar(msgspec.UnsetType, lambda _: (), lambda: msgspec.UNSET),
+)
+#: The shapes that need no declaration, by the names under which snapshots hold them.
+STANDARD: Final[dict[str, Shape]] = {
+    **{shape.cls.__name__: shape for shape in _STANDARD_SHAPES},
+    **{f"guarded {cls.__name__}": _Dict(each, cls) for cls, each in GUARDED.items()},
+}
+_BY_CLASS: Final = {shape.cls: shape for shape in STANDARD.values()}
+
+
+@lru_cache(maxsize=1024)
+def shape_of(cls: Any) -> Shape | None:
+    """Return the shape of a class that is not an atom, or None if it is not supported."""
+    if cls in _BY_CLASS:
+        return _BY_CLASS[cls]
+    if issubclass(cls, Enum):
+        return _Member(cls)
+    if issubclass(cls, Digest):
+        return _Scalar(cls, lambda it: (bytes(it),), cls.from_bytes)
+    if cls is getattr(sys.modules.get("pydantic_core"), "TzInfo", None):
+        return _Scalar(cls, _reduced)
+    if issubclass(cls, tuple) and hasattr(cls, "_fields"):
+        return _NamedTuple(cls)
+    if issubclass(cls, msgspec.Struct):
+        return _Struct(cls)
+    # A base class that is written in C, such as `dict`, has state that no attribute shows.
+    is_native = any(
+        base.__flags__ & _IMMUTABLE_TYPE for base in cls.__mro__[:-1] if base is not Generic
+    )
+    return _Object(cls) if is_object_class(cls) and not is_native else None

@@ -1,0 +1,336 @@
+"""Write values as a stream of tokens, and read them back.
+
+Theory of operation
+-------------------
+The writer walks a value depth first and emits one token for each value that it meets:
+
+* An atom stands for itself.
+* `(count, header)` starts a value, whose `count` parts follow. A header that has occurred before is
+  replaced by its number.
+* `(number,)` stands for a mutable object that has been written before. Both sides number those
+  objects in the order in which they start. This preserves shared objects and cycles.
+
+A chunk is a MessagePack array of tokens, and may end anywhere in a value. Neither side recurses, and no
+step handles more than a few thousand tokens, so a thread that runs them never stalls the event loop.
+
+Equal states give equal chunks in every process, because the items of a set are sorted. A hash of the
+chunks is therefore a digest of the live state.
+
+A field that is marked with `Since` is left out while it has its default, so that older code can read
+the stream. The reader gives a field that the writer did not mention its default.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
+from itertools import zip_longest
+from operator import eq, length_hint
+from typing import Any, Final
+
+import msgspec
+from msgspec.msgpack import Ext
+
+from mosaik.errors import CodecError
+from mosaik.machines.values.capture import Capture, release
+from mosaik.machines.values.classes import Classes, Layout, is_immutable_class
+from mosaik.machines.values.shapes import ATOMS, Names, Shape, UnsupportedValue, shape_of
+from mosaik.primitives.encoding.chunks import drain
+from mosaik.primitives.encoding.records import fields_of, is_record
+
+__all__ = ["Reader", "Writer", "pack", "unpack"]
+
+_CHUNK_TOKENS: Final = 1000
+_CHUNK_BYTES: Final = 256 << 10
+#: A value that is nested deeper is taken for a cycle of immutable objects.
+_MAX_DEPTH: Final = 1_000_000
+#: The extension types of the atoms that MessagePack cannot hold.
+_LARGE_INT, _SURROGATES = 1, 2
+#: Stands for the number of an object that was left out as a default.
+_OMITTED: Final = -1
+_ROOT: Final = Shape(tuple)
+
+#: A value whose parts are being written: its shape, names and parts, the position of the next part,
+#: and the number of leading parts that must be immutable.
+_Frame = tuple[Shape, Names, Sequence[Any], int, int]
+
+
+def _extend(token: Any) -> Any:
+    if type(token) is int and not -(2**63) <= token < 2**64:
+        return Ext(_LARGE_INT, token.to_bytes(token.bit_length() // 8 + 1, signed=True))
+    if type(token) is str and not token.isascii():
+        return Ext(_SURROGATES, token.encode(errors="surrogatepass"))
+    return token
+
+
+def _from_extension(code: int, data: memoryview) -> Any:
+    if code == _LARGE_INT:
+        return int.from_bytes(data, signed=True)
+    return bytes(data).decode(errors="surrogatepass")
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+unpack: Final = msgspec.msgpack.Decoder(ext_hook=_from_extension).decode
+
+
+def pack(tokens: Sequence[Any]) -> bytes:
+    """Encode tokens as one chunk."""
+    try:
+        return _encode(tokens)
+    except (OverflowError, UnicodeEncodeError):
+        return _encode([*map(_extend, tokens)])
+
+
+def _chunks(tokens: list[Any]) -> Iterator[bytes]:
+    if len(tokens) > 1 and sum(map(length_hint, tokens)) > _CHUNK_BYTES:
+        yield from _chunks(tokens[: len(tokens) // 2])
+        yield from _chunks(tokens[len(tokens) // 2 :])
+    else:
+        yield pack(tokens)
+
+
+@lru_cache(maxsize=1024)
+def _describe(cls: Any) -> tuple[Shape, dict[str, Any], bool]:
+    """Return a class's shape, the defaults of its fields with `Since`, and `is_immutable_class`."""
+    if (shape := shape_of(cls)) is None:
+        raise UnsupportedValue(
+            f"a {cls.__qualname__} is not supported; use a dataclass, a standard container, or the "
+            "text, number or bytes that it can be made from"
+        )
+    try:
+        fields = fields_of(cls) if is_record(cls) else ()
+    except (NameError, KeyError):  # Such a class cannot be declared, which its header reports.
+        fields = ()
+    later = {each.name: each.fixed_default() for each in fields if each.since > 1}
+    return shape, later, is_immutable_class(cls)
+
+
+def _steps(stack: list[_Frame]) -> str:
+    return "".join(shape.step(names, parts, at - 1) for shape, names, parts, at, _ in stack[1:30])
+
+
+class Writer:
+    """The writer of one stream. Objects may be shared between the values that it writes.
+
+    Args:
+        classes: The classes that may occur.
+        capture: The view in which to read mutable objects. By default they are read as they are.
+    """
+
+    def __init__(self, classes: Classes, capture: Capture | None = None) -> None:
+        self._classes = classes
+        self._capture = capture or Capture()
+        self._headers: dict[bytes, int] = {}
+        #: The number of each mutable object, by `id`. One dict would stall every thread as it grows.
+        self._numbers: defaultdict[int, dict[int, int]] = defaultdict(dict)
+        self._count = 0
+
+    def chunks(self, value: Any, path: str = "value") -> Iterator[bytes]:
+        """Write a value. It raises as `tokens` does."""
+        for tokens in self.tokens(value, path):
+            yield from _chunks(tokens)
+
+    def tokens(self, value: Any, path: str = "value") -> Iterator[list[Any]]:
+        """Write a value as lists of tokens.
+
+        Raises:
+            UnsupportedValue: A part cannot be saved. The message extends `path` to that part.
+        """
+        tokens: list[Any] = []
+        stack: list[_Frame] = []
+        frame: _Frame | None = _ROOT, (), (value,), 0, 0
+        while frame is not None:
+            shape, names, parts, at, fixed = frame
+            frame = None
+            while at < len(parts) and frame is None:
+                if len(tokens) >= _CHUNK_TOKENS:
+                    yield tokens
+                    tokens = []
+                batch = () if at % _CHUNK_TOKENS else parts[at : at + _CHUNK_TOKENS]
+                if batch and ATOMS.issuperset(map(type, batch)):
+                    tokens += batch
+                    at += len(batch)
+                    continue
+                part = parts[at]
+                at += 1
+                try:
+                    if type(part) in ATOMS:
+                        tokens.append(part)
+                    elif at == len(parts) and issubclass(shape.cls, defaultdict):
+                        tokens.append((0, self._number(self._classes.factory_header(part))))
+                    elif len(stack) < _MAX_DEPTH:
+                        frame = self._start(part, tokens, at <= fixed)
+                    else:
+                        raise UnsupportedValue(
+                            "it contains itself; make one of the classes mutable"
+                        )
+                except UnsupportedValue as error:
+                    path += _steps([*stack, (shape, names, parts, at, fixed)])
+                    raise UnsupportedValue(f"{path} cannot be saved: {error}") from None
+            if frame is not None:
+                stack.append((shape, names, parts, at, fixed))
+            elif stack:
+                frame = stack.pop()
+        yield tokens
+
+    def _start(self, value: Any, tokens: list[Any], is_fixed: bool) -> _Frame | None:
+        """Append the token that starts a value. Return the frame for its parts, if any remain."""
+        cls: Any = type(value)
+        shape, later, is_immutable = _describe(cls)
+        if shape.is_mutable:
+            if is_fixed:
+                raise UnsupportedValue(
+                    f"a {cls.__name__} is mutable, but is in a key or a set, or its annotation says "
+                    "that it is immutable. Store an immutable value, or declare what is stored"
+                )
+            number = self._numbers[id(value) >> 20].setdefault(id(value), self._count)
+            if number == _OMITTED:
+                raise UnsupportedValue("it is also the unused value of a field with Since; copy it")
+            if number < self._count:
+                tokens.append((number,))
+                return None
+            self._count += 1
+        names, parts = self._capture.split(value, shape)
+        omitted: Names = ()
+        if later:
+            given = dict(zip(names, parts, strict=True))
+            omitted = tuple(it for it in later if it in given and self._omit(given[it], later[it]))
+            names = tuple(name for name in names if name not in omitted)
+            parts = [given[name] for name in names]
+        if shape.is_unordered:
+            parts = self._sorted(parts)
+        tokens.append((len(parts), self._number(self._classes.header(cls, names, omitted))))
+        if len(parts) < _CHUNK_TOKENS and ATOMS.issuperset(map(type, parts)):
+            tokens += parts
+            return None
+        is_fixed = is_fixed or is_immutable or id(value) in self._capture.flat
+        return shape, names, parts, 0, len(parts) if is_fixed else shape.hashed(parts)
+
+    def _number(self, header: bytes) -> bytes | int:
+        """Return a header's number, or the header itself the first time."""
+        if (number := self._headers.get(header)) is None:
+            self._headers[header] = len(self._headers)
+        return header if number is None else number
+
+    def _sorted(self, items: Sequence[Any]) -> list[Any]:
+        def encoded(item: Any) -> bytes:
+            return b"".join(Writer(self._classes, self._capture).chunks(item, "its item"))
+
+        starts = range(0, len(items), 4 * _CHUNK_TOKENS)
+        classes = {cls for at in starts for cls in set(map(type, items[at : at + starts.step]))}
+        key = None if classes in ({str}, {bytes}, {int}) else encoded
+        runs = [sorted(items[at : at + starts.step], key=key) for at in starts]
+        return runs[0] if len(runs) == 1 else [*heapq.merge(*map(drain, runs), key=key)]
+
+    def objects_if_equal(self, value: Any, other: Any) -> set[int] | None:
+        """Return the `id` of each mutable object in a value that is saved as `other` is, or None."""
+        if type(value) is not type(other):
+            return None
+        shape = shape_of(value.__class__)
+        if shape and shape.is_unordered and len(self._capture.split(value, shape)[1]) != len(other):
+            return None  # This saves sorting a large set.
+        writer = Writer(self._classes, self._capture)
+        pairs = zip_longest(writer.chunks(value), Writer(self._classes).chunks(other))
+        try:
+            if not all(eq(*pair) for pair in pairs):
+                return None
+        except UnsupportedValue:  # Writing the value reports this with the whole path.
+            return None
+        return {each for numbers in writer._numbers.values() for each in numbers}
+
+    def has_written(self, objects: Iterable[int]) -> bool:
+        """Return True if the stream holds one of these objects, which are given by `id`."""
+        return any(each in self._numbers[each >> 20] for each in objects)
+
+    def _omit(self, value: Any, default: Any) -> bool:
+        if type(value) in ATOMS:
+            return value is default or (value == default and repr(value) == repr(default))
+        objects = self.objects_if_equal(value, default)
+        if objects is None or self.has_written(objects):
+            return False
+        for each in objects:
+            self._numbers[each >> 20][each] = _OMITTED
+        return True
+
+    def close(self) -> None:
+        """Free the writer's memory in small steps."""
+        while self._numbers:
+            self._numbers.popitem()
+
+
+class Reader:
+    """The reader of one stream.
+
+    Args:
+        classes: The classes that may occur.
+        drop_unknown: Drop a field that its class does not have, instead of refusing it.
+    """
+
+    def __init__(self, classes: Classes, *, drop_unknown: bool = False) -> None:
+        self._classes = classes
+        self._drop_unknown = drop_unknown
+        self._layouts: list[Layout] = []
+        self._objects: list[Any] = []
+
+    def read(self, tokens: Iterator[Any]) -> Any:
+        """Read one value, and take only its tokens from the iterator.
+
+        Raises:
+            CodecError: The tokens end early, or the declared classes cannot hold the value.
+        """
+        stack: list[tuple[Layout, Any, list[Any], int]] = []
+        layout, empty, count = Layout(_ROOT, ()), None, 1
+        parts: list[Any] = []
+        try:
+            for token in tokens:
+                if type(token) in ATOMS:
+                    parts.append(token)
+                elif len(token) == 1:
+                    parts.append(self._objects[token[0]])
+                else:
+                    stack.append((layout, empty, parts, count))
+                    layout, empty = self._start(token[1])
+                    parts, count = [], token[0]
+                while len(parts) == count:
+                    if not stack:
+                        return parts[0]
+                    value = self._build(layout, empty, parts)
+                    layout, empty, parts, count = stack.pop()
+                    parts.append(value)
+        except (UnsupportedValue, LookupError, TypeError, ValueError) as error:
+            raise CodecError(str(error)) from error
+        raise CodecError("it is incomplete")
+
+    def _start(self, header: bytes | int) -> tuple[Layout, Any]:
+        if isinstance(header, bytes):
+            self._layouts.append(layout := self._classes.layout(header))
+            if layout.removed and not self._drop_unknown:
+                raise UnsupportedValue(
+                    f"{layout.shape.cls.__name__} has no field {layout.removed[0][:100]!r}. Run the "
+                    "version that wrote it, or declare the field again"
+                )
+        else:
+            layout = self._layouts[header]
+        if not layout.shape.is_mutable:
+            return layout, None
+        self._objects.append(empty := layout.shape.new())
+        return layout, empty
+
+    def _build(self, layout: Layout, empty: Any, parts: list[Any]) -> Any:
+        shape, names, added, removed = layout
+        if added or removed:
+            given = dict(zip(names, parts, strict=True))
+            given |= {each.name: each.fixed_default() for each in added}
+            order = dict.fromkeys([*(each.name for each in fields_of(shape.cls)), *names])
+            names = tuple(name for name in order if name in given and name not in removed)
+            parts = [given[name] for name in names]
+        value = shape.build(empty, names, parts)
+        if len(parts) > _CHUNK_TOKENS:
+            release(parts)
+        return value
+
+    def close(self) -> None:
+        """Free the reader's memory in small steps."""
+        release(self._objects)

@@ -1,0 +1,226 @@
+"""Three replicas of a random machine get random commands, and must agree on every result.
+
+One only applies. One is restored from its own snapshot after every command. The third takes snapshots
+while commands run, and each of those must restore to the state at which it began. An example is a
+function of its seed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import types
+from collections import ChainMap, Counter, OrderedDict, UserDict, UserList, defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator
+from datetime import UTC, date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from functools import cache
+from itertools import islice
+from random import Random
+from typing import Any, Final
+from unittest.mock import patch
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+from mosaik import Machine, command
+from mosaik.machines import ApplyContext
+from mosaik.machines.declarations import state
+from mosaik.machines.result_codec import ResultCodec
+from mosaik.machines.values import stream
+from mosaik.primitives.position import Cursor
+from tests.machines.values import everyday
+from tests.machines.values.everyday import MUTABLE_RECORDS, Declared, describe
+
+COMMANDS: Final = 16
+_CONTEXT: Final = ApplyContext(Cursor(1, 1), 0, bytes(32))
+_BERLIN: Final = ZoneInfo("Europe/Berlin")
+
+_IMMUTABLE: Final[tuple[Any, ...]] = (
+    *(None, True, 0, 1, 1.0, -0.0, 2**64, -(10**30), "", "é", "\udc80", b"\0"),
+    *(Decimal("1.10"), Decimal("-0"), UUID(int=7), date(1, 1, 1), timedelta(-1, 5, 7)),
+    datetime(2026, 10, 25, 2, 30, tzinfo=_BERLIN, fold=1),
+    datetime(2026, 3, 28, 12, tzinfo=_BERLIN),
+    datetime(2026, 1, 1, tzinfo=timezone(timedelta(hours=-3), "local")),
+    datetime(2026, 1, 1, tzinfo=UTC).replace(tzinfo=None),
+    time(1, 2, 3, 4, tzinfo=UTC),
+    everyday.Stamp.model_validate({"at": "2026-01-01T00:00:00+02:00"}),
+    *(everyday.Price(3), everyday.Serial(1), everyday.Point("x"), (1, ("a",)), frozenset("ab")),
+    *(everyday.Plan.FREE, everyday.Plan.PAID, everyday.Access(3), everyday.Access(0)),
+)
+_MUTABLE: Final[tuple[Callable[[Any], Any], ...]] = (
+    lambda it: [it],
+    lambda it: (it, 1),
+    everyday.Point,
+    lambda it: {"b": it, "a": 1},
+    lambda it: OrderedDict(b=it, a=1),
+    lambda it: defaultdict[str, Any](list, a=it),
+    lambda it: deque([it], maxlen=3),
+    lambda it: UserDict(a=it),
+    lambda it: UserList([it]),
+    lambda it: ChainMap({"a": it}, {"b": 2}),
+    lambda _: Counter("bab"),
+    lambda _: {1, "a"},
+    lambda _: bytearray(b"a"),
+    *(lambda it, cls=cls: cls(content=it) for cls in MUTABLE_RECORDS),
+)
+_Item = Declared | list[Any]
+#: The annotation and the default of each kind of attribute. The flat ones come last.
+_ATTRIBUTES: Final[tuple[tuple[Any, Any], ...]] = (
+    (dict[Any, _Item], {}),
+    (dict[Any, _Item], OrderedDict()),
+    (OrderedDict[Any, _Item], OrderedDict()),
+    (defaultdict[Any, _Item], defaultdict[Any, Any](lambda: [0])),
+    (list[_Item], [[]]),
+    (deque[_Item], deque(maxlen=4)),
+    (Any, everyday.Stock(None)),
+    (dict[str, int], OrderedDict()),
+    (Counter[str], Counter()),
+    (set[str], set[str]()),
+)
+_FLAT: Final = 7
+
+
+def _value(random: Random, depth: int = 2) -> Any:
+    if not depth or random.random() < 0.2:
+        return random.choice(_IMMUTABLE)
+    return random.choice(_MUTABLE)(_value(random, depth - 1))
+
+
+def _child(random: Random, value: Any) -> Any:
+    """Return a random part of a value, by one of the routes that lead there, or None."""
+    anything = value
+    if isinstance(value, dict | UserDict) and anything:
+        key = random.choice([*anything])
+        routes: list[Callable[[], Any]] = [
+            lambda: anything[key],
+            lambda: anything.get(key),
+            lambda: anything.setdefault(key, None),
+            lambda: dict(anything.items())[key],
+            lambda: next(iter(anything.values())),
+            lambda: anything.copy()[key],
+        ]
+        return random.choice(routes[: random.choice((3, 3, 6))])()
+    if isinstance(value, list | tuple | deque | UserList) and anything:
+        return random.choice(anything)
+    return getattr(anything, random.choice(("content", "notes")), None)
+
+
+def _modify(random: Random, target: Any, item: Any) -> Any:
+    """Change a value in place, which may store `item` in it. Return what was removed, if anything."""
+    anything, removes = target, random.random() < 0.2
+    if isinstance(target, Counter | set):
+        anything.update([random.choice("abcd")])
+    elif isinstance(target, OrderedDict) and anything and random.random() < 0.4:
+        anything.move_to_end(random.choice([*anything]), last=removes)
+    elif isinstance(target, dict | UserDict):
+        if removes and anything:
+            return anything.popitem()[1]
+        anything[random.choice(_IMMUTABLE)] = item
+    elif isinstance(target, list | deque | UserList):
+        return anything.pop() if removes and anything else anything.append(item)
+    elif isinstance(target, bytearray):
+        target.append(1)
+    elif isinstance(target, MUTABLE_RECORDS):
+        anything.used += 1
+        setattr(anything, "later" if isinstance(target, everyday.Node) else "content", item)
+    return None
+
+
+class _Base(Machine, name="generated"):
+    #: Its annotation declares the classes.
+    declared: Declared = None
+
+    def reach(self, random: Random, kinds: list[int]) -> Any:
+        value = getattr(self, f"a{random.choice(kinds)}")
+        while random.random() < 0.7 and (child := _child(random, value)) is not None:
+            value = child
+        return value
+
+    @command
+    def step(self, seed: int, kinds: list[int]) -> tuple[str, _Item]:
+        random = Random(seed)
+        deep = [kind for kind in kinds if kind < _FLAT]
+        if (kind := random.choice(kinds)) >= _FLAT:
+            target = getattr(self, f"a{kind}")
+            if isinstance(target, OrderedDict):
+                target[key := random.choice("abcd")] = seed  # pyright: ignore[reportUnknownMemberType]
+                target.move_to_end(key)  # pyright: ignore[reportUnknownMemberType]
+            else:
+                _modify(random, target, None)
+            return describe(target), target
+        if random.random() < 0.15 and isinstance(old := getattr(self, f"a{kind}"), dict):
+            new: Any = OrderedDict if kind else dict
+            setattr(self, f"a{kind}", new((key, _value(random)) for key in range(4)))
+            del old
+        item = self.reach(random, deep) if random.random() < 0.3 else _value(random)
+        target = self.reach(random, deep)
+        # What a command has removed, it may still modify.
+        _modify(random, _modify(random, target, item), 1)
+        return describe(target), target
+
+
+@cache
+def _machine_class(kinds: tuple[int, ...]) -> type[_Base]:
+    body: dict[str, Any] = {f"a{kind}": _ATTRIBUTES[kind][1] for kind in kinds}
+    body["__annotations__"] = {f"a{kind}": _ATTRIBUTES[kind][0] for kind in kinds}
+    return types.new_class("Generated", (_Base,), {}, lambda namespace: namespace.update(body))
+
+
+@cache
+def _result_codec() -> ResultCodec:
+    return ResultCodec([_Base().result_type])
+
+
+def _state(machine: Machine, kinds: list[int]) -> str:
+    return describe([getattr(machine, f"a{kind}") for kind in kinds])
+
+
+def _restored(cls: type[_Base], chunks: Iterable[bytes]) -> _Base:
+    machine = cls()
+    machine.restore(chunks)
+    return machine
+
+
+def _digest(chunks: Iterable[bytes]) -> str:
+    return hashlib.sha256(b"".join(chunks)).hexdigest()
+
+
+def _without_functions(description: str) -> str:
+    return description.replace(repr(_ATTRIBUTES[3][1].default_factory), "None")
+
+
+def check_example(seed: int) -> Counter[str]:
+    """Run one example, and return counters of what happened. Raise `AssertionError` if it fails."""
+    # Small states then have guarded dicts, and snapshots that take several commands to write.
+    with patch.object(state, "_SMALL_DICT", 2), patch.object(stream, "_CHUNK_TOKENS", 4):
+        return _run(Random(seed), f"seed {seed}")
+
+
+def _run(random: Random, where: str) -> Counter[str]:
+    kinds = sorted({random.randrange(_FLAT), *random.sample(range(len(_ATTRIBUTES)), 2)})
+    cls, counts = _machine_class(tuple(kinds)), Counter(examples=1)
+    applying, restoring, capturing = cls(), cls(), cls()
+    rest: Iterator[bytes] = iter(())
+    taken: list[bytes] = []
+    expected = ("", "")
+    for number in range(COMMANDS + 1):
+        before = len(taken)
+        taken += islice(rest, random.randrange(6) + 1 if number < COMMANDS else None)
+        if len(taken) == before or number == COMMANDS:
+            if taken:
+                found = _state(_restored(cls, taken), kinds), _digest(taken)
+                assert found == expected, f"{where}: a snapshot differs from the state at its start"
+                counts["snapshots during commands"] += 1
+            rest, taken = iter(capturing.snapshot()), []
+            expected = _state(applying, kinds), _digest(restoring.snapshot())
+        call = cls.step(random.getrandbits(32), kinds)
+        results = [each.apply(call, _CONTEXT) for each in (applying, restoring, capturing)]
+        restoring = _restored(cls, restoring.snapshot())
+        seen = results[0][0]
+        assert [each[0] for each in results] == [seen] * 3, f"{where}: the results differ"
+        assert [describe(each[1]) for each in results] == [seen] * 3, f"{where}: a copy differs"
+        sent = describe(_result_codec().decode(_result_codec().encode(results[0][1])))
+        assert sent == _without_functions(seen), f"{where}: a client gets another result"
+        counts["results with shared objects"] += "#" in seen
+    final = [_state(each, kinds) for each in (applying, restoring, capturing)]
+    assert final == final[:1] * 3, f"{where}: the states differ"
+    return counts

@@ -1,0 +1,264 @@
+"""What a snapshot of a `Machine` preserves, what it refuses, and how classes may change."""
+
+from __future__ import annotations
+
+import types
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field, make_dataclass
+from datetime import datetime, timedelta, tzinfo
+from enum import Enum
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+import pydantic
+import pytest
+
+from mosaik import Machine, Rejected, Since, command, query
+from mosaik.errors import CodecError, ConfigError
+from mosaik.machines.result_codec import ResultCodec
+from mosaik.testing import MachineHarness
+from tests.machines.test_declared_state import digest
+from tests.machines.values.everyday import Declared, Node, Price, Stock, Ticket, describe
+
+
+def machine_with(of: Any, default: Any) -> Any:
+    """Return the class of a machine whose only attribute is `it`."""
+    body = {"__annotations__": {"it": of}, "it": default}
+    return types.new_class("Holder", (Machine,), {"name": "holder"}, lambda it: it.update(body))
+
+
+def holding(of: Any, default: Any, value: Any) -> Any:
+    machine = machine_with(of, default)()
+    machine.it = value
+    return machine
+
+
+def restored(machine: Any, cls: Any = None) -> Any:
+    other = (cls or machine.__class__)()
+    other.restore(machine.snapshot())
+    return other
+
+
+@dataclass
+class Animal:
+    name: str
+
+
+@dataclass
+class Dog(Animal):
+    tricks: int = 0
+
+
+@dataclass(unsafe_hash=True)
+class Mutable:
+    number: int
+
+
+@dataclass(frozen=True)
+class Indexed:
+    names: tuple[str, ...]
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "index", {name: at for at, name in enumerate(self.names)})
+
+
+@dataclass
+class Table(dict[str, int]):
+    title: str = ""
+
+
+class Zone(tzinfo):
+    def utcoffset(self, dt: datetime | None) -> timedelta:
+        return timedelta(0)
+
+    def dst(self, dt: datetime | None) -> None: ...
+    def tzname(self, dt: datetime | None) -> None: ...
+
+
+def labelled() -> Any:
+    value: Any = OrderedDict()
+    value.label = "x"
+    return value
+
+
+@pytest.mark.parametrize(
+    ("of", "value"),
+    [
+        (dict[int, str], {1: None}),
+        (dict[int, float], {1: 1, 2: 2**70, 3: float("nan")}),
+        (dict[int, Any], {1: (1, 2), 2: {"a"}, 3: Counter("aab")}),
+        (dict[int, Sequence[int]], {1: (1,), 2: [1]}),
+        (dict[int, Animal | Dog], {1: Dog("rex", 2), 2: Animal("tom")}),
+        (dict[int, Declared], {number: Stock(number) for number in range(3000)}),
+        (dict[int, bytes], dict.fromkeys(range(40), bytes(100_000))),
+    ],
+)
+def test_restore_rebuilds_the_values_and_not_their_annotation(of: Any, value: Any) -> None:
+    machine = holding(of, {}, value)
+    assert describe(restored(machine).it) == describe(value)
+    assert max(map(len, machine.snapshot())) < 300_000
+
+
+def test_linked_list_is_restored_and_returned_at_any_depth() -> None:
+    first = last = Node[Any](None)
+    for _ in range(5000):
+        first = Node[Any](first)
+    last.content = first
+    found = start = restored(holding(Node[Any] | None, None, first)).it
+    for _ in range(5001):
+        found = found.content
+    assert found is start is not first
+
+
+REFUSED: Final = {
+    r"it\[value\] cannot be saved: the class Dog is not declared": (Animal, Dog("rex")),
+    r"it\[value\]\.name cannot be saved: a \w*Path is not": (Animal, Animal(Path())),  # type: ignore[arg-type]  # the mistake
+    r"it\[value\] cannot be saved: a list is mutable": (tuple[int, ...], [1]),
+    r"it\[value\]\.index cannot be saved: a dict is mutable": (Indexed, Indexed(("a",))),
+    r"it\[value\]\[key\] cannot be saved: a Mutable is mutable": (Any | Mutable, {Mutable(1): 1}),
+    r"it\[value\]\.default_factory cannot be saved": (Any, defaultdict[int, int](lambda: 1)),
+    r"it\[value\] cannot be saved: a Zone is not": (datetime, datetime(1, 1, 1, tzinfo=Zone())),
+    r"it\[value\] cannot be saved: the attribute 'label'": (Any, labelled()),
+}
+
+
+@pytest.mark.parametrize("size", [1, 300])
+@pytest.mark.parametrize("message", REFUSED)
+def test_snapshot_refuses_a_value_with_its_path(message: str, size: int) -> None:
+    of, value = REFUSED[message]
+    machine = holding(dict[int, of], {}, dict.fromkeys(range(size), value))  # type: ignore[valid-type]  # known at run time
+    with pytest.raises(CodecError, match=rf"Holder\.{message}"):
+        list(machine.snapshot())
+
+
+@pytest.mark.parametrize(
+    ("of", "message"),
+    [
+        (deque[tuple[int, Path]], r"at \[item\]\[1\]: pathlib.*Path cannot be saved"),
+        (dict[str, Table], r"at \[value\]: .*Table cannot be saved"),
+        (dict[str, set[Mutable]], r"at \[value\]: .*make Mutable frozen"),
+        (pydantic.create_model("Site", url=pydantic.HttpUrl), r"at Site\.url: .*cannot be saved"),
+    ],
+)
+def test_class_definition_refuses_an_annotation_that_cannot_be_saved(of: Any, message: str) -> None:
+    with pytest.raises(ConfigError, match=rf"Holder\.it: {message}"):
+        machine_with(of | None, None)
+
+
+def test_digest_differs_in_a_field_that_an_initializer_sets() -> None:
+    one, other = (holding(list[Stock], [], [Stock("a")]) for _ in range(2))
+    other.it[0].used = 1
+    assert digest(one) != digest(other)
+
+
+def test_digest_ignores_a_cache_that_a_query_filled() -> None:
+    one, other = (holding(list[Price], [], [Price(1)]) for _ in range(2))
+    assert other.it[0].text
+    assert digest(one) == digest(other)
+
+
+class Late(Rejected):
+    def __init__(self, ticket: Ticket) -> None:
+        super().__init__("late")
+        self.ticket = ticket
+
+
+class Shop(Machine, name="shop"):
+    current: dict[int, list[int]] = {}
+    previous: dict[int, list[int]] = {}
+    visits: defaultdict[str, list[int]] = defaultdict(list)
+    tags: frozenset[int] = frozenset()
+
+    @command
+    def share(self, size: int) -> None:
+        self.previous = self.current = {key: [] for key in range(size)}
+
+    @command
+    def add(self) -> int:
+        self.current[-1] = []
+        return len(self.previous)
+
+    @command
+    def refuse(self) -> None:
+        ticket = Ticket("a")
+        ticket.used = 5
+        raise Late(ticket)
+
+    @query
+    def count(self, name: str) -> int:
+        return len(self.visits[name])
+
+    @query
+    def everything(self) -> tuple[frozenset[int], dict[int, list[int]]]:
+        return self.tags, self.current
+
+
+@pytest.mark.parametrize("size", [0, 300])
+def test_dict_in_two_attributes_stays_one_object(size: int) -> None:
+    shop = MachineHarness(Shop)
+    shop.execute(Shop.share(size))
+    shop.restart()
+    assert shop.execute(Shop.add()) == size + 1
+
+
+def test_query_adds_no_key_to_a_defaultdict() -> None:
+    shop = MachineHarness(Shop)
+    assert shop.query(Shop.count("unknown")) == 0
+    assert not shop.machine.visits
+
+
+def test_rejection_carries_its_values_unchanged() -> None:
+    with pytest.raises(Late) as raised:
+        MachineHarness(Shop).execute(Shop.refuse())
+    codec = ResultCodec([])
+    assert raised.value.ticket.used == codec.decode(codec.encode(raised.value)).ticket.used == 5
+
+
+def test_result_has_the_ordinary_classes_of_its_containers() -> None:
+    shop = Shop()
+    shop.current = {key: [] for key in range(300)}
+    list(shop.snapshot())
+    assert [*map(type, Machine.query(shop, Shop.everything()))] == [frozenset, dict]
+
+
+class Color(Enum):
+    RED = "red"
+
+
+class Colour(Enum):
+    BLUE = "blue"
+    RED = "red"
+
+
+OLD: Final[Any] = make_dataclass("Seat", [("row", int), ("color", Color)])
+NEW: Final[Any] = make_dataclass(
+    "Place",
+    [
+        ("row", int),
+        ("color", Colour),
+        ("notes", Annotated[list[str], Since(2)], field(default_factory=list[str])),
+    ],
+)
+
+
+def test_renamed_classes_with_a_new_field_restore_in_both_directions() -> None:
+    old, new = (machine_with(cls | None, None) for cls in (OLD, NEW))
+    upgraded = restored(holding(OLD | None, None, OLD(1, Color.RED)), new)
+    assert upgraded.it == NEW(1, Colour.RED, [])
+    assert restored(upgraded, old).it == OLD(1, Color.RED)
+    upgraded.it.notes.append("used")
+    with pytest.raises(CodecError, match=r"Holder\.it cannot be restored.*__tag__"):
+        restored(upgraded, old)
+
+
+def test_default_keeps_its_fingerprint_when_its_class_is_renamed_or_extended() -> None:
+    old = machine_with(OLD, OLD(1, Color.RED))().state_defaults()
+    assert old == machine_with(NEW, NEW(1, Colour.RED))().state_defaults()
+    assert old != machine_with(NEW, NEW(1, Colour.BLUE))().state_defaults()
+
+
+def test_restore_refuses_a_field_that_the_class_has_lost() -> None:
+    smaller = make_dataclass("Animal", [])
+    with pytest.raises(CodecError, match="Animal has no field 'name'"):
+        restored(holding(Animal | None, None, Animal("a")), machine_with(smaller | None, None))

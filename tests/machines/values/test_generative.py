@@ -1,0 +1,52 @@
+"""The generative test of declared state, and the planted bugs that it must find."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final
+
+import pytest
+
+from mosaik.machines.values import copying, shapes, stream
+from mosaik.machines.values.capture import Capture
+from tests.consensus.rules.registry import Change, edits, skips
+from tests.machines.values.generative import check_example
+
+EXAMPLES: Final = 100
+
+# pyright: reportPrivateUsage=false
+BUGS: Final[dict[str, Change]] = {
+    "a restore runs __post_init__": edits(
+        stream.Reader._build,
+        "return value",
+        "return (shape.cls.__name__ == 'Stock' and value.__post_init__(1)) or value",
+    ),
+    "a snapshot passes live values through their initializer": edits(
+        Capture._save,
+        "return split[1]",
+        "return (shape.cls.__name__ == 'Ticket' and value.__post_init__()) or split[1]",
+    ),
+    "a result is copied through its initializer": edits(
+        copying._start, "or split is None:", "or split is None or cls.__name__ == 'Ticket':"
+    ),
+    "the keys of an OrderedDict are in insertion order": edits(
+        shapes._Dict.split, "self._base.keys(value)", "dict.keys(value)"
+    ),
+    "a snapshot reads objects that commands have modified": skips(Capture.preserve),
+    "a list in two places is restored as two": edits(
+        stream.Writer._start, "if number < self._count:", "if number < self._count and value != []:"
+    ),
+}
+
+
+def test_replicas_agree_whether_they_apply_restore_or_take_snapshots() -> None:
+    counts = sum(map(check_example, range(EXAMPLES)), Counter[str]())
+    assert counts["snapshots during commands"] > EXAMPLES
+    assert counts["results with shared objects"] > EXAMPLES // 2
+
+
+@pytest.mark.parametrize("bug", BUGS)
+def test_generative_test_finds_a_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    BUGS[bug].plant(monkeypatch)
+    with pytest.raises(AssertionError, match=r"seed \d+: "):
+        list(map(check_example, range(EXAMPLES)))
