@@ -560,10 +560,10 @@ class LastVoter(GroupError):
 
 
 class ClusterLost(GroupError):
-    """This node accepts no more commands because acknowledged entries were lost.
+    """Acknowledged entries were lost, so this node accepts no commands or a wait cannot end.
 
     Either a majority of a volatile group restarted and lost its log, or this node's store was
-    rolled back.
+    rolled back, or an awaited position belongs to a cluster that another has replaced.
     """
 
 

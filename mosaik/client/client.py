@@ -22,7 +22,7 @@ from mosaik.errors import CodecError, ConfigError, FrameTooLarge, GroupTerminate
 from mosaik.groups.clients.outcomes import OutcomeCodec
 from mosaik.groups.clients.wire import MAX_PAYLOAD, Kind, event_request_codec
 from mosaik.groups.key import GroupKey
-from mosaik.groups.results import AppliedRange, Consistency, Pending
+from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch
 from mosaik.groups.runtime.command_codec import CommandCodec
 from mosaik.machine_factory import create_machine
 from mosaik.machines.calls import Query, Returning, describe_misuse
@@ -190,6 +190,11 @@ class Client(Generic[C, Q, R]):
         """The leader as that member knows it, or None."""
         connection = self._running and self._running[1].connection
         return connection.status.leader if connection else None
+
+    @property
+    def _cluster(self) -> Watch[bytes]:
+        """See `mosaik.coordination.target.cluster_of`."""
+        return self._running[1].cluster if self._running else Watch(b"")
 
     async def connect(self) -> None:
         """Wait until the client is connected to a member. ``async with`` calls this.

@@ -66,7 +66,7 @@ from mosaik.groups.clients.wire import (
     event_request_codec,
     requests_codec,
 )
-from mosaik.groups.results import Pending
+from mosaik.groups.results import Pending, Watch
 from mosaik.primitives.position import Applied
 from mosaik.primitives.session_header import SessionOp
 
@@ -95,11 +95,13 @@ class Dispatcher:
 
     Attributes:
         connection: The member in use, if any.
+        cluster: The id of the cluster that served the last call, or empty.
         dial_error: Why no member could be connected, since the last connection.
     """
 
     def __init__(self, outcomes: OutcomeCodec, *, exactly_once: bool) -> None:
         self.connection: Connection | None = None
+        self.cluster: Final = Watch(b"")
         self.dial_error: MosaikError | None = None
         self._outcomes = outcomes
         self._exactly_once = exactly_once
@@ -122,7 +124,7 @@ class Dispatcher:
         self._session: ClientSession | None = None
         #: The request that is opening a session, and that session.
         self._opening: tuple[int, ClientSession] | None = None
-        self._cluster, self._seen = b"", 0
+        self._seen = 0
         #: Why the last attempt failed.
         self._reason = ""
         self._flusher: asyncio.Handle | None = None
@@ -257,7 +259,8 @@ class Dispatcher:
             self._sent_bytes = size
         if items:
             self._sources.reverse()
-            connection.link.send(requests_codec.encode(Requests(self._cluster, self._seen, items)))
+            frame = Requests(self.cluster.value, self._seen, items)
+            connection.link.send(requests_codec.encode(frame))
             if self._commands or self._reads or self._cancels:
                 self._flush_soon()
 
@@ -326,8 +329,9 @@ class Dispatcher:
                     self._on_other_reply(call, reply)
         finally:
             if seen and replies.cluster:
-                if replies.cluster != self._cluster:
-                    self._cluster, self._seen = replies.cluster, 0
+                if replies.cluster != self.cluster.value:
+                    self._seen = 0
+                    self.cluster.set(replies.cluster)
                 self._seen = max(self._seen, seen)
         if self._polls:
             self._polls.difference_update(reply.id for reply in replies.items)

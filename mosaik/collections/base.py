@@ -9,7 +9,7 @@ from typing import Any, Final, Generic, Required, Self, TypedDict, TypeVar, cast
 
 from mosaik._util.validation import Seconds, did_you_mean, seconds
 from mosaik.collections.replica.machine import CollectionMachine, Contents, Write
-from mosaik.errors import ConfigError
+from mosaik.errors import ClusterLost, ConfigError
 from mosaik.groups import ConsensusConfig, Group, GroupKey, Observer, SnapshotPolicy
 from mosaik.network import Network
 from mosaik.primitives.ids import Digest
@@ -55,8 +55,8 @@ class CollectionWhen:
     If the group ends first, awaiting a condition raises `GroupTerminated`.
     """
 
-    def __init__(self, collection: Collection[Any]) -> None:
-        self._collection = collection
+    def __init__(self, collection: Collection[Any], machine: CollectionMachine[Any]) -> None:
+        self._collection, self._machine = collection, machine
         self._when = collection.group.when()
 
     def online(self) -> Awaitable[bool]:
@@ -73,8 +73,21 @@ class CollectionWhen:
         return self._until(lambda version: version != before)
 
     def reaches(self, version: int) -> Awaitable[int]:
-        """Wait until this replica has a version that another node reported, and return its own."""
-        return self._until(lambda current: current >= version)
+        """Wait until this replica has a version that another node reported, and return its own.
+
+        Raises:
+            ClusterLost: The version is from an earlier cluster, so its writes may be lost.
+        """
+
+        def is_reached(current: int) -> bool:
+            if 0 < version < self._machine.visible.origin:
+                raise ClusterLost(
+                    f"version {version} of {self._collection.name!r} is from an earlier cluster, so "
+                    "its writes may be lost. Call sync(), and read the collection again"
+                )
+            return current >= version
+
+        return self._until(is_reached)
 
     async def _until(self, predicate: Callable[[int], bool]) -> int:
         while not predicate(self._collection.version):
@@ -137,15 +150,16 @@ class Collection(Generic[S]):
 
     @property
     def version(self) -> int:
-        """The log index of the last write that changed this replica, or 0 if none has.
+        """A number that rises with each write that changes this replica, or 0 if none has.
 
-        Replicas with equal versions have equal contents. Versions are not consecutive.
+        Replicas with equal versions have equal contents. Versions are not consecutive. A restored,
+        forced or volatile cluster starts them above those of its predecessors.
         """
         return self._machine.visible.version
 
     def when(self) -> CollectionWhen:
         """Return the conditions that can be awaited, as in ``await users.when().online()``."""
-        return CollectionWhen(self)
+        return CollectionWhen(self, self._machine)
 
     async def sync(self) -> int:
         """Wait until this replica has every write that was acknowledged on any node before the call.

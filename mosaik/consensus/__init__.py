@@ -49,7 +49,7 @@ from mosaik.consensus.inputs import (
 )
 from mosaik.consensus.messages import Envelope, envelope_codec
 from mosaik.consensus.parameters import Parameters
-from mosaik.consensus.state.log_summary import advance_metadata
+from mosaik.consensus.state.log_summary import advance_metadata, starts_cluster
 from mosaik.consensus.step import Consensus
 
 __all__ = [
@@ -89,5 +89,6 @@ __all__ = [
     "View",
     "WriteRefused",
     "advance_metadata",
+    "starts_cluster",
     "envelope_codec",
 ]

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from mosaik.coordination.lock import Lock, LockLease
-from mosaik.coordination.target import Target
+from mosaik.coordination.target import Target, cluster_of
 from mosaik.coordination.watching import DEFAULT_TIMEOUT, Watch
 from mosaik.errors import Compacted
 from mosaik.machines.key_value import Holder
@@ -64,7 +64,7 @@ class Election:
     async def observe(self, *, timeout: float = DEFAULT_TIMEOUT) -> AsyncGenerator[Holder | None]:
         """Yield the current leader, and then each change. None means that there is no leader.
 
-        An observer that falls behind the event history skips to the current leader.
+        An observer that falls behind the history, or reaches a new cluster, skips to the current leader.
 
         Args:
             timeout: Seconds without contact with a quorum after which the iteration raises.
@@ -73,7 +73,7 @@ class Election:
             QueryOffline: No quorum could be reached.
         """
         state = await self._lock.state()
-        leader = state.holder
+        leader, cluster = state.holder, cluster_of(self._target).value
         yield leader
         while True:
             events = Watch(
@@ -83,12 +83,14 @@ class Election:
                 since=state.revision,
                 timeout=timeout,
                 decode=lambda value: value,
+                cluster=cluster,
             )
             with suppress(Compacted):
                 async for event in events:
                     leader = None if event.value is None else Holder(event.value, event.revision)
                     yield leader
             state = await self._lock.state()
+            cluster = cluster_of(self._target).value
             if state.holder != leader:
                 leader = state.holder
                 yield leader

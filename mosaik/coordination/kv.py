@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Iterable
 from typing import Final
 
 from mosaik.coordination.lease import Lease
-from mosaik.coordination.target import Target, check_target, execute, query
+from mosaik.coordination.target import Target, check_target, execute, query, require_cluster
 from mosaik.coordination.watching import DEFAULT_TIMEOUT, Watch
 from mosaik.errors import LeaseLost
 from mosaik.machines.key_value import (
@@ -65,10 +65,14 @@ class KV:
 
         Later pages include later writes. For a consistent copy, call `revision` first, and
         afterwards apply the events since that revision.
+
+        Raises:
+            Compacted: Another cluster has replaced the one from which the earlier pages came.
         """
-        after = ""
+        after, cluster = "", b""
         while True:
             page = await self.page(prefix, after=after)
+            cluster = require_cluster(self._target, cluster)
             for item in page.items:
                 yield item
             if not page.more:
@@ -76,7 +80,7 @@ class KV:
             after = page.items[-1].key
 
     async def revision(self) -> int:
-        """Return the store's current revision. It is 0 before the first change."""
+        """Return the store's current revision. In a new durable group, it starts at 0."""
         return await query(self._target, GetRevision())
 
     async def put(

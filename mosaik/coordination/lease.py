@@ -19,7 +19,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from mosaik._util.loops import require_loop
-from mosaik.coordination.target import RETRY_DELAY, Target, execute
+from mosaik.coordination.target import RETRY_DELAY, Target, cluster_of, execute
 from mosaik.errors import LeaseLost, MosaikError, Offline, OutcomeUnknown
 from mosaik.machines.key_value import Renew, Revoke
 
@@ -54,7 +54,8 @@ class Lease:
     """A lease that this process holds and renews in the background. `KV.lease` returns one.
 
     The lease ends when it is released, or when the group has seen no renewal for its TTL. Its keys
-    are then deleted. The holder considers it lost before the group can end it.
+    are then deleted. The holder considers it lost before the group can end it, and as soon as its
+    client or group is in contact with another cluster than the one that granted it.
 
     Leaving an ``async with`` block releases the lease. If it was lost meanwhile, that raises
     `LeaseLost`, unless the block is already raising another exception.
@@ -75,12 +76,18 @@ class Lease:
         self._ending = ""
         self._is_released = False
         self._renewer: Final = self._loop.create_task(self._keep_alive())
+        cluster = cluster_of(target)
+        granted_by = cluster.value
+        #: Resolved by the first contact with another cluster, and cancelled when the lease ends.
+        self._moved: Final = cluster.until(lambda now: granted_by not in (b"", now))
+        self._moved.add_done_callback(lambda _: self._renewer.cancel())
+        self._renewer.add_done_callback(lambda _: self._moved.cancel())
 
     @property
     def remaining(self) -> float:
         """The seconds for which the lease is certain to last without a renewal. 0 once it has ended."""
         left = self._sent_at + self.ttl * TRUSTED_FRACTION - self._loop.time()
-        return 0.0 if self._ending else max(left, 0.0)
+        return 0.0 if self._ending or self._moved.done() else max(left, 0.0)
 
     @property
     def is_held(self) -> bool:
@@ -91,6 +98,8 @@ class Lease:
         """Raise `LeaseLost` unless the lease is held."""
         if not self.is_held:
             reason = self._ending or f"no renewal was confirmed within its TTL of {self.ttl:g} s"
+            if self._moved.done() and not self._moved.cancelled():
+                reason = "another cluster has replaced the one that granted it"
             raise LeaseLost(
                 f"lease {self.id} is no longer held: {reason}. Stop the work that depends on it"
             )

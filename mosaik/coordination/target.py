@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol, TypeGuard, TypeVar, cast
 
-from mosaik.errors import CodecError, ConfigError, QueryOffline
+from mosaik.errors import CodecError, Compacted, ConfigError, QueryOffline
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.events import EventPage, EventRequest
+from mosaik.primitives.ids import short
 from mosaik.primitives.position import Applied
 
-__all__ = ["RETRY_DELAY", "Target", "check_target", "execute", "query"]
+__all__ = [
+    "RETRY_DELAY",
+    "Target",
+    "check_target",
+    "cluster_of",
+    "execute",
+    "query",
+    "require_cluster",
+]
 
 R = TypeVar("R")
 
@@ -22,8 +31,19 @@ _MEMBER_TIMEOUT: Final = 30.0
 _NEEDS_KEY_VALUE: Final = "KV, Lock and Election need a group whose machine is KeyValue."
 
 
+class _Cluster(Protocol):
+    """The id of the cluster that a target was last in contact with. It is empty before the first."""
+
+    value: bytes
+
+    def until(self, predicate: Callable[[bytes], bool], /) -> asyncio.Future[bytes]: ...
+
+
 class Target(Protocol):
     """A connection to a group: a `Client` or a `Group`."""
+
+    @property
+    def _cluster(self) -> _Cluster: ...
 
     def execute(self, command: Any, /) -> Awaitable[Applied[Any]]:
         """Replicate a command exactly once. If there is an ``execute_once``, handles use that."""
@@ -56,6 +76,22 @@ def check_target(target: Target) -> Target:
     if not hasattr(target, "read_events"):
         raise ConfigError(f"the first argument must be a Client or a Group, not {kind.__name__}")
     return target
+
+
+def cluster_of(target: Target) -> _Cluster:
+    """Return the target's cluster. Right after a reply, it is the cluster that sent the reply."""
+    return target._cluster  # pyright: ignore[reportPrivateUsage]  # only handles need it
+
+
+def require_cluster(target: Target, expected: bytes) -> bytes:
+    """Return the id of the target's cluster. Raise `Compacted` if a read began in another one."""
+    cluster = cluster_of(target).value
+    if expected not in (b"", cluster):
+        raise Compacted(
+            f"this read began in cluster {short(expected)}, which {short(cluster)} has replaced. "
+            "Get the current revision, read the state again, and watch from that revision"
+        )
+    return cluster
 
 
 def _is_member(target: object) -> TypeGuard[_Member]:

@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from msgspec.structs import replace
 
-from mosaik.coordination.target import RETRY_DELAY, Target, check_target
+from mosaik.coordination.target import RETRY_DELAY, Target, check_target, require_cluster
 from mosaik.errors import ConfigError, QueryOffline
 from mosaik.machines.events import MAX_WAIT, Event, EventPage, EventRequest, StoredEvent
 from mosaik.primitives.encoding.codec import Codec
@@ -33,7 +33,8 @@ class Watch(Generic[V]):
     A step of the iteration may raise:
 
     * `QueryOffline`: no quorum could be reached within the timeout. Iterate again to continue.
-    * `Compacted`: the next events are no longer kept. Read the state again and start a new watch.
+    * `Compacted`: the next events are no longer kept, or another cluster has replaced the one in which
+      the watch began. Read the state again and start a new watch.
 
     Cancelling a step loses no event.
     """
@@ -47,6 +48,7 @@ class Watch(Generic[V]):
         since: int | None,
         timeout: float,
         decode: Callable[[bytes | None], V],
+        cluster: bytes = b"",
     ) -> None:
         if not timeout > 0:
             raise ConfigError(f"timeout must be a positive number of seconds, not {timeout}")
@@ -54,6 +56,8 @@ class Watch(Generic[V]):
         self._timeout: Final = timeout
         self._decode: Final = decode
         self._request = EventRequest(key, not exact, since, wait=min(timeout / 3, MAX_WAIT))
+        #: The cluster that the revisions belong to. By default, the first reply decides.
+        self._cluster = cluster
         self._buffer: Final[deque[StoredEvent]] = deque()
 
     @property
@@ -70,7 +74,9 @@ class Watch(Generic[V]):
 
     async def __anext__(self) -> Event[V]:
         while not self._buffer:
+            require_cluster(self._target, self._cluster)
             page = await self._read()
+            self._cluster = require_cluster(self._target, self._cluster)
             self._buffer.extend(page.events)
             self._request = replace(self._request, since=page.revision)
         event = self._buffer.popleft()
@@ -79,7 +85,8 @@ class Watch(Generic[V]):
     async def _read(self) -> EventPage:
         # Yield even if a page is ready, so that catching up on a member does not stall its loop.
         await asyncio.sleep(0)
-        request, cause = self._request, None
+        # The first request does not wait, or it could move to another cluster unnoticed.
+        request, cause = self._request if self._cluster else replace(self._request, wait=0.0), None
         with suppress(TimeoutError):
             async with asyncio.timeout(self._timeout):
                 while True:

@@ -18,7 +18,7 @@ from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, NoCommands
 from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.config import ConsensusConfig, GroupConfig, Seconds
 from mosaik.groups.reconfigure import reconfigure
-from mosaik.groups.results import AppliedRange, Consistency, Pending
+from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.request import VALIDATED_PER_TURN, CommandRequest, ExecuteCalls
@@ -151,6 +151,11 @@ class Group(Generic[C, Q, R]):
     def machine_version(self) -> int:
         """The machine version in force, as of the last entry that this node has applied."""
         return self._running.state.machine_version.value
+
+    @property
+    def _cluster(self) -> Watch[bytes]:
+        """See `mosaik.coordination.target.cluster_of`."""
+        return self._running.state.cluster
 
     def when(self) -> When:
         """Return the conditions that can be awaited, as in ``await group.when().online()``."""

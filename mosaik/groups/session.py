@@ -170,7 +170,7 @@ class Session(Generic[C, Q, R]):
                 applied.
             ResultUnavailable: The command was applied, but this node has since restored a snapshot
                 that could not hold the result.
-            SessionExpired: The session is closed, or the replicas have discarded it.
+            SessionExpired: The session is closed or discarded, or belongs to an earlier cluster.
             SessionFull: A much lower reserved number is still unused. The command was not
                 submitted.
             VersionNotInForce: The command needs a newer machine version. It was not applied.
@@ -324,9 +324,9 @@ class Session(Generic[C, Q, R]):
                 )
             assert isinstance(outcome, UnknownSession), outcome
             raise SessionExpired(
-                f"session {self.id} has expired: it was closed, was idle for a day of log "
-                "time, or was evicted by newer sessions. Its last commands may have been "
-                "applied; check before retrying them in a new session",
+                f"session {self.id} has expired: it was closed, was idle for a day of log time, "
+                "was evicted by newer sessions, or belongs to an earlier cluster. Its last commands "
+                "may have been applied; check before retrying them in a new session",
                 may_have_applied=not is_new,
             )
 

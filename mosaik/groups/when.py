@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Generic, TypeVar, cast
 
 from mosaik.groups.results import Pending, Watch
@@ -18,11 +19,16 @@ P = TypeVar("P", Index, Cursor)
 class _Watcher(Generic[P]):
     """Conditions on a position. A change is measured against the position at the time of the call."""
 
-    __slots__ = ("_watch",)
+    __slots__ = ("_state", "_watch")
     _watch: Watch[P]
 
-    def __init__(self, watch: Watch[P]) -> None:
-        self._watch = watch
+    def __init__(self, state: GroupState, watch: Watch[P]) -> None:
+        self._state, self._watch = state, watch
+
+    def _reaches(self, predicate: Callable[[P], bool]) -> Pending[P]:
+        pending = self._watch.until(predicate)
+        self._state.position_waits[pending] = None
+        return pending
 
     def changed(self) -> Pending[P]:
         """Wait until the position changes, and return the new position."""
@@ -56,9 +62,12 @@ class CommittedWatcher(_Watcher[Index]):
 
         Returns:
             The applied index, which may be higher than ``position``.
+
+        Raises:
+            ClusterLost: The cluster was lost first. An index means nothing in the next one.
         """
         target = position.end if isinstance(position, IndexRange) else position
-        return self._watch.until(lambda index: index >= target)
+        return self._reaches(lambda index: index >= target)
 
 
 class LogWatcher(_Watcher[Cursor]):
@@ -75,11 +84,14 @@ class LogWatcher(_Watcher[Cursor]):
 
         Returns:
             The position of the last entry, which may be beyond ``position``.
+
+        Raises:
+            ClusterLost: The cluster was lost first.
         """
         if isinstance(position, Cursor):
-            return self._watch.until(lambda last: last >= position)
+            return self._reaches(lambda last: last >= position)
         target = position.end if isinstance(position, IndexRange) else position
-        return self._watch.until(lambda last: last.index >= target)
+        return self._reaches(lambda last: last.index >= target)
 
 
 class When:
@@ -160,11 +172,11 @@ class When:
         They watch `Group.applied`, not the commit index. Once ``reaches(index)`` has resolved, a
         weak query on this node reflects the entry at ``index``.
         """
-        return CommittedWatcher(self._state.applied)
+        return CommittedWatcher(self._state, self._state.applied)
 
     def log(self) -> LogWatcher:
         """Return conditions on the end of this node's log, committed or not."""
-        return LogWatcher(self._state.log)
+        return LogWatcher(self._state, self._state.log)
 
 
 def _not_none(pending: Pending[PeerId | None]) -> Pending[PeerId]:

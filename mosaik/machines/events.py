@@ -9,6 +9,7 @@ between two events, and a watcher can resume after any event without losing the 
 The history is replicated state. Only commands add to it, every member drops the same old events,
 and snapshots include it. So a watcher can continue on any member. Members keep no position for a
 watcher, which makes a slow watcher free: it either finds its next event or gets `Compacted`.
+So does a revision of an earlier cluster, because `EventHistory.start_at` continues above it.
 """
 
 from __future__ import annotations
@@ -73,8 +74,9 @@ class EventRequest(msgspec.Struct, frozen=True, array_like=True):
     Attributes:
         key: The key or prefix.
         prefix: Whether ``key`` is a prefix.
-        since: Return events with a higher revision than this. With None, the reply has no events
-            and gives the current revision, as of a linearizable read.
+        since: Return events with a higher revision than this. 0 asks for every event that there
+            has been. With None, the reply has no events and gives the current revision, as of a
+            linearizable read.
         limit: The most events to return, from 1 to 1,000.
         wait: Seconds to wait for a matching event, from 0 to 60.
 
@@ -115,7 +117,7 @@ class EventPage(msgspec.Struct, frozen=True, array_like=True):
     revision: int
 
 
-_header_codec: Final[Codec[tuple[int, int]]] = Codec(tuple[int, int])
+_header_codec: Final[Codec[tuple[int, int, int]]] = Codec(tuple[int, int, int])
 
 
 def _size(event: StoredEvent) -> int:
@@ -132,7 +134,7 @@ class EventHistory:
         max_bytes: The most bytes of keys and values to keep.
 
     Attributes:
-        revision: The revision of the newest event, or 0 before the first.
+        revision: The revision of the newest event, or that at which the cluster started.
     """
 
     def __init__(self, max_events: int = 100_000, max_bytes: int = 16 << 20) -> None:
@@ -144,6 +146,8 @@ class EventHistory:
         self.max_events: Final = max_events
         self.max_bytes: Final = max_bytes
         self.revision = 0
+        #: The revision before the very first event. A ``since`` of 0 stands for it.
+        self._beginning = 0
         #: By revision. Unlike a deque, a dict finds an event in the middle in constant time.
         self._events: dict[int, StoredEvent] = {}
         self._bytes = 0
@@ -168,23 +172,32 @@ class EventHistory:
         self._bytes = size
         return revision
 
+    def start_at(self, origin: int) -> None:
+        """Drop all events, and continue from ``origin`` or above; see `StateMachine.on_new_cluster`."""
+        revision = max(origin, self.revision + 1)
+        if self.revision == self._beginning:
+            self._beginning = revision
+        self.revision, self._events, self._bytes = revision, {}, 0
+
     def after(self, since: int) -> Iterator[StoredEvent]:
         """Return the events with a higher revision than ``since``, in order.
 
         Raises:
             Compacted: Some of them were dropped.
         """
+        since = since or self._beginning
         if since < self.compacted:
             raise Compacted(
-                f"the events after revision {since} are no longer kept; the history starts after "
-                f"revision {self.compacted}. Get the current revision, read the state again, "
-                "and watch from that revision"
+                f"the events after revision {since} are no longer kept, or belong to an earlier "
+                f"cluster; the history starts after revision {self.compacted}. Get the current "
+                "revision, read the state again, and watch from that revision"
             )
         return map(self._events.__getitem__, range(since + 1, self.revision + 1))
 
     def read(self, request: EventRequest, since: int) -> EventPage:
         """Return one page of the matching events after ``since``. Raise `Compacted` as `after` does."""
         found: list[StoredEvent] = []
+        since = since or self._beginning
         size, position = 0, since
         for event in self.after(since):
             position = event.revision
@@ -199,11 +212,11 @@ class EventHistory:
 
     def clear(self) -> None:
         """Return to the empty state, at revision 0."""
-        self.revision, self._events, self._bytes = 0, {}, 0
+        self.revision, self._beginning, self._events, self._bytes = 0, 0, {}, 0
 
     def snapshot(self) -> Iterator[bytes]:
         """Copy the history now, and return an iterator that encodes the copy in chunks."""
-        header = _header_codec.encode((self.revision, len(self._events)))
+        header = _header_codec.encode((self.revision, len(self._events), self._beginning))
         return chain([header], encode_records(drain(list(self._events.values())), _size))
 
     def restore(self, chunks: Iterator[bytes]) -> None:
@@ -212,9 +225,9 @@ class EventHistory:
         Raises:
             CodecError: A chunk is invalid or missing.
         """
-        revision, count = _header_codec.decode(next(chunks, b""))
+        revision, count, beginning = _header_codec.decode(next(chunks, b""))
         self.clear()
-        self.revision = revision - count
+        self.revision, self._beginning = revision - count, beginning
         for event in decode_records(chunks, StoredEvent, count):
             if self.append(event.key, event.value) != event.revision:
                 raise CodecError(f"the snapshot's events lack revision {self.revision}")

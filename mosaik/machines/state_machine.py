@@ -198,6 +198,27 @@ class StateMachine(ABC, Generic[C, Q, R]):
             Exception: Any exception stops the group on this node with an `ApplyError`.
         """
 
+    def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
+        """Invalidate the ids that an earlier cluster issued. Optional.
+
+        Every member calls it at the log position where a cluster begins: after a bootstrap, a restore
+        with ``--new-cluster`` or a forced recovery. Like `apply`, it must be deterministic. By default,
+        it moves the revision of `event_history` to ``origin``, so an override must call it.
+
+        Args:
+            context: The position and time of that entry. A machine that overrides `last_applied` stores
+                its ``log_id`` with any change, as for a command.
+            origin: A number above which the cluster's counters must continue to exceed those of its
+                predecessors: the log time in microseconds. It is 0 after the bootstrap of a durable
+                group, which has no predecessor.
+
+        Raises:
+            Exception: Any exception stops the group on this node with an `ApplyError`.
+        """
+        del context
+        if origin and (history := self.event_history) is not None:
+            history.start_at(origin)
+
     @property
     def event_history(self) -> EventHistory | None:
         """The events that `Group.read_events` serves, or None if the machine has none. Optional.

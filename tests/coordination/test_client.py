@@ -26,11 +26,12 @@ async def test_handles_work_on_a_client() -> None:
             Client("test", bootstrap=network.addresses, key=key, machine=machine) as client,
         ):
             kv = KV(client)
-            assert await kv.put("a", b"1") == 1
-            assert await kv.get("a") == Item("a", b"1", 1)
-            assert [item async for item in kv.items()] == [Item("a", b"1", 1)]
+            revision = await kv.revision() + 1
+            assert await kv.put("a", b"1") == revision
+            assert await kv.get("a") == Item("a", b"1", revision)
+            assert [item async for item in kv.items()] == [Item("a", b"1", revision)]
             assert await kv.delete("a") is True
-            assert await anext(kv.watch(since=1)) == Event(2, "a", None)
+            assert await anext(kv.watch(since=revision)) == Event(revision + 1, "a", None)
             with pytest.raises(Rejected, match="lease 99"):
                 await kv.transaction(then=[Put("a", b"", lease=99)])
 
@@ -69,11 +70,12 @@ async def test_watchers_that_resume_at_once_are_served_over_several_turns(
 
     monkeypatch.setattr(EventHistory, "read", count)
     async with member(KeyValue()) as node:
+        start = await KV(node.group).revision()
         await KV(node.group).transaction(then=[Put(f"k{n}", b"") for n in range(100)])
-        polls = [node.group.read_events(EventRequest("k7", False, 0)) for _ in range(300)]
+        polls = [node.group.read_events(EventRequest("k7", False, start)) for _ in range(300)]
         pages = asyncio.gather(*polls)
         while not pages.done():
             scanned.append(0)
             await asyncio.sleep(0)
-        assert pages.result() == [EventPage((Event(8, "k7", b""),), 100)] * 300
+        assert pages.result() == [EventPage((Event(start + 8, "k7", b""),), start + 100)] * 300
         assert max(scanned) <= 2 * MAX_SCANNED < sum(scanned)

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mosaik import Cursor
-from mosaik.errors import CodecError, ConfigError, FrameTooLarge, Rejected
+from mosaik.errors import CodecError, Compacted, ConfigError, FrameTooLarge, Rejected
 from mosaik.machines import ApplyContext, EventHistory, EventRequest, KeyValue
 from mosaik.machines.key_value import (
     Acquire,
@@ -228,3 +228,29 @@ def test_history_page_is_bounded_in_count_bytes_and_scanned_events() -> None:
     assert history.read(EventRequest(), 0).revision == 2
     assert history.read(EventRequest(), 3).revision == 1003
     assert history.read(EventRequest("other"), 0).revision == 5000
+
+
+def test_new_cluster_with_a_slow_clock_continues_above_what_it_restored() -> None:
+    machine = KeyValue()
+    machine.on_new_cluster(ApplyContext(Cursor(1, 2), 9, b""), 9000)
+    saved = apply(machine, Put("a", b""))
+    machine.on_new_cluster(ApplyContext(Cursor(2, 5), 1, b""), 1000)
+    with pytest.raises(Compacted):
+        machine.event_history.after(saved)
+    assert apply(machine, Put("a", b"")) > saved
+
+
+def test_clusters_that_start_in_the_same_millisecond_grant_different_lease_ids() -> None:
+    machines = KeyValue(), KeyValue()
+    for checksum, machine in enumerate(machines):
+        machine.on_new_cluster(ApplyContext(Cursor(1, 2), 9, b"", checksum), 9000)
+    first, second = ({apply(each, Grant(5)) for _ in range(100)} for each in machines)
+    assert first.isdisjoint(second)
+
+
+def test_restored_history_of_a_volatile_cluster_is_complete_since_revision_0() -> None:
+    machine, restored = KeyValue(), KeyValue()
+    machine.on_new_cluster(ApplyContext(Cursor(1, 2), 9, b""), 9000)
+    revision = apply(machine, Put("a", b""))
+    restored.restore(machine.snapshot())
+    assert [event.revision for event in restored.event_history.after(0)] == [revision]

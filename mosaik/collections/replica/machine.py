@@ -37,15 +37,16 @@ Result = bool | int | bytes | tuple[bytes, bytes, bytes] | None
 S = TypeVar("S", bound="Contents")
 R_co = TypeVar("R_co", covariant=True)
 
-#: The header of a snapshot: `Contents.version` and `Contents.arrivals`.
-_header_codec: Final[Codec[tuple[int, int]]] = Codec(tuple[int, int])
+#: The header of a snapshot: `Contents.version`, `Contents.origin` and `Contents.arrivals`.
+_header_codec: Final[Codec[tuple[int, int, int]]] = Codec(tuple[int, int, int])
 
 
 class Contents(ABC):
     """The state of one replica of a collection.
 
     Attributes:
-        version: The log index of the last command that changed the contents.
+        version: See `Collection.version`.
+        origin: Lower versions than this, except 0, belong to earlier clusters.
         arrivals: A counter for contents that number their items.
         has_changed: Set by a command that changes the contents, and cleared by the machine.
     """
@@ -56,7 +57,7 @@ class Contents(ABC):
     row_type: ClassVar[Any]
 
     def __init__(self) -> None:
-        self.version = 0
+        self.version = self.origin = 0
         self.arrivals = 0
         self.has_changed = False
 
@@ -121,8 +122,15 @@ class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
         contents = self._contents
         result = command.apply(contents)
         if contents.has_changed:
-            contents.version, contents.has_changed = context.cursor.index, False
+            contents.version = max(context.cursor.index, contents.origin, contents.version + 1)
+            contents.has_changed = False
         return result
+
+    def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
+        contents = self._contents
+        if origin:
+            contents.origin = max(origin, contents.origin + 1, contents.version + 1)
+            contents.version = contents.version and contents.origin
 
     def query(self, query: None) -> Result:
         return self._contents.version
@@ -134,7 +142,7 @@ class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
     def snapshot(self) -> Iterator[bytes]:
         contents = self._contents
         chunks = encode_rows(len(contents), contents.frozen_rows())
-        yield _header_codec.encode((contents.version, contents.arrivals))
+        yield _header_codec.encode((contents.version, contents.origin, contents.arrivals))
         yield from chunks
 
     def state_digest(self) -> Hasher:
@@ -142,7 +150,8 @@ class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         contents, remaining = self._create(), iter(chunks)
-        contents.version, contents.arrivals = _header_codec.decode(next(remaining, b""))
+        header = _header_codec.decode(next(remaining, b""))
+        contents.version, contents.origin, contents.arrivals = header
         count, batches = decode_rows(remaining, contents.row_type)
         for rows in batches:
             contents.load(rows)

@@ -18,7 +18,7 @@ from mosaik.primitives.hard_state import HardState, SnapshotMetadata
 from mosaik.primitives.machine_record import machine_record_of
 from mosaik.primitives.membership import Configuration, configuration_codec
 
-__all__ = ["LogSummary", "SummaryIndices", "advance_metadata"]
+__all__ = ["LogSummary", "SummaryIndices", "advance_metadata", "starts_cluster"]
 
 
 class SummaryIndices(NamedTuple):
@@ -162,6 +162,18 @@ def advance_metadata(metadata: SnapshotMetadata, entry: Entry[Any]) -> SnapshotM
     if entry.kind is EntryKind.ABANDON:
         return replace(metadata, abandon=entry.index)
     return metadata
+
+
+def starts_cluster(metadata: SnapshotMetadata, index: int) -> bool:
+    """Return True if the entry at ``index``, which follows ``metadata``, is a cluster's first own entry.
+
+    It follows the configuration that bootstrapped or forced the cluster. The cluster's first leader
+    appended it, so it is no command, and its log time is when the cluster began to run.
+    """
+    if not metadata.configs or metadata.configs[-1][0] != index - 1:
+        return False
+    # Any other change keeps a member that joined earlier.
+    return index == 2 or all(each.joined == index - 1 for each in metadata.configs[-1][1].members)
 
 
 def _up_to(limit: int, index: int) -> int:

@@ -352,7 +352,7 @@ class ClientConnection:
         try:
             data = event_page_codec.encode(task.result())
         except MosaikError as error:
-            self._fail(id_, error)
+            self._fail(id_, error, self._driver.applier.applied)
         else:
             self._reply(id_, Outcome.RESULT, data, self._driver.applier.applied)
 

@@ -27,14 +27,15 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from itertools import repeat
 from typing import Any, Final, Protocol
 
 import msgspec
 
-from mosaik.consensus import advance_metadata
+from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import ApplyError, CodecError, Rejected, VersionNotInForce
 from mosaik.groups.runtime.command_codec import preview
 from mosaik.groups.runtime.session_table import (
@@ -186,6 +187,7 @@ class Applier:
         guard: Callable[[Callable[[], None]], None],
     ) -> None:
         self._machine = machine
+        self._group = group
         self.code: Final = MachineCode(machine)
         self.sessions: Final = SessionTable()
         self._executor = _Executor(machine, group, self.code, self.sessions)
@@ -271,23 +273,24 @@ class Applier:
         """Reset the machine and the session table. Raise `ApplyError` if ``reset()`` raises."""
         self.rewind()
         self.is_suspended = False
-        try:
+        with self._calling("reset", 0):
             self._machine.reset()
+
+    @contextmanager
+    def _calling(self, method: str, index: int) -> Generator[None]:
+        """Turn an exception from a method of the machine into an `ApplyError`."""
+        try:
+            yield
         except Exception as error:  # Application code may raise anything.
             raise ApplyError(
-                f"{type(self._machine).__name__} raised {type(error).__name__} in reset(): {error}",
-                index=0,
+                f"{type(self._machine).__name__} raised {type(error).__name__} in {method}(): {error}",
+                index=index,
             ) from error
 
     def can_defer(self, command: Any) -> bool:
         """Return `StateMachine.can_defer`. Raise `ApplyError` if that raises."""
-        try:
+        with self._calling("can_defer", self.applied):
             return not self.is_suspended and self._machine.can_defer(command)
-        except Exception as error:  # Application code may raise anything.
-            raise ApplyError(
-                f"{type(self._machine).__name__} raised {type(error).__name__} in can_defer(): {error}",
-                index=self.applied,
-            ) from error
 
     def stop(self) -> None:
         """Stop applying permanently."""
@@ -376,6 +379,8 @@ class Applier:
         return results
 
     def _apply_other(self, entry: Entry[Any]) -> None:
+        if starts_cluster(self._metadata, entry.index):
+            self._start_cluster(entry)
         if (record := machine_record_of(entry)) is not None:
             self._activate(record, entry.index)
         self._buffer.popleft()
@@ -409,6 +414,16 @@ class Applier:
                     self._guard(self._run)
 
         source.fetch(first, self._target, READ_BYTES, done)
+
+    def _start_cluster(self, entry: Entry[Any]) -> None:
+        """End the sessions of the cluster that this log continues, and notify the machine."""
+        self.sessions.clear()
+        index, configuration = self._metadata.configs[-1]
+        # Log time is rounded down to a millisecond.
+        origin = (entry.time_ms + 1) * 1000 if index > 1 or configuration.volatile else 0
+        fields = entry.cursor, entry.time_ms, self._group, entry.checksum, self.version
+        with self._calling("on_new_cluster", entry.index):
+            self._machine.on_new_cluster(ApplyContext(*fields), origin)
 
     def _activate(self, record: MachineRecord, index: int) -> None:
         self.code.require(record, f"in the log at index {index}")

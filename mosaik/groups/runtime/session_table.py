@@ -195,7 +195,7 @@ class SessionTable:
         return len(self._sessions)
 
     def clear(self) -> None:
-        """Remove all sessions, when the state machine is reset."""
+        """Remove all sessions, when the state machine is reset or a new cluster begins."""
         self._sessions.clear()
 
     def export(self) -> list[SessionState]:

@@ -9,12 +9,13 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from mosaik.consensus import Event, EventKind, View
-from mosaik.errors import GroupTerminated
+from mosaik.errors import ClusterLost, GroupTerminated
 from mosaik.groups.bonds.bond import Bond, BondTermination
-from mosaik.groups.results import Watch
+from mosaik.groups.results import Pending, Watch
 from mosaik.groups.services.activity import Activity, IndexTimer
 from mosaik.primitives.ids import PeerId, short
 from mosaik.primitives.membership import Replica
@@ -55,6 +56,8 @@ class GroupState:
     """The values of a group that the application can read or wait for.
 
     Attributes:
+        cluster: The id of the last bootstrapped cluster that this node has belonged to, or empty.
+        position_waits: The waits for a position in that cluster's log, as an ordered set.
         leader: The leader as this node knows it.
         online: True if a leader is known and this node has caught up; see `When.online`.
         voter: True if this node is a voter in the committed configuration.
@@ -74,6 +77,7 @@ class GroupState:
     __slots__ = (
         "applied",
         "clients",
+        "cluster",
         "commit_history",
         "commit_index",
         "draining",
@@ -82,6 +86,7 @@ class GroupState:
         "log",
         "machine_version",
         "online",
+        "position_waits",
         "quorum_lost",
         "term",
         "voter",
@@ -89,6 +94,8 @@ class GroupState:
     )
 
     def __init__(self) -> None:
+        self.cluster: Watch[bytes] = Watch(b"")
+        self.position_waits: WeakKeyDictionary[Pending[Any], None] = WeakKeyDictionary()
         self.leader: Watch[PeerId | None] = Watch(None)
         self.online: Watch[bool] = Watch(value=False)
         self.voter: Watch[bool] = Watch(value=False)
@@ -168,6 +175,8 @@ class StatePublisher:
             self._leader = leader
             state.leader.set(PeerId.from_bytes(leader.peer) if leader is not None else None)
         state.term, state.write_blocker = view.term, write_blocker
+        if view.bootstrapped:
+            state.cluster.set(view.cluster_id)
         self._record_role(view)
         self.on_progress(view)
         state.voter.set(view.is_voter)
@@ -290,5 +299,10 @@ class StatePublisher:
         self._activity.record(name, message, _LEVELS.get(kind, logging.INFO))
         if kind is EventKind.QUORUM_LOST:
             self._state.quorum_lost.set(True)
+        elif kind is EventKind.CLUSTER_LOST:  # The next cluster reuses the indices.
+            for wait in list(self._state.position_waits):
+                if not wait.done():
+                    wait.set_exception(ClusterLost("the position belongs to a lost cluster"))
+                    wait.exception()  # Retrieved, so that asyncio does not log it.
         elif kind is EventKind.QUORUM_RESTORED:
             self._state.quorum_lost.set(False)

@@ -116,7 +116,7 @@ class Watchers:
         """Like `_history`, but also wait until the events after ``since`` may be scanned."""
         history = await self._history(confirm=confirm)
         if history.revision > since:
-            await self._budget.spend(history.revision - since)
+            await self._budget.spend(history.revision - max(since, history.compacted))
         return await self._history()
 
     async def _history(self, *, confirm: bool = False) -> EventHistory:

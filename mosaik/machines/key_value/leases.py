@@ -15,6 +15,11 @@ position of its end. Neither a wall clock nor the log time takes part. The rules
 
 So a lease lasts at least its TTL, on a leader's clock, from the sending of each confirmed renewal.
 
+A new cluster skips a pseudo-random number of ids, so whatever the clocks say, it does not repeat those
+that a predecessor granted after the backup. A lease that it *inherits* is not alive: it cannot be
+renewed, used or revoked. It keeps its keys and its place in a queue until its timer fires, because a
+holder that has not reached the new cluster still trusts it.
+
 A lock is a queue of leases, and the first one holds it. Each grant is an event whose revision is
 the fencing token. The event's key names the lease, so a handoff wakes only the next waiter.
 """
@@ -31,6 +36,7 @@ from mosaik.machines.events import INTERNAL, EventHistory
 from mosaik.machines.key_value.requests import Acquire, Expire
 from mosaik.machines.key_value.results import Claim, Holder, LockState
 from mosaik.machines.timers import Timers
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 
 __all__ = ["LeaseRecord", "LeaseTable", "grant_key", "lock_prefix"]
@@ -77,22 +83,29 @@ class LeaseTable:
     Attributes:
         records: The leases by id, in the order of their ids.
         last_id: The id of the newest lease that was ever granted.
+        inherited: Ids up to this one belong to earlier clusters.
         timers: One timer per lease, with the lease's id.
     """
 
     def __init__(self, history: EventHistory) -> None:
         self._history: Final = history
         self.records: Final[dict[int, LeaseRecord]] = {}
-        self.last_id = 0
+        self.last_id = self.inherited = 0
         self.timers: Final = Timers(self._expiry)
         self._queues: Final[dict[str, OrderedDict[int, None]]] = {}
 
     def clear(self) -> None:
         """Return to the empty state."""
-        self.last_id = 0
+        self.last_id = self.inherited = 0
         self.records.clear()
         self.timers.clear()
         self._queues.clear()
+
+    def start_cluster(self, time_ms: int, checksum: int) -> None:
+        """Inherit all leases. The arguments are those of the cluster's first entry."""
+        # With 48 bits, ids stay exact as JSON numbers.
+        self.last_id += int.from_bytes(Digest(f"{time_ms}/{checksum}")[:6])
+        self.inherited = self.last_id
 
     def add(self, record: LeaseRecord) -> None:
         """Add a lease with a higher id than all others, and start its timer."""
@@ -116,9 +129,9 @@ class LeaseTable:
         return self.last_id
 
     def is_alive(self, id: int) -> bool:
-        """Return True if a lease that was granted to a client has not ended."""
+        """Return True if a lease that this cluster granted to a client has not ended."""
         record = self.records.get(id)
-        return record is not None and not record.is_private
+        return record is not None and not record.is_private and id > self.inherited
 
     def renew(self, id: int, at: Cursor) -> bool:
         """Restart a lease's TTL in the entry ``at``. Return False if the lease has ended."""
@@ -170,9 +183,10 @@ class LeaseTable:
         self.records[id] = replace(record, token=token)
 
     def claim(self, id: int) -> Claim | None:
-        """Return a lease's claim, or None if the lease has ended."""
-        record = self.records.get(id)
-        return None if record is None else Claim(id, record.token, self._history.revision)
+        """Return a lease's claim, or None unless the lease is alive."""
+        if not self.is_alive(id):
+            return None
+        return Claim(id, self.records[id].token, self._history.revision)
 
     def lock_state(self, name: str) -> LockState:
         """Return the state of a lock."""

@@ -118,6 +118,10 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
             store.end_lease(command.lease)
         return ends
 
+    def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
+        super().on_new_cluster(context, origin)
+        self._store.leases.start_cluster(context.time_ms, context.checksum)
+
     def can_defer(self, command: KeyValueCommand) -> bool:
         return isinstance(command, Acquire) and self._store.leases.would_wait(command)
 

@@ -1,8 +1,9 @@
 """Encode and decode the snapshot of a `KeyValue` machine without stalling the event loop.
 
-The first chunk holds the last lease id and the numbers of leases and items. Then come the leases by
-id, the items by key, and the event history. A worker thread holds the interpreter lock for the whole
-of one call into C, so every step except the first copy handles one bounded chunk.
+The first chunk holds the last lease id, the last inherited one, and the numbers of leases and items.
+Then come the leases by id, the items by key, and the event history. A worker thread holds the
+interpreter lock for the whole of one call into C, so every step except the first copy handles one
+bounded chunk.
 """
 
 from __future__ import annotations
@@ -20,14 +21,15 @@ from mosaik.primitives.encoding.codec import Codec
 
 __all__ = ["decode_store", "encode_store"]
 
-_header_codec: Final[Codec[tuple[int, int, int]]] = Codec(tuple[int, int, int])
+_header_codec: Final[Codec[tuple[int, int, int, int]]] = Codec(tuple[int, int, int, int])
 
 
 def encode_store(store: Store) -> Iterator[bytes]:
     """Copy the state now, and return an iterator that encodes the copy."""
     leases, items = list(store.leases.records.values()), store.items
+    header = (store.leases.last_id, store.leases.inherited, len(leases), len(items))
     return chain(
-        [_header_codec.encode((store.leases.last_id, len(leases), len(items)))],
+        [_header_codec.encode(header)],
         encode_records(drain(leases), lambda lease: len(lease.lock) + len(lease.value)),
         encode_records(items.snapshot(), lambda item: len(item.key) + len(item.value)),
         store.history.snapshot(),
@@ -41,9 +43,9 @@ def decode_store(store: Store, chunks: Iterable[bytes]) -> None:
         CodecError: A chunk is invalid, missing or surplus.
     """
     remaining = iter(chunks)
-    last_id, leases, items = _header_codec.decode(next(remaining, b""))
+    last_id, inherited, leases, items = _header_codec.decode(next(remaining, b""))
     store.clear()
-    store.leases.last_id = last_id
+    store.leases.last_id, store.leases.inherited = last_id, inherited
     for lease in decode_records(remaining, LeaseRecord, leases):
         store.leases.add(lease)
     for item in decode_records(remaining, Item, items):

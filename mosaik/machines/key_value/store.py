@@ -107,5 +107,6 @@ class Store:
             "items": list(self.items.snapshot()),
             "leases": self.leases.records,
             "last_lease": self.leases.last_id,
+            "inherited": self.leases.inherited,
             "history": self.history,
         }

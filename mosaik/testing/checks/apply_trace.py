@@ -160,6 +160,13 @@ class TracingMachine(StateMachine[Any, Any, Any]):
 
     def migrate(self, version: int) -> None:
         self._machine.migrate(version)
+        self._on_migrated()
+
+    def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
+        self._machine.on_new_cluster(context, origin)
+        self._on_migrated()
+
+    def _on_migrated(self) -> None:
         self._last_state = self._describe_state()
         if self._last_record is not None:  # The later line for an index replaces the earlier one.
             self._append(msgspec.structs.replace(self._last_record, precedes_migration=True))

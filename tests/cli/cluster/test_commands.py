@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from mosaik import Group, GroupKey, Network, Operator
 from mosaik.cli import main
 from mosaik.cli.app import cli
+from mosaik.coordination import KV
 from mosaik.machines import Counter, KeyValue
 from mosaik.operator.protocol import NodeReport
 from mosaik.testing.processes.ports import free_ports
@@ -142,10 +143,11 @@ async def test_kv_keeps_bytes_exact_and_escapes_them_in_lists(
 ) -> None:
     binary = b"\xff\x1b[2J\n"
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(binary)))
-    assert await shell.run("kv put a/1") == "revision 1\n"
-    assert await shell.json("kv put a/2 größe") == {"revision": 2}
+    last = await KV(shell.group).revision() + 2
+    assert await shell.run("kv put a/1") == f"revision {last - 1}\n"
+    assert await shell.json("kv put a/2 größe") == {"revision": last}
     assert await shell.raw("kv get a/1") == binary
-    assert await shell.json("kv get a/2") == {"key": "a/2", "value": "größe", "revision": 2}
+    assert await shell.json("kv get a/2") == {"key": "a/2", "value": "größe", "revision": last}
     assert (await shell.json("kv get a/1"))["value_base64"] == "/xtbMkoK"
     assert await shell.run("kv get --prefix a/") == "a/1\t\\xff\\x1b[2J\\n\na/2\tgröße\n"
     assert await asyncio.to_thread(main, ["kv", "delete", "--prefix", ""]) == 2

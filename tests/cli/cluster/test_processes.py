@@ -127,12 +127,12 @@ async def test_killed_lock_process_takes_the_command_with_it(group: AnyGroup) ->
 
 async def test_kv_watch_prints_each_change_until_interrupted(group: AnyGroup) -> None:
     store = KV(group)
-    await store.put("a/1", b"one")
+    revision = await store.put("a/1", b"one")
     async with mosaik("kv", "watch", "--prefix", "a/", "--since", "0") as process:
-        assert await read_line(process) == "1\tput\ta/1\tone"
+        assert await read_line(process) == f"{revision}\tput\ta/1\tone"
         await store.put("b", b"other")
         await store.delete("a/1")
-        assert await read_line(process) == "3\tdelete\ta/1"
+        assert await read_line(process) == f"{revision + 2}\tdelete\ta/1"
         process.terminate()
         assert await process.wait() == 130
 

@@ -31,7 +31,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mosaik.consensus import advance_metadata
+from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import ApplyError, InvalidSnapshot, SnapshotUnavailable, StorageMismatch
 from mosaik.groups.runtime.apply import READ_BYTES, apply_session_entry
 from mosaik.groups.runtime.log.open import OpenedLog
@@ -175,13 +175,15 @@ async def _require_in_log(machine: AnyMachine, last: LogId, opened: OpenedLog) -
 
 async def _has_command(opened: OpenedLog, first: int, last: int) -> bool:
     """Return True if one of the entries from ``first`` to ``last`` may have reached the machine."""
+    metadata = SnapshotMetadata()
     while first <= last:
         entries = await opened.call(
             partial(opened.storage.get_range, first, last, limit=READ_BYTES)
         )
         for entry in entries:
-            if entry.kind is EntryKind.VERSION:
+            if entry.kind is EntryKind.VERSION or starts_cluster(metadata, entry.index):
                 return True
+            metadata = advance_metadata(metadata, entry)
             if entry.kind is EntryKind.COMMAND:
                 header, _ = unwrap(entry.payload)
                 if header is None or header.op is SessionOp.COMMAND:
@@ -211,6 +213,8 @@ class _Scan:
         entries = group_log.get_range(self.index + 1, last, limit=READ_BYTES)
         for entry in entries:
             self.size += len(entry.sealed)
+            if starts_cluster(self.metadata, entry.index):
+                self.sessions.clear()
             self.metadata = advance_metadata(self.metadata, entry)
             if entry.kind is EntryKind.COMMAND and has_session(payload := entry.payload):
                 apply_session_entry(

@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from mosaik.client import Client
 from mosaik.coordination import KV, Election, Lease, Lock
+from mosaik.coordination.target import cluster_of
 from mosaik.errors import (
     Compacted,
     LeaseLost,
@@ -185,6 +186,10 @@ class _ObservedClient:
     def __init__(self, world: World, client: Client[Any, Any, Any]) -> None:
         self._world: Final = world
         self._client: Final = client
+
+    @property
+    def _cluster(self) -> Any:
+        return cluster_of(self._client)
 
     async def execute(self, command: Any, /) -> Applied[Any]:
         pending: asyncio.Future[Applied[Any]] = self._client.execute(command)

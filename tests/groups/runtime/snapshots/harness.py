@@ -8,8 +8,11 @@ from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
+from unittest.mock import patch
 
 from mosaik import Group, SnapshotPolicy
+from mosaik.admin.force_new import plan
+from mosaik.admin.force_new.apply import apply_plan
 from mosaik.machines import ApplyContext, Counter, StateMachine
 from mosaik.network import Network
 from mosaik.storage.snapshots import FileSnapshotStore
@@ -127,6 +130,13 @@ async def running(
         if online:
             await group.when().online()
         yield group
+
+
+def force_new_cluster(directory: Path) -> None:
+    """Run a forced recovery on the SQLite store of a stopped node, although it has a quorum."""
+    url = f"sqlite://{directory}/sqlite.db"
+    with patch.object(plan, "_require_quorum_lost"):
+        assert apply_plan(plan.make_plan([url]), url)
 
 
 async def fill(

@@ -23,6 +23,7 @@ from tests.groups.runtime.snapshots.harness import (
     AnyGroup,
     corrupt,
     files,
+    force_new_cluster,
     join,
     running,
 )
@@ -216,6 +217,25 @@ async def test_resumed_replica_has_the_sessions_and_metadata_of_one_that_replaye
         assert as_stored(group._driver.applier.sessions) == sessions
         assert await in_session(group, 1, 0) == 1
     assert machine.calls == []
+
+
+async def test_resumed_replica_has_no_session_of_an_earlier_cluster(tmp_path: Path) -> None:
+    machine = Durable()
+    async with running(tmp_path, machine) as group:
+        await open_session(group)
+    force_new_cluster(tmp_path)
+    machine = await count(tmp_path, machine.restarted(), 1)
+    async with running(tmp_path, machine) as group:
+        assert not group._driver.applier.sessions
+    assert machine.calls == []
+
+
+async def test_machine_that_missed_the_start_of_a_cluster_is_restored(tmp_path: Path) -> None:
+    stale = await count(tmp_path, Durable(), 1, 0)
+    force_new_cluster(tmp_path)
+    await count(tmp_path, stale.restarted(), 0, 0)
+    assert await value_after_start(tmp_path, stale) == 1
+    assert stale.calls == ["restore"]
 
 
 async def test_resumed_replica_rebuilds_the_snapshot_metadata(tmp_path: Path) -> None:
