@@ -188,6 +188,7 @@ class ConsensusSection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     on_state_loss: Literal["block", "reset"] | None = None
     leadership: Literal["normal", "reluctant", "observer"] | None = None
     auto_upgrade: bool | None = None
+    allow_unserved_logs: bool | None = None
 
     def settings(self) -> dict[str, Any]:
         """Return the parameters that are set, by name."""

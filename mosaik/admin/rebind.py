@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from mosaik.admin.progress import log_warning
+from mosaik.admin.selection import select_groups
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.state_machine import StateMachine
@@ -30,6 +31,7 @@ from mosaik.storage.contract import LogIdentity, Store
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.store.maintenance import inspect_log
+from mosaik.storage.store.ownership import is_unused
 from mosaik.storage.url import StorageURL
 
 __all__ = ["RebindResult", "rebind", "rebind_store"]
@@ -40,8 +42,13 @@ _CHECKED_ENTRIES: Final = 1000
 _SERVER_SCHEMES: Final = ("postgresql", "mariadb")
 
 
-def rebind(store: Store, identity: LogIdentity, snapshot: SnapshotRef | None = None) -> LogIdentity:
-    """Move the log that has the same group key as ``identity`` to that identity.
+def rebind(
+    store: Store,
+    identity: LogIdentity,
+    snapshot: SnapshotRef | None = None,
+    group: str | None = None,
+) -> LogIdentity:
+    """Move a log that has the same group key as ``identity`` to that identity.
 
     After a crash at any point, the log is complete under either the old or the new identity.
 
@@ -49,24 +56,45 @@ def rebind(store: Store, identity: LogIdentity, snapshot: SnapshotRef | None = N
         store: The store, in which the log must not be open.
         identity: The log's new identity.
         snapshot: The log's snapshot, already stored for the new identity. A pruned log needs one.
+        group: A prefix of the log's hex id. By default, the key and the machine select the log.
 
     Returns:
         The log's previous identity. It equals ``identity`` if there was nothing to do.
 
     Raises:
-        ConfigError: The store has no log with this key, or does not support rebinding.
+        ConfigError: The store has no such log or several, or does not support rebinding.
         StorageMismatch: The store belongs to another node.
     """
-    engine_store = as_engine_store(store)
-    for current in engine_store.logs():
-        if current.key == identity.key:
-            if current.group != identity.group:
-                engine_store.move_log(current.group, identity, snapshot)
-            return current
-    raise ConfigError(
-        f"the store {engine_store.url} holds no log under this group key (its logs: "
-        f"{', '.join(short(current.group) for current in engine_store.logs()) or 'none'})"
-    )
+    old = _select(store, identity, group)
+    if old.group != identity.group:
+        for each in store.logs():
+            if each != old and (each.key, each.machine) == (identity.key, identity.machine):
+                store.log(each).delete()  # `_select` has checked that it was never used.
+        as_engine_store(store).move_log(old.group, identity, snapshot)
+    return old
+
+
+def _select(store: Store, identity: LogIdentity, prefix: str | None) -> LogIdentity:
+    """Return the log to move. Ignore the unused logs that refused joins have left, if there are others."""
+    logs = [each for each in store.logs() if each.key == identity.key]
+    if not logs:
+        raise ConfigError(
+            f"the store {store.describe().url} holds no log under this group key (its logs: "
+            f"{', '.join(short(each.group) for each in store.logs()) or 'none'})"
+        )
+    used = [each for each in logs if not is_unused(as_engine_store(store).catalog.get(each.group))]
+    own = [each for each in used or logs if each.machine == identity.machine]
+    candidates = {each.group: each for each in (logs if prefix else own or used or logs)}
+    old, *others = (candidates[group] for group in select_groups([*candidates], prefix))
+    if others:
+        groups = ", ".join(map(short, candidates))
+        raise ConfigError(f"several logs have this group key: {groups}; select one with --group")
+    if taken := [each.group for each in own if each != old]:
+        raise ConfigError(
+            f"this key and machine already have the log of group {short(taken[0])}, which a "
+            "rebind would replace; check [group] machine, or have that group leave() first"
+        )
+    return old
 
 
 class RebindResult(NamedTuple):
@@ -92,6 +120,7 @@ def rebind_store(
     identity: LogIdentity,
     machine: StateMachine[Any, Any, Any],
     *,
+    group: str | None = None,
     snapshots: str | None = None,
     warn: Callable[[str], None] = log_warning,
 ) -> RebindResult:
@@ -102,6 +131,7 @@ def rebind_store(
         data_dir: The node's data directory. The caller should hold its lock.
         identity: The new identity. Its key selects the log.
         machine: The state machine that will apply the log.
+        group: As for `rebind`.
         snapshots: The URL of the node's snapshot store, if it is not the default.
         warn: Called with a message if a snapshot is unusable or left behind.
 
@@ -115,12 +145,21 @@ def rebind_store(
     files = SnapshotFiles(url, data_dir, snapshots)
     # Open the store twice, because a log that was opened for reading cannot be moved.
     with open_offline(location, data_dir=data_dir) as store:
-        old, ref = _find_snapshot(store, identity, machine, files, warn)
-        _require_decodable(store, identity, machine)
+        old = _select(store, identity, group)
+        ref = (
+            _find_snapshot(store, old, machine, files, warn)
+            if old.group != identity.group
+            else None
+        )
+        if old.machine != identity.machine:
+            _require_decodable(store, old, machine)
+    manifest = Manifest(data_dir)
+    if old.machine != identity.machine and (unused := manifest.get(identity)) is not None:
+        manifest.mark_reset(unused)  # After a crash, the node would refuse the moved log.
     moved = files.rewrite(old, ref, identity, ref.metadata) if ref is not None else None
     with open_offline(location, data_dir=data_dir) as store:
-        result = RebindResult(store.describe().url, rebind(store, identity, moved), identity)
-    Manifest(data_dir).rebind(result.old, identity)
+        result = RebindResult(store.describe().url, rebind(store, identity, moved, group), identity)
+    manifest.rebind(result.old, identity)
     if ref is not None:
         files.discard(old, warn)
     return result
@@ -128,24 +167,21 @@ def rebind_store(
 
 def _find_snapshot(
     store: Store,
-    identity: LogIdentity,
+    old: LogIdentity,
     machine: StateMachine[Any, Any, Any],
     files: SnapshotFiles,
     warn: Callable[[str], None],
-) -> tuple[LogIdentity, SnapshotRef | None]:
-    """Return the log's current identity, and the snapshot that must move with it."""
-    old = next((each for each in store.logs() if each.key == identity.key), identity)
-    if old.group == identity.group:
-        return old, None
+) -> SnapshotRef | None:
+    """Return the snapshot that must move with the log."""
     log = inspect_log(as_engine_store(store), old.group).log
     if machine.supports_snapshots:
-        return old, files.find_usable(log, warn)
+        return files.find_usable(log, warn)
     if log.last_pruned.index:
         raise ConfigError(
             f"cannot rebind the log: it is pruned, and {type(machine).__name__} cannot restore its "
             "snapshot; implement `snapshot` and `restore`, or use a new group key"
         )
-    return old, None
+    return None
 
 
 def _node_store_url(url: str, peer: bytes) -> StorageURL:
@@ -157,12 +193,9 @@ def _node_store_url(url: str, peer: bytes) -> StorageURL:
 
 
 def _require_decodable(
-    store: Store, identity: LogIdentity, machine: StateMachine[Any, Any, Any]
+    store: Store, old: LogIdentity, machine: StateMachine[Any, Any, Any]
 ) -> None:
     """Reject a new state machine that cannot decode the log's recent commands."""
-    old = next((each for each in store.logs() if each.key == identity.key), None)
-    if old is None or old.components.get("machine") == identity.components.get("machine"):
-        return
     decode = Codec[Any](machine.command_type, strict=True).decode
     log = store.log(old)
     start, end = log.available()

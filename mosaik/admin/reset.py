@@ -55,8 +55,11 @@ class ResetPlan(NamedTuple):
     @property
     def missing(self) -> list[ManifestEntry]:
         """The manifest entries whose logs are not in the store."""
-        keys = {log.key for log in self.logs}
-        return [entry for entry in self.entries if entry.key not in keys]
+        return [each for each in self.entries if not any(_records(each, log) for log in self.logs)]
+
+
+def _records(entry: ManifestEntry, log: StoredLogReport) -> bool:
+    return (entry.key, entry.machine) == (log.key, log.components.get("machine", ""))
 
 
 def plan_reset(
@@ -173,4 +176,4 @@ def _select(
     for_group = [entry for entry in entries if entry.group == group.hex()]
     if group not in logs:
         return [], for_group
-    return [logs[group]], for_group or [entry for entry in entries if entry.key == logs[group].key]
+    return [logs[group]], for_group or [entry for entry in entries if _records(entry, logs[group])]

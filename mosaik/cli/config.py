@@ -11,8 +11,7 @@ from mosaik.config import PATH_VARIABLE, Config
 from mosaik.errors import ConfigError
 from mosaik.groups import GroupKey
 from mosaik.machine_factory import create_machine
-from mosaik.machines import StateMachine, string_map
-from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.machines import StateMachine
 
 __all__ = ["DEFAULT_FILE", "load_config", "load_key_and_machine"]
 
@@ -52,18 +51,4 @@ def load_key_and_machine(config: Config) -> tuple[GroupKey, StateMachine[Any, An
     )
     if config.group.machine is not None:
         search_working_directory()
-    elif config.network.data_dir is not None:
-        _refuse_former_default(Path(config.network.data_dir), key)
     return key, create_machine(config.group.machine)
-
-
-def _refuse_former_default(data_dir: Path, key: GroupKey) -> None:
-    """Refuse to run `KeyValue` by default on a node that has a log of the earlier default machine."""
-    signature = string_map().signature().hex()
-    for entry in Manifest(data_dir).with_key(key.fingerprint):
-        if entry.machine == signature and not entry.reset:
-            raise ConfigError(
-                f"{entry.url} holds this group's log for a Map of strings, but the default state "
-                'machine is now KeyValue. To keep the data, set [group] machine = "mosaik.machines:'
-                'string_map" on every node. To start a KeyValue group, use a new key'
-            )

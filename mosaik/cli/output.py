@@ -158,8 +158,11 @@ def format_members(report: GroupReport) -> list[str]:
 
 
 def format_problems(report: GroupReport) -> list[str]:
-    """Format each problem of a group with its remedy, after an empty line."""
+    """Format the store's unserved logs and each problem with its remedy, after empty lines."""
     lines: list[str] = []
+    if report.log is not None and report.log.unserved:
+        groups = ", ".join(group[:10] for group in report.log.unserved)
+        lines += ["", *wrap(printable(f"unserved logs: {groups}"), _WIDTH, subsequent_indent="  ")]
     for problem in report.problems:
         text = printable(f"{problem.severity}: {problem.message} {problem.remedy}")
         lines += ["", *wrap(text, _WIDTH, subsequent_indent="  ", break_on_hyphens=False)]

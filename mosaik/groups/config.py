@@ -148,6 +148,10 @@ class ConsensusConfig:
         leadership: How willing this node is to lead. Default: `Normal`.
         auto_upgrade: Whether a newer machine version comes into force as soon as every member runs
             it. If any member sets False, the group waits for `Group.upgrade`. Default: True.
+        allow_unserved_logs: Whether this node bootstraps the group although its store holds a log
+            with commands, and the same key or machine, whose group it has not joined. Set it if the
+            application joins its groups on demand. A changed key then starts an empty group.
+            Default: False.
 
     Raises:
         ConfigError: A value is out of range, or two values contradict each other. The message names
@@ -168,6 +172,7 @@ class ConsensusConfig:
     on_state_loss: Literal["block", "reset"]
     leadership: LeadershipPreference
     auto_upgrade: bool
+    allow_unserved_logs: bool
 
     def __init__(
         self,
@@ -186,6 +191,7 @@ class ConsensusConfig:
         on_state_loss: Literal["block", "reset"] = "block",
         leadership: LeadershipPreference | None = None,
         auto_upgrade: bool = True,
+        allow_unserved_logs: bool = False,
     ) -> None:
         interval = seconds("heartbeat_interval", heartbeat_interval, least=0.001)
         jitter = _default_jitter(interval) if heartbeat_jitter is None else heartbeat_jitter
@@ -206,6 +212,7 @@ class ConsensusConfig:
             "on_state_loss": on_state_loss,
             "leadership": _preference(leadership),
             "auto_upgrade": auto_upgrade,
+            "allow_unserved_logs": allow_unserved_logs,
         }
         for name, value in values.items():
             object.__setattr__(self, name, value)
@@ -239,8 +246,9 @@ class ConsensusConfig:
                 f"({self.max_voters}), because every node that bootstraps the group is a "
                 "voter"
             )
-        if type(self.auto_upgrade) is not bool:
-            raise ConfigError(f"auto_upgrade must be True or False, not {self.auto_upgrade!r}")
+        for name in ("auto_upgrade", "allow_unserved_logs"):
+            if type(value := getattr(self, name)) is not bool:
+                raise ConfigError(f"{name} must be True or False, not {value!r}")
         if self.on_state_loss not in ("block", "reset"):
             raise ConfigError(
                 f'on_state_loss must be "block" or "reset", not {self.on_state_loss!r}'
@@ -431,6 +439,10 @@ class ConsensusConfigBuilder:
     def with_auto_upgrade(self, value: bool) -> Self:
         """Set whether a newer machine version comes into force without `Group.upgrade`. Default: True."""
         return self._with("auto_upgrade", value)
+
+    def with_allow_unserved_logs(self, value: bool) -> Self:
+        """Set whether the group bootstraps beside logs that this node does not serve. Default: False."""
+        return self._with("allow_unserved_logs", value)
 
     def build(self) -> ConsensusConfig:
         """Return the configuration with these settings, and defaults for the others.

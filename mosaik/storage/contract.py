@@ -114,6 +114,11 @@ class LogIdentity(msgspec.Struct, frozen=True, kw_only=True):
     # The struct is stored as a map, and existing stores have this field under the key "parts".
     components: Mapping[str, str] = msgspec.field(default={}, name="parts")
 
+    @property
+    def machine(self) -> str:
+        """The signature of the group's state machine, in hex."""
+        return self.components.get("machine", "")
+
 
 @runtime_checkable
 class GroupLog(Protocol[C]):
@@ -285,7 +290,7 @@ class Store(Protocol):
 
         Raises:
             StorageMismatch: The store belongs to another node, or it holds a log with the same key
-                and other components.
+                and machine but other components.
             CorruptEntry: An acknowledged entry at the end of the log is missing or corrupt.
         """
         ...

@@ -47,7 +47,7 @@ from mosaik.errors import (
 )
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.run import runs_of
-from mosaik.storage.contract import GroupLog, Store
+from mosaik.storage.contract import GroupLog, LogIdentity, Store
 from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.store.format.watermark import MAX_LAG
 from mosaik.storage.store.pool import SharedStore
@@ -101,6 +101,8 @@ class Worker:
         carried_over: A request that was dequeued but did not fit in the last transaction. It runs
             next.
         failure: The first unexpected exception that the store raised while writing.
+        logs_with_commands: The store's logs that hold commands, by group id, or None until a group
+            has listed them. The groups share it, so that each does not read the records of all others.
     """
 
     def __init__(self, store: Store) -> None:
@@ -109,6 +111,7 @@ class Worker:
         self.queue: Final[SimpleQueue[Item]] = SimpleQueue()
         self.carried_over: Item | None = None
         self.failure: Exception | None = None
+        self.logs_with_commands: dict[bytes, LogIdentity] | None = None
         self._last_idle = time.monotonic()
 
     def start(self) -> None:
@@ -307,7 +310,7 @@ class Writer:
                 worker.start()  # Start first: this raises if the process is out of threads.
                 workers[id(inner)] = worker
             worker.users += 1
-        self._worker = worker
+        self.worker = worker
 
     @classmethod
     async def open(cls, opener: Callable[[], Store]) -> Self:
@@ -395,9 +398,9 @@ class Writer:
         closing = self._submit_job(self.store.close if self._owned else _nothing)
         self._closed = True
         with _lock:
-            self._worker.users -= 1
-            if not self._worker.users:
-                self._worker.submit(Stop())
+            self.worker.users -= 1
+            if not self.worker.users:
+                self.worker.submit(Stop())
                 del workers[id(self.shared_store)]
         await asyncio.shield(closing)
 
@@ -406,7 +409,7 @@ class Writer:
             raise StorageClosed("the writer of this store was closed")
         if self._pid != os.getpid():
             raise StorageClosed("a store cannot be used in a forked process")
-        self._worker.submit(item)
+        self.worker.submit(item)
 
 
 def _nothing() -> None:

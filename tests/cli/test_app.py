@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import json
 import os
@@ -15,7 +14,7 @@ import pytest
 
 import mosaik
 from examples import journal
-from mosaik import ConfigError, Network
+from mosaik import ConfigError
 from mosaik.cli import main
 from mosaik.cli.config import load_config, load_key_and_machine
 from mosaik.cli.output import format_error
@@ -255,7 +254,7 @@ def test_node_and_log_tools_import_a_store_class_from_the_working_directory(tmp_
         assert done.returncode == 0, done.stderr
 
 
-def test_default_machine_is_refused_on_a_log_of_the_former_default(
+def test_machine_is_key_value_unless_the_configuration_names_another(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -265,20 +264,9 @@ def test_default_machine_is_refused_on_a_log_of_the_former_default(
         "[storage]\nurl = 'sqlite'\n[consensus]\nbootstrap_delay = 0.01"
     )
     main(["key", "generate", "group.key"])
-    key, machine = load_key_and_machine(load_config(None, {}))
-    assert isinstance(machine, KeyValue)
-
-    async def run_former_default() -> None:
-        async with Network.from_config("mosaik.toml") as network:
-            builder = network.groups().with_key(key).with_state_machine(Map(str, str))
-            async with builder.join() as group:
-                await group.when().online()
-
-    asyncio.run(run_former_default())
-    with pytest.raises(ConfigError, match=r"mosaik\.machines:string_map"):
-        load_key_and_machine(load_config(None, {}))
-    remedy = load_config(None, {"group.machine": "mosaik.machines:string_map"})
-    assert load_key_and_machine(remedy)[1].signature() == Map(str, str).signature()
+    assert isinstance(load_key_and_machine(load_config(None, {}))[1], KeyValue)
+    named = load_config(None, {"group.machine": "mosaik.machines:string_map"})
+    assert load_key_and_machine(named)[1].signature() == Map(str, str).signature()
 
 
 def test_node_prints_the_error_that_ended_its_group_once(tmp_path: Path) -> None:

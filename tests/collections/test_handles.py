@@ -195,13 +195,15 @@ async def test_name_key_kind_types_capacity_and_tickets_select_the_group(node: N
 
 
 async def test_store_holds_many_collections_and_refuses_changed_types(
-    nodes: Nodes, tmp_path: Path
+    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("mosaik.groups.bonds.bootstrap_guard.JOIN_TIMEOUT", 0.1)
     node = await nodes.start(tmp_path)
     options: OpenOptions = {**ALONE, "storage": "sqlite"}
-    for name in "ab":
-        async with Cell.writer(node, name, str, **options) as cell:
-            assert await cell.set(name) is None
+    async with Cell.writer(node, "a", str, **options) as first:
+        assert await first.set("a") is None
+        async with Cell.writer(node, "b", str, **options) as second:
+            assert await second.set("b") is None
     async with Cell.writer(node, "a", int, **options) as changed:
         with pytest.raises(GroupTerminated) as raised:
             await changed.when().online()

@@ -338,9 +338,8 @@ async def test_supplied_log_with_other_identity_is_refused(node: FakeNode, part:
     """Two groups on one log would read and overwrite each other's commands."""
     peer = os.urandom(32) if part == "peer" else node.peer
     key = KEY.fingerprint if part == "query_timeout" else os.urandom(32)
-    identity = LogIdentity(
-        group=os.urandom(32), peer=peer, key=key, components={"query_timeout": "3.0 s"}
-    )
+    components = {"query_timeout": "3.0 s", "machine": Counter().signature().hex()}
+    identity = LogIdentity(group=os.urandom(32), peer=peer, key=key, components=components)
     store = open_storage("memory", peer=peer)
     stage = node.groups.with_key(KEY).with_state_machine(Counter())
     async with stage.with_log_storage(store.log(identity)).join() as refused:

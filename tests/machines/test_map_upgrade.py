@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -47,9 +48,13 @@ async def write_as_first_release(directory: Path) -> None:
         (held,) = store.logs()
         parts = {**held.components, **FIRST_RELEASE}
         rebind(store, msgspec.structs.replace(held, group=Digest("old id"), components=parts))
+    shutil.rmtree(directory / "manifest")
 
 
-async def test_log_with_the_former_signature_opens_only_for_the_same_group(tmp_path: Path) -> None:
+async def test_log_with_the_former_signature_opens_only_for_the_same_group(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("mosaik.groups.bonds.bootstrap_guard.JOIN_TIMEOUT", 0.1)
     await write_as_first_release(tmp_path)
     with pytest.raises(GroupTerminated, match="mosaik log rebind"):
         await insert(tmp_path, "other type", float)

@@ -9,7 +9,7 @@ import click
 
 from mosaik.admin.rebind import RebindResult, rebind_store
 from mosaik.cli.config import load_config, load_key_and_machine
-from mosaik.cli.options import GROUP_ACCESS_HELP, config_option, json_option
+from mosaik.cli.options import GROUP_ACCESS_HELP, config_option, group_option, json_option
 from mosaik.cli.output import print_json, print_warning
 from mosaik.discovery.node_tickets import build_validator
 from mosaik.errors import ConfigError
@@ -28,6 +28,7 @@ __all__ = ["rebind"]
 @click.option("--data-dir", metavar="DIR", help="Override the configured data directory.")
 @click.option("--snapshots", metavar="URL", help="Override the configured snapshot store.")
 @click.option("--allow-group-access", is_flag=True, help=GROUP_ACCESS_HELP)
+@group_option
 @json_option
 def rebind(
     url: str | None,
@@ -35,13 +36,14 @@ def rebind(
     data_dir: str | None,
     snapshots: str | None,
     allow_group_access: bool,
+    group: str | None,
     as_json: bool,
 ) -> None:
     """Keep a log across a change of the group's parameters.
 
     The group id depends on the state machine, the consensus settings and the ticket requirements. This
     command moves the log to the group id that results from the current configuration. URL defaults to the
-    configured store.
+    configured store. If it has several logs with this key and other machines, select one with --group.
 
     Stop every node, change its configuration, and run this command on it. Only then restart the nodes.
     Nodes with different group ids do not find each other.
@@ -72,13 +74,19 @@ def rebind(
     key, machine = load_key_and_machine(config)
     consensus = ConsensusConfig.from_mapping(config.consensus.settings())
     validator = build_validator(config.group, allow_group_access=allow_group_access)
-    group = GroupConfig(key, consensus, machine.signature(), [validator] if validator else [])
+    new = GroupConfig(key, consensus, machine.signature(), [validator] if validator else [])
     with closing(Identity.in_directory(directory, allow_group_access=allow_group_access)) as node:
         identity = LogIdentity(
-            group=group.group_id, peer=node.peer, key=key.fingerprint, components=group.components
+            group=new.group_id, peer=node.peer, key=key.fingerprint, components=new.components
         )
         result = rebind_store(
-            url, directory, identity, machine, snapshots=config.snapshots.url, warn=print_warning
+            url,
+            directory,
+            identity,
+            machine,
+            group=group,
+            snapshots=config.snapshots.url,
+            warn=print_warning,
         )
     _print_result(result, as_json)
 

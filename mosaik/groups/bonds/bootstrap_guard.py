@@ -19,6 +19,10 @@ summarizes what else the node knows in a gate:
 * *Closed permanently*: a peer has proved that it runs the same machine under the same key with
   other parameters, validators or commands. The node may still join its own group. If no peer offers
   that, the group ends with `GroupMismatch` or `SchemaMismatch`.
+* *Closed by an unserved log*: the store holds a log with commands and the same key or machine, and no
+  group on this node runs it. The key or the machine has probably changed. If nothing else prevents the
+  bootstrap, and the log is still unserved `JOIN_TIMEOUT` seconds later, the group ends with
+  `StorageMismatch`.
 
 The guard never stops a node that has a log. For such a node it logs each mismatch once, and each
 setting that differs from the one recorded in the log.
@@ -29,24 +33,29 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Mapping
+from shlex import quote
 from typing import Final
 
 from mosaik.consensus import BootstrapGate, BootstrapProgress, View
 from mosaik.discovery import BootstrapStatus
-from mosaik.errors import GroupMismatch, InvalidTicket, SchemaMismatch
+from mosaik.errors import GroupMismatch, InvalidTicket, SchemaMismatch, StorageMismatch
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.config import GroupConfig, Observer
-from mosaik.primitives.ids import PeerId
+from mosaik.primitives.ids import PeerId, short
 from mosaik.primitives.membership import GroupSettings
+from mosaik.storage import LogIdentity
+from mosaik.storage.data_dir.manifest import without_secrets
 
-__all__ = ["CLAIM_TIMEOUT", "BootstrapGuard"]
+__all__ = ["CLAIM_TIMEOUT", "JOIN_TIMEOUT", "BootstrapGuard", "format_some"]
 
 log = logging.getLogger("mosaik.groups")
 
 #: Seconds for which unverified peers can delay a bootstrap: one dial and one handshake.
 CLAIM_TIMEOUT: Final = 7.0
+#: Seconds that the application has to join the groups of the store's other logs.
+JOIN_TIMEOUT: Final = 5.0
 #: The seconds that each other group of the node adds to the time between two polls of the gate.
 _POLL_PER_GROUP: Final = 0.002
 #: The same while a handshake is queued. The bond will cause a step.
@@ -58,10 +67,7 @@ _DELAYS_BEFORE_WARNING: Final = 3.0
 class BootstrapGuard:
     """The decision whether one group may bootstrap on this node. It logs what the node waits for."""
 
-    def __init__(
-        self, node: HostNode, config: GroupConfig, mesh: Mesh, count_groups: Callable[[], int]
-    ) -> None:
-        self._count_groups = count_groups
+    def __init__(self, node: HostNode, config: GroupConfig, mesh: Mesh) -> None:
         self._node = node
         self._config = config
         self._mesh = mesh
@@ -75,6 +81,26 @@ class BootstrapGuard:
         self._had_no_log = False
         self._logged: set[str] = set()
         self._settings: GroupSettings | None = None
+        self._url = ""
+        self._logs: Mapping[bytes, LogIdentity] = {}
+        self._blocking_logs: list[LogIdentity] = []
+        #: Since when only unserved logs have prevented the bootstrap.
+        self._blocked_at: float | None = None
+
+    def attach(self, url: str, logs_with_commands: Mapping[bytes, LogIdentity]) -> None:
+        """Follow the logs of the store that was just opened."""
+        self._url, self._logs = without_secrets(url), logs_with_commands
+
+    def unserved_logs(self) -> list[LogIdentity]:
+        """Return the store's logs that hold commands and whose groups do not run on this node."""
+        logs = dict(self._logs)  # The writer thread may change it.
+        return [logs[group] for group in sorted(logs.keys() - self._mesh.peering.group_ids())]
+
+    @property
+    def expects_joins(self) -> bool:
+        """True while unserved logs are normal, because the application may still join their groups."""
+        early = self._loop.time() < self._started_at + JOIN_TIMEOUT
+        return early or self._config.consensus.allow_unserved_logs
 
     def begin(self, *, volatile: bool) -> None:
         """Record that the store was opened and holds no log."""
@@ -97,7 +123,7 @@ class BootstrapGuard:
         This bounds the work of many groups that all wait for their peers.
         """
         per_group = _QUEUED_POLL_PER_GROUP if self._mesh.has_queued else _POLL_PER_GROUP
-        return now + per_group * (self._count_groups() - 1)
+        return now + per_group * (len(self._mesh.peering.group_ids()) - 1)
 
     def gate(self) -> BootstrapGate:
         """Compute the gate for the next step of a replica without a log."""
@@ -109,8 +135,11 @@ class BootstrapGuard:
         self._mismatch = self._mismatch or self._mesh.mismatch()
         self._claimants = self._blocking_claimants(status, early=early)
         dialling = early and unreached and status.is_dialling
+        key, machine = self._config.key.fingerprint, self._config.components["machine"]
+        logs = [] if self._config.consensus.allow_unserved_logs else self.unserved_logs()
+        self._blocking_logs = [each for each in logs if each.key == key or each.machine == machine]
         self._gate = BootstrapGate(
-            closed=dialling or bool(self._claimants) or self._mismatch is not None,
+            closed=bool(dialling or self._claimants or self._mismatch or self._blocking_logs),
             isolated=unreached and self._config.consensus.bootstrap_expect is None,
         )
         return self._gate
@@ -134,6 +163,7 @@ class BootstrapGuard:
         Raises:
             GroupMismatch: The replica has no log and no cluster to join, and a peer's settings
                 differ.
+            StorageMismatch: The replica would bootstrap beside an unserved log.
         """
         mismatches = self._mesh.comparisons.take_new_mismatches()
         if view.bootstrap_progress is not None:
@@ -160,6 +190,7 @@ class BootstrapGuard:
             return
         if self._mismatch is not None and not waiting.may_join and not self._claimants:
             raise self._mismatch
+        self._check_unserved_logs(waiting)
         if self._gate.isolated and waiting.candidates == 1:
             addresses = ", ".join(self._node.bootstrap_status().addresses)
             self._warn_once(
@@ -180,6 +211,38 @@ class BootstrapGuard:
             self._warn_once(
                 "expected", _too_few_nodes_message(waiting, waited, consensus.bootstrap_expect or 1)
             )
+
+    def _check_unserved_logs(self, waiting: BootstrapProgress) -> None:
+        if not self._blocking_logs or isinstance(self._config.consensus.leadership, Observer):
+            self._blocked_at = None
+        elif waiting.may_join or self._claimants:
+            return
+        elif self._blocked_at is None:
+            # The time is kept when a peer leaves: it may have failed for the same reason.
+            if waiting.candidates >= max(waiting.expected, 2 if self._gate.isolated else 1):
+                self._blocked_at = self._loop.time()
+        elif self._loop.time() >= self._blocked_at + JOIN_TIMEOUT:
+            raise self._refusal(self._blocking_logs)
+
+    def _refusal(self, logs: list[LogIdentity]) -> StorageMismatch:
+        key = self._config.key.fingerprint
+        first, *_ = logs = sorted(logs, key=lambda each: each.key != key)
+        group, part = short(first.group), "machine" if first.key == key else "key"
+        names = [
+            f"{short(each.group)} (same {'key' if each.key == key else 'machine'})" for each in logs
+        ]
+        data_dir = f" --data-dir {quote(str(self._node.data_dir))}" if self._node.data_dir else ""
+        rebind = f"If this machine succeeds the old one, run `mosaik log rebind --group {group}`. "
+        return StorageMismatch(
+            "not bootstrapping, because the store holds commands of groups that this node does not serve: "
+            f"{format_some(names)}. If the {part} has changed, go back to the old one. If the application "
+            "has several groups, join the existing ones before waiting for a new one. If it joins groups "
+            "on demand, set allow_unserved_logs in ConsensusConfig or [consensus]. "
+            f"{rebind if part == 'machine' else ''}To discard a log and its data, run `mosaik log reset "
+            f"{quote(self._url)}{data_dir} --group {group}`. Stop the node before you run a command",
+            part=part,
+            url=self._url,
+        )
 
     def _report_ignored_claims(self, view: View) -> None:
         """Warn if the replica has just become an initial voter although unverified peers list the group."""
@@ -211,8 +274,13 @@ class BootstrapGuard:
             log.warning("%s: %s", self._config, text)
 
 
+def format_some(names: list[str]) -> str:
+    """Join the first few names, and count the others."""
+    return ", ".join(names[:5]) + (f" and {len(names) - 5:,} more" if names[5:] else "")
+
+
 def _format_peers(peers: list[PeerId]) -> str:
-    return ", ".join(peer.short for peer in peers[:5])
+    return format_some([peer.short for peer in peers])
 
 
 def _too_few_nodes_message(waiting: BootstrapProgress, waited: float, own: int) -> str:

@@ -21,7 +21,7 @@ new address concerns every group that the peer lists.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, KeysView
 from typing import Final, Protocol
 
 from mosaik._util.turn_queue import TurnQueue
@@ -123,9 +123,9 @@ class Peering:
 
     # -- this node's entry --------------------------------------------------------------------------
 
-    def count_groups(self) -> int:
-        """Return the number of groups that run on this node."""
-        return len(self._groups)
+    def group_ids(self) -> KeysView[bytes]:
+        """Return the ids of the groups that run on this node."""
+        return self._groups.keys()
 
     def require_room(self, running: int) -> None:
         """Raise `TooManyGroups` unless the entry can list one group more than the ``running`` ones."""

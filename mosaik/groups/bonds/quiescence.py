@@ -147,7 +147,7 @@ class Quiescence:
         self._peering.failovers.remove(self._request_step)
 
     def _is_worthwhile(self) -> bool:
-        return self._peering.count_groups() > 1 and all(bond.is_shared for bond in self._bonds)
+        return len(self._peering.group_ids()) > 1 and all(bond.is_shared for bond in self._bonds)
 
     def _follow(
         self, core: Consensus, config: ConsensusConfig, bond: Bond, offer: Quiesce

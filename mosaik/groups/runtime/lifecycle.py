@@ -192,9 +192,7 @@ class RunningGroup:
         self.mesh = Mesh(
             node, config, self.bonds, self.driver, peering, self.driver.versions.schemas
         )
-        self._guard = self.driver.guard = BootstrapGuard(
-            node, config, self.mesh, peering.count_groups
-        )
+        self.guard = self.driver.guard = BootstrapGuard(node, config, self.mesh)
         name = f"mosaik group {config.group_id.short}"
         self.task = self._loop.create_task(self._run(after), name=name)
 
@@ -311,13 +309,14 @@ class RunningGroup:
             self._interrupt = self._loop.create_future()
             self.driver.snapshots.attach(self._open_archive(opened), opened.checksum_at)
             self.opened, self._core = opened, core
+            self.guard.attach(opened.describe().url, opened.logs_with_commands)
             self.driver.attach(core, opened)
             self.driver.repair_fetcher.reader = opened.read_for_repair
             if not self._served:
                 self._served = True
                 self._record_start(opened, core.view)
                 if not core.view.cluster_id:
-                    self._guard.begin(volatile=opened.volatile)
+                    self.guard.begin(volatile=opened.volatile)
             error = await self._wait_for_interrupt(opened)
             if error is not None:
                 raise error

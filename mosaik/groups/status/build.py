@@ -236,4 +236,5 @@ def _log_report(running: RunningGroup) -> LogReport | None:
         pruned_index=view.pruned_index,
         last_index=view.last_index,
         suspect=(view.last_index + 1, view.suspect_index) if view.suspect_index else None,
+        unserved=tuple(each.group.hex() for each in running.guard.unserved_logs()[:100]),
     )

@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from mosaik.consensus import View
+from mosaik.groups.bonds.bootstrap_guard import format_some
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.state import LAG_SECONDS
 from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
@@ -89,6 +90,12 @@ CATALOG: Final = {
         "The last attempt to take a snapshot failed with {error}, so the log keeps growing.",
         "The node retries. Its log has the error, which is in the snapshot store or in the state.",
     ),
+    "unserved_logs": (
+        "warning",
+        "The store holds commands of groups that this node does not serve: {groups}.",
+        "Join them with their key and state machine, or discard each with `mosaik log reset URL "
+        "--group ID`. If the application joins groups on demand, set allow_unserved_logs.",
+    ),
     "catching_up": (
         "warning",
         "This node is catching up: {progress}.",
@@ -163,6 +170,8 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("cluster_lost")
     if view.suspect_index:
         yield problem("suspect_tail")
+    if not running.guard.expects_joins and (logs := running.guard.unserved_logs()):
+        yield problem("unserved_logs", groups=format_some([short(each.group) for each in logs]))
     if driver.snapshots.last_error:
         yield problem("snapshot_failed", error=driver.snapshots.last_error)
 

@@ -85,6 +85,8 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
         last_index: The index of the last entry.
         suspect: The first and last index of the suspect tail, or None. These entries are unreadable
             and may have been acknowledged.
+        unserved: The ids, in hex, of up to 100 other groups that have commands in this store and do
+            not run on this node.
     """
 
     url: str
@@ -95,6 +97,7 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
     pruned_index: int
     last_index: int
     suspect: tuple[int, int] | None
+    unserved: tuple[str, ...] = ()
 
 
 class SnapshotReport(msgspec.Struct, frozen=True, kw_only=True):

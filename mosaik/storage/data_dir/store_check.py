@@ -49,10 +49,11 @@ from mosaik.storage.contract import Capability, GroupLog, LogIdentity, Store
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
 from mosaik.storage.data_dir.unlisted_logs import check_unlisted_logs
 from mosaik.storage.engine import Probe
-from mosaik.storage.offline import as_engine_store
 from mosaik.storage.protocol import Storage
 from mosaik.storage.registry import open_storage, probe_storage
 from mosaik.storage.store.fork_safety import ForkSafeLock
+from mosaik.storage.store.pool import SharedStore
+from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL, is_memory_url
 
 __all__ = ["StoreCheck", "open_unrecorded"]
@@ -130,9 +131,9 @@ class StoreCheck:
         """
         if self._probe is None:
             self._url = without_secrets(store.describe().url)
-        if _may_hold(store, self._identity):
-            return
         entry, durable = self._entry(), _is_durable(store)
+        if _may_hold(store, self._identity, entry):
+            return
         if entry is None:
             with _lock_of(self._manifest.data_dir):
                 check_unlisted_logs(
@@ -153,7 +154,7 @@ class StoreCheck:
         Raises:
             UnexpectedStore: it is another replica's log, or an older copy of the expected one.
         """
-        expected = self._entry()
+        expected = self._manifest.get(self._identity)
         if expected is None or expected.reset:
             return
         if problem := _difference(expected, self._entry_for(log), suspect=log.suspect is not None):
@@ -167,9 +168,9 @@ class StoreCheck:
             StorageUnavailable, StorageFull: a new entry cannot be written.
         """
         self.require_expected(log)
-        expected, found = self._entry(), self._entry_for(log)
+        expected, found = self._manifest.get(self._identity), self._entry_for(log)
         live = expected if expected is not None and not expected.reset else None
-        if live is not None and (live.store, live.machine) == (found.store, found.machine):
+        if live is not None and live.store == found.store:
             self._recorded = live
             self.refresh(log)
             return
@@ -180,7 +181,7 @@ class StoreCheck:
         for other in self._manifest.with_key(self._identity.key):
             if other.machine != found.machine and _is_same_replica(other, found):
                 self._manifest.remove(other)  # The log was rebound to another state machine.
-            elif other.machine != found.machine and not other.reset and not any(found.progress):
+            elif not (other.reset or any(found.progress) or same_location(other.url, self._url)):
                 # Not refused: groups with one key and different machines are independent.
                 _logger.warning(
                     "group %s starts with an empty log in %s. This node has a log with the same key and "
@@ -223,7 +224,7 @@ class StoreCheck:
             self._recorded = None
 
     def _entry(self) -> ManifestEntry | None:
-        """Return the entry to compare with. A store holds one log per key, whatever its state machine is."""
+        """Return the log's entry, or else that of a log with its key that this store should hold."""
         own = self._manifest.get(self._identity)
         if (own is not None and not own.reset) or not _has_location(self._url):
             return own
@@ -242,7 +243,7 @@ class StoreCheck:
             format=1,
             group=self._identity.group.hex(),
             key=self._identity.key.hex(),
-            machine=self._identity.components.get("machine", ""),
+            machine=self._identity.machine,
             url=self._url,
             store=hard.store.hex(),
             progress=(hard.incarnation, hard.term, index),
@@ -348,14 +349,21 @@ def _is_durable(store: Store) -> bool:
     return Capability.KILL_SAFE in store.describe().capabilities
 
 
-def _may_hold(store: Store, identity: LogIdentity) -> bool:
-    """Return False only if the store certainly has no log with this identity's key."""
+def _may_hold(store: Store, identity: LogIdentity, entry: ManifestEntry | None) -> bool:
+    """Return False only if the store certainly has no log with this key and the entry's machine."""
     try:
-        # Only an `EngineStore` can answer without reading the record of every log.
-        with suppress(ConfigError):
-            engine_store = as_engine_store(store)
-            return engine_store.has_log(identity.group) or engine_store.has_key(identity.key)
-        return any(stored.key == identity.key for stored in store.logs())
+        if isinstance(
+            inner := store.shared if isinstance(store, SharedStore) else store, EngineStore
+        ):
+            # Only an `EngineStore` can answer without reading the record of every log.
+            logs = (
+                [identity] if inner.has_log(identity.group) else inner.logs_with_key(identity.key)
+            )
+        else:
+            logs = [each for each in store.logs() if each.key == identity.key]
+        return any(
+            entry is None or each.machine in {entry.machine, identity.machine} for each in logs
+        )
     except CorruptEntry:
         # Opening the log reports the error, and creates no log beside an unreadable one.
         return True

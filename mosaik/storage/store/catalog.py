@@ -140,9 +140,8 @@ class LogCatalog:
         """Return the id of an unused log with this key and machine, but other parameters or validators."""
         if self.find(identity.group) is not None:
             return None
-        machine = identity.components.get("machine")
         for stored in self.with_key(identity.key):
-            if stored.components.get("machine") == machine:
+            if stored.machine == identity.machine:
                 group = stored.group
                 empty = self.mark(group) == Mark() and self._engine.last_segment(group) is None
                 return group if empty and is_unused(self.get(group)) else None
@@ -152,8 +151,8 @@ class LogCatalog:
         """Raise if a log with this identity must not be added to the store.
 
         Raises:
-            StorageMismatch: The store has a log with the same key and other components. An empty log
-                beside it would hide that the group's settings have changed.
+            StorageMismatch: The store has a log with the same key and machine but other components. An
+                empty log beside it would hide that the group's settings have changed.
             StorageFull: The store has as many logs as its watermark can hold.
         """
         for stored in self.with_key(identity.key):

@@ -388,7 +388,7 @@ def _comparable(stored: LogIdentity, requested: LogIdentity) -> dict[str, str]:
 def check_components(requested: LogIdentity, stored: LogIdentity, url: str) -> None:
     """Check a requested identity against a stored one.
 
-    The same key with other components means that the settings of an existing group have changed.
+    The same key and machine with other components mean that an existing group's settings have changed.
 
     Raises:
         StorageMismatch: They conflict. The message names the component, both values and the remedy.
@@ -401,18 +401,9 @@ def check_components(requested: LogIdentity, stored: LogIdentity, url: str) -> N
                 url=url,
             )
         return
-    if requested.key != stored.key:
+    if (requested.key, requested.machine) != (stored.key, stored.machine):
         return
     part, old, new = _difference(_comparable(stored, requested), requested.components)
-    if part == "machine":
-        raise StorageMismatch(
-            f"this store holds the log of group {short(stored.group)} under the same key and for another "
-            f"state machine (signature {old[:10]}, now {new[:10]}). Another group needs another key; if this "
-            f"machine is the old one's successor and reads its commands, run `mosaik log rebind` at every "
-            f"node while it is stopped",
-            part=part,
-            url=url,
-        )
     online = ""
     if part in Timeouts.__struct_fields__:
         online = f" and change it in the running group with `await group.reconfigure({part}=...)`"

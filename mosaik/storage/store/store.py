@@ -26,7 +26,7 @@ import errno
 import logging
 import os
 from collections.abc import Callable, Generator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final, TypeVar, overload
 
@@ -290,11 +290,22 @@ class EngineStore:
                     self._mark_poisoned(error)
                     raise
 
-    def has_key(self, key: bytes) -> bool:
-        """Return True if the store holds a log with this key fingerprint; raises like `logs`."""
+    def logs_with_key(self, key: bytes) -> list[LogIdentity]:
+        """Return the logs with this key fingerprint; raises like `logs`."""
         with self._lock, self.translate_errors():
             self._require_usable()
-            return bool(self.catalog.with_key(key))
+            return self.catalog.with_key(key)
+
+    def logs_with_commands(self) -> list[LogIdentity]:
+        """Return the logs that hold a command, pruned or not. It skips those with a corrupt record."""
+        found: list[LogIdentity] = []
+        with self._lock, self.translate_errors():
+            self._require_usable()
+            for group in self.catalog.groups():
+                with suppress(CorruptEntry):
+                    if (record := self.catalog.get(group)).hard_state.first_command:
+                        found.append(record.identity)
+        return found
 
     def has_log(self, group: bytes) -> bool:
         """Return True if the store holds this group's log.
@@ -384,14 +395,16 @@ class EngineStore:
     def upgrade_machine(self, identity: LogIdentity, former: bytes) -> None:
         """Move a log that an earlier version stored under the machine signature ``former``.
 
-        Does nothing if there is no such log, or if its identity differs in anything else.
+        Does nothing if there is no such log. Raises `StorageMismatch` if its parameters differ too.
         """
         with self._lock, self.translate_errors():
             self._require_usable()
             check_identity(identity, self.record, self.url)
             identity = plain_identity(identity)
-            components = {**identity.components, "machine": former.hex()}
-            self._upgrade_group_id(identity, replace(identity, components=components))
+            stored = replace(identity, components={**identity.components, "machine": former.hex()})
+            self._upgrade_group_id(identity, stored)
+            if self.catalog.find(identity.group) is None:
+                self.catalog.check_new_log(stored)
 
     def rebind_unused(
         self, identity: LogIdentity, require: Callable[[GroupLog[Any]], None] | None

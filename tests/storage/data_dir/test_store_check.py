@@ -14,6 +14,7 @@ import pytest
 
 from examples.journal import Journal
 from mosaik import GroupTerminated, Network
+from mosaik.admin.reset import plan_reset
 from mosaik.cli import main
 from mosaik.errors import IdentityError, StorageFull, StorageMismatch
 from mosaik.machines import Counter
@@ -22,6 +23,7 @@ from mosaik.primitives.membership import is_successor, next_store_id
 from mosaik.primitives.peer import SecretKey
 from mosaik.storage import InMemoryLogStore, LmdbLogStore, open_storage
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
+from mosaik.storage.offline import open_offline
 from mosaik.transport.identity import KEY_NAME, read_key_file
 from tests.storage.backends.user.stores import CountingLmdb, DictStore
 from tests.storage.durability.restarts import KEY, OTHER_KEY, add, join, refusal, run_remedy
@@ -111,7 +113,7 @@ def test_deleted_store_starts_empty_only_after_the_printed_reset(
     durable_backend: str, node: Path
 ) -> None:
     add(node, durable_backend)
-    add(node, durable_backend, key=OTHER_KEY)
+    add(node, durable_backend, key=OTHER_KEY, allow_unserved_logs=True)
     store = store_of(node, durable_backend)
     for path in [*store.iterdir()] if store.is_dir() else [store]:
         if not path.name.startswith("mosaik."):  # The watermark stays.
@@ -209,6 +211,20 @@ def test_changed_machine_with_a_missing_store_is_refused(node: Path, tmp_path: P
     peer = read_key_file(other / KEY_NAME).peer
     open_storage("lmdb", peer=peer, data_dir=other).close()
     assert "holds no log" in refusal(other, "lmdb", machine=OtherCounter()).found
+
+
+def test_missing_log_is_refused_and_reset_apart_from_another_log_of_its_key(node: Path) -> None:
+    add(node, "lmdb")
+    add(node, "lmdb", machine=OtherCounter(), allow_unserved_logs=True)
+    with open_offline("lmdb", data_dir=node) as store:
+        [lost] = [each for each in store.logs() if each.machine == Counter().signature().hex()]
+        store.log(lost).delete()
+    error = refusal(node, "lmdb")
+    assert "holds no log" in error.found
+    assert [each.group for each in plan_reset("lmdb", data_dir=node).missing] == [lost.group.hex()]
+    run_remedy(error, "reset")
+    assert add(node, "lmdb", allow_unserved_logs=True) == 1
+    assert add(node, "lmdb", machine=OtherCounter()) == 2
 
 
 def test_changed_parameter_is_reported_as_mismatch(node: Path) -> None:
@@ -379,7 +395,10 @@ def test_unsynced_store_starts_empty_after_a_machine_crash(
     url = f"lmdb://{tmp_path}/store?sync=os"
 
     async def crash() -> None:
-        async with Network("test", data_dir=node) as network, join(network, url) as group:
+        async with (
+            Network("test", data_dir=node) as network,
+            join(network, url, allow_unserved_logs=True) as group,
+        ):
             await group.when().online()
             shutil.copytree(tmp_path / "store", tmp_path / "crashed")
 
@@ -389,7 +408,7 @@ def test_unsynced_store_starts_empty_after_a_machine_crash(
     monkeypatch.setattr("mosaik.storage.store.ownership.boot_id", lambda: b"n" * 16)
     refusal(node, url)  # A reboot does not excuse a missing volume.
     (tmp_path / "crashed").rename(tmp_path / "store")
-    assert [add(node, url), add(node, url, key=OTHER_KEY)] == [1, 1]
+    assert [add(node, url, key=key, allow_unserved_logs=True) for key in (KEY, OTHER_KEY)] == [1, 1]
 
 
 @pytest.mark.parametrize("resets", [0, 2], ids=["same-replica", "backup-of-an-earlier-replica"])

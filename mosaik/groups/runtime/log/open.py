@@ -158,12 +158,15 @@ class OpenedLog:
         self._recording: asyncio.Task[None] | None = None
         self._writer = writer
         self._log = log
+        self._is_deleted = False
         self.identity = identity
         self.recovered = recovered
         self.checksum_at_applied = checksum_at_applied
         """The checksum of the entry at the ``applied`` index passed to `open_log`, or 0."""
         self.volatile = Capability.KILL_SAFE not in writer.store.describe().capabilities
         """True if the store loses its data when the process dies."""
+        self.logs_with_commands = _logs_with_commands(writer, identity)
+        """The store's logs that hold commands. The writer thread updates it when a log is closed."""
 
     @property
     def store(self) -> object:
@@ -243,6 +246,7 @@ class OpenedLog:
         if self._store_check is not None:
             await self._writer.call(self._store_check.release)
         await self._writer.call(self._log.delete)
+        self._is_deleted = True
 
     async def close(self) -> None:
         """Finish the submitted operations and release the store."""
@@ -256,6 +260,23 @@ class OpenedLog:
     def _release(self) -> None:
         if isinstance(self._log, EngineLog):
             self._log.slot.released = True
+        if not self._is_deleted and self._log.hard_state.first_command:
+            self.logs_with_commands[self.identity.group] = self.identity
+        else:
+            self.logs_with_commands.pop(self.identity.group, None)
+
+
+def _logs_with_commands(writer: Writer, own: LogIdentity) -> dict[bytes, LogIdentity]:
+    if writer.worker.logs_with_commands is None:
+        store, found = writer.shared_store, list[LogIdentity]()
+        if isinstance(store, EngineStore):
+            found = store.logs_with_commands()
+        else:
+            with suppress(CorruptEntry):  # It must stop only the group whose log is corrupt.
+                others = [each for each in store.logs() if each.group != own.group]
+                found = [each for each in others if store.log(each).hard_state.first_command]
+        writer.worker.logs_with_commands = {each.group: each for each in found}
+    return writer.worker.logs_with_commands
 
 
 def _as_storage_error(error: Exception) -> StorageError:

@@ -99,7 +99,7 @@ def own_logs(context: RuleContext) -> None:
 @rule(
     "IDENT-04",
     (
-        "Opening the log of a group key with different group id components raises "
+        "Opening the log of a group key and machine with different group id components raises "
         "`StorageMismatch`, which names the component that differs."
     ),
 )

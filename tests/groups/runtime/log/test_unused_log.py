@@ -88,8 +88,10 @@ async def test_unused_log_is_not_taken_from_a_running_group_or_another_machine(
         await until(lambda: waiting._driver.view is not None)
         second = nodes.join(network, WRONG, store="sqlite")
         assert isinstance(await failure(second), StorageMismatch)
-    other = nodes.join(network, store="sqlite", machine=NoOp())
-    assert isinstance(await failure(other), StorageMismatch)
+    async with nodes.join(network, store="sqlite", machine=NoOp()) as other:
+        await other.when().online()
+    with open_offline("sqlite", data_dir=tmp_path) as store:
+        assert {each.group for each in store.logs()} == {waiting.id, other.id}
 
 
 @pytest.mark.parametrize("past", ["term", "erased", "reset"])
