@@ -39,7 +39,7 @@ __all__ = [
 
 V_co = TypeVar("V_co", covariant=True)
 
-#: The first character of the keys that mosaik itself uses. The empty prefix does not match them.
+#: The first character of the keys that `KeyValue` itself uses. The empty prefix does not match them.
 INTERNAL: Final = "\0"
 #: The most events in one page.
 MAX_PAGE_EVENTS: Final = 1000
@@ -98,12 +98,6 @@ class EventRequest(msgspec.Struct, frozen=True, array_like=True):
         if not 0 <= self.wait <= MAX_WAIT:
             raise ConfigError(f"wait must be from 0 to {MAX_WAIT:g} seconds, not {self.wait}")
 
-    def matches(self, key: str) -> bool:
-        """Return True if the request selects events with this key."""
-        if not self.prefix:
-            return key == self.key
-        return key.startswith(self.key) if self.key else not key.startswith(INTERNAL)
-
 
 class EventPage(msgspec.Struct, frozen=True, array_like=True):
     """The reply to an `EventRequest`.
@@ -132,12 +126,19 @@ class EventHistory:
     Args:
         max_events: The most events to keep.
         max_bytes: The most bytes of keys and values to keep.
+        has_internal_keys: Hide the keys that start with NUL from requests for all keys.
 
     Attributes:
         revision: The revision of the newest event, or that at which the cluster started.
     """
 
-    def __init__(self, max_events: int = 100_000, max_bytes: int = 16 << 20) -> None:
+    def __init__(
+        self,
+        max_events: int = 100_000,
+        max_bytes: int = 16 << 20,
+        *,
+        has_internal_keys: bool = False,
+    ) -> None:
         if max_events < 1 or max_bytes < 1:
             raise ConfigError(
                 f"the limits of an event history must be positive, not {max_events} events "
@@ -145,6 +146,7 @@ class EventHistory:
             )
         self.max_events: Final = max_events
         self.max_bytes: Final = max_bytes
+        self._has_internal_keys: Final = has_internal_keys
         self.revision = 0
         #: The revision before the very first event. A ``since`` of 0 stands for it.
         self._beginning = 0
@@ -171,6 +173,18 @@ class EventHistory:
             size -= len(oldest.key) + len(oldest.value or b"")
         self._bytes = size
         return revision
+
+    def skip(self) -> None:
+        """Count an event that cannot be delivered. Watchers that would miss it get `Compacted`."""
+        self.revision, self._events, self._bytes = self.revision + 1, {}, 0
+
+    def matches(self, request: EventRequest, key: str) -> bool:
+        """Return True if a request selects the events with this key."""
+        if not request.prefix:
+            return key == request.key
+        if request.key:
+            return key.startswith(request.key)
+        return not (self._has_internal_keys and key.startswith(INTERNAL))
 
     def start_at(self, origin: int) -> None:
         """Drop all events, and continue from ``origin`` or above; see `StateMachine.on_new_cluster`."""
@@ -201,7 +215,7 @@ class EventHistory:
         size, position = 0, since
         for event in self.after(since):
             position = event.revision
-            if request.matches(event.key):
+            if self.matches(request, event.key):
                 found.append(event)
                 size += _size(event)
                 if len(found) == request.limit or size >= MAX_PAGE_BYTES:

@@ -180,15 +180,14 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
         The machine keeps its newest 100,000 events, or 16 MiB of them, also in snapshots. The events
         of a command that raises are discarded. Overrides of `reset`, `snapshot` and `restore` must
-        call the inherited methods, which cover the events.
+        call the inherited methods, which cover the events. An event of more than 18 MiB cannot be
+        delivered. Its command succeeds, and watchers get `Compacted`.
 
         Args:
             key: The key by which watchers select the event, such as ``"seats/A1"``.
             value: Any value that could be an argument of a command. It is encoded at once.
 
         Raises:
-            Rejected: The key contains NUL or the event exceeds 1 MiB. If a caller's input can cause
-                that, emit before changing the state.
             ConfigError: No command is being applied.
         """
         if self.__context is None:

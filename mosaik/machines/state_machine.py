@@ -9,8 +9,8 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from mosaik.errors import Rejected
 from mosaik.machines.events import EventHistory
-from mosaik.machines.rejections import detach
 from mosaik.machines.timers import Timers
+from mosaik.machines.values.rejections import detach
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest

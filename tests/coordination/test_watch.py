@@ -200,3 +200,25 @@ def test_machine_events_survive_a_snapshot_and_omit_rejected_commands() -> None:
             Event(1, "seats/A1", Reserved("ann")),
             Event(2, "seats/A2", Reserved("cy")),
         ]
+
+
+class Notes(Machine, name="notes"):
+    count: int = 0
+
+    @command
+    def write(self, key: str, size: int) -> int:
+        self.count += 1
+        self.emit(key, bytes(size))
+        return self.count
+
+
+def test_emit_accepts_any_key_and_size_and_watchers_miss_nothing() -> None:
+    with simulated(Notes) as cluster:
+        node = cluster.followers[0]
+        group = cluster.group(node)
+        cluster.run(node, group.execute_once(Notes.write("\0first", 2 << 20)))
+        events = watch(group, type=bytes, since=0)
+        assert cluster.run(node, take(events, 1)) == [Event(1, "\0first", bytes(2 << 20))]
+        assert cluster.run(node, group.execute_once(Notes.write("huge", 19 << 20))).result == 2
+        with pytest.raises(Compacted):
+            cluster.run(node, take(events, 1))

@@ -10,8 +10,8 @@ import msgspec
 from mosaik import errors
 from mosaik.errors import CodecError, FrameTooLarge, MosaikError, QueryError
 from mosaik.groups.clients.wire import MAX_PAYLOAD
-from mosaik.machines.result_codec import ResultCodec, UnavailableResult
 from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.primitives.encoding.codec import Codec
 
 __all__ = ["OutcomeCodec"]

@@ -52,8 +52,8 @@ from mosaik.groups.runtime.session_table import (
     identify,
 )
 from mosaik.groups.services.machine_code import MachineCode
-from mosaik.machines.rejections import detach
 from mosaik.machines.state_machine import ApplyContext, StateMachine
+from mosaik.machines.values.rejections import detach
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata

@@ -39,7 +39,7 @@ from blake3 import blake3
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from mosaik.machines.result_codec import UnavailableResult
+from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.primitives.session_header import SESSION_OVERHEAD, SessionCommands, SessionHeader
 
 __all__ = [

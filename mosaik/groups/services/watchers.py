@@ -181,7 +181,7 @@ class Watchers:
                 key = event.key[:length]
                 waiters = by_key.get(key)
                 if waiters and (length, key) not in woken:
-                    if not next(iter(waiters.values())).matches(event.key):
+                    if not history.matches(next(iter(waiters.values())), event.key):
                         continue
                     woken.add((length, key))
                     for waiter in waiters:

@@ -11,13 +11,13 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any, Final
 
-from mosaik.errors import Rejected
-from mosaik.machines.events import INTERNAL, EventHistory
+from mosaik.machines.events import EventHistory
 from mosaik.primitives.encoding.codec import Codec
 
 __all__ = ["Emitter"]
 
-_MAX_EVENT_BYTES: Final = 1 << 20
+#: An event that repeats the largest command still fits in a frame to a client.
+_MAX_EVENT_BYTES: Final = 18 << 20
 _MARK: Final = b"\0events"
 _codec: Final[Codec[Any]] = Codec(Any, limit=sys.maxsize)
 
@@ -31,22 +31,15 @@ class Emitter:
 
     def emit(self, key: str, value: object) -> None:
         """Encode an event and add it to `pending`; see `Machine.emit`."""
-        if INTERNAL in key:
-            raise Rejected(
-                f"the event key {key[:100]!r} contains a NUL character, which is reserved"
-            )
-        encoded = _codec.encode_canonical(value)
-        size = len(key.encode()) + len(encoded)
-        if size > _MAX_EVENT_BYTES:
-            raise Rejected(
-                f"the event {key[:100]!r} has {size:,} bytes; the limit is {_MAX_EVENT_BYTES:,}"
-            )
-        self.pending.append((key, encoded))
+        self.pending.append((key, _codec.encode_canonical(value)))
 
     def publish(self) -> None:
         """Move the pending events to the history."""
         for key, value in self.pending:
-            self.history.append(key, value)
+            if len(key.encode()) + len(value) > _MAX_EVENT_BYTES:
+                self.history.skip()
+            else:
+                self.history.append(key, value)
         self.pending.clear()
 
     def snapshot(self) -> Iterator[bytes]:

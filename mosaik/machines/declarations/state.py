@@ -35,7 +35,6 @@ from mosaik.machines.values.classes import Classes, is_immutable
 from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.guarded import GUARDED, guard
 from mosaik.machines.values.sets import stable_set_type
-from mosaik.machines.values.shapes import shape_of
 from mosaik.machines.values.stream import Reader, Writer, pack, unpack
 from mosaik.primitives.encoding.codec import Codec
 
@@ -136,7 +135,7 @@ class DeclaredState:
     @contextmanager
     def keeping_keys(self, values: dict[str, Any]) -> Generator[None]:
         """Remove the keys that a query adds to an attribute by reading from a `defaultdict`."""
-        dicts = [each for name in self._dicts if isinstance(each := values[name], defaultdict)]
+        dicts = [values[name] for name in self._dicts if hasattr(values[name], "default_factory")]
         sizes = [*map(len, dicts)]
         try:
             yield
@@ -231,8 +230,7 @@ def _references(values: dict[str, Any], name: str) -> int:
 
 def _free(value: Any) -> None:
     """Empty a large container in small steps, between which other threads can run."""
-    if isinstance(value, dict | list | deque) and shape_of(value.__class__):
-        container: Any = value
-        pop = container.popitem if hasattr(container, "popitem") else container.pop
-        for _ in range(len(container)):
+    pop = getattr(value, "popitem", getattr(value, "pop", None))
+    if pop is not None and value.__class__ in (*_CONTAINERS, *GUARDED.values()):
+        for _ in range(len(value)):
             pop()

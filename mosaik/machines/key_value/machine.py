@@ -57,7 +57,9 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
     """
 
     def __init__(self, *, history_events: int = 100_000, history_bytes: int = 16 << 20) -> None:
-        self._store: Final = Store(EventHistory(history_events, history_bytes))
+        self._store: Final = Store(
+            EventHistory(history_events, history_bytes, has_internal_keys=True)
+        )
 
     @property
     def command_type(self) -> Any:

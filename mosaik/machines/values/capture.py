@@ -65,7 +65,7 @@ class Capture:
             shapes = {cls: shape_of(cls) for cls in classes if not is_immutable_class(cls)}
             below: list[Any] = []
             for value in level if shapes else ():
-                if (shape := shapes.get(type(value))) and id(value) not in self._saved:
+                if (shape := shapes.get(value.__class__)) and id(value) not in self._saved:
                     below += self._save(value, shape)
             level = below
 

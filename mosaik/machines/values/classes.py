@@ -4,6 +4,9 @@ Saved bytes can name only a standard class or a declared one, so reading them im
 declared class is found by its name. If no class has that name any more, it is found by its fields.
 """
 
+# This module inspects arbitrary classes, whose members no type checker knows.
+# pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false
+
 from __future__ import annotations
 
 import sys
@@ -24,7 +27,7 @@ from mosaik.primitives.encoding.wire_type import validated_class
 __all__ = ["Classes", "Header", "Layout", "is_immutable", "is_immutable_class", "require_storable"]
 
 _STANDARD_NAMES: Final = {shape.cls: name for name, shape in STANDARD.items()}
-_CONTAINERS: Final = (tuple, frozenset)
+_CONTAINERS: Final[tuple[Any, ...]] = (tuple, frozenset)
 #: The most layouts that one `Classes` remembers. Each takes about as many bytes as its names.
 _MAX_LAYOUTS: Final = 1024
 
@@ -61,6 +64,7 @@ def _unstorable(part: Any, cls: Any) -> str:
             return f"{error}; define the names that {cls.__name__} uses at module level"
         except KeyError as error:
             return f"annotate the field {error} of {cls.__name__}"
+    is_keyed = issubclass(cls, abc.Mapping | abc.Set)
     is_abstract = cls.__module__ == abc.__name__ and issubclass(cls, abc.Collection)
     is_typed_dict = hasattr(cls, "__total__")
     if not (cls in ATOMS or cls in (Any, object) or is_abstract or is_typed_dict or shape_of(cls)):
@@ -68,7 +72,7 @@ def _unstorable(part: Any, cls: Any) -> str:
             f"{cls.__module__}.{cls.__qualname__} cannot be saved; use a dataclass, a standard "
             "container, or the text, number or bytes that it can be made from"
         )
-    if issubclass(cls, abc.Mapping | abc.Set) and get_args(part):
+    if is_keyed and get_args(part):
         key = shape_of(each) if isinstance(each := class_in(get_args(part)[0]), type) else None
         if key is not None and key.is_mutable:
             return f"a key or an item of a set must be immutable; make {key.cls.__name__} frozen"
@@ -95,10 +99,7 @@ def is_immutable_class(cls: Any) -> bool:
     """Return True if the instances of a class hold nothing mutable, if its annotations are true."""
     if cls in ATOMS or ((shape := shape_of(cls)) is not None and shape.is_scalar):
         return True
-    try:
-        return is_record(cls) and fields_of(cls) is not None and is_immutable(cls)
-    except (NameError, KeyError):
-        return False
+    return is_record(cls) and not _unstorable(cls, cls) and is_immutable(cls)
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True):

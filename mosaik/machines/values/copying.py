@@ -55,11 +55,12 @@ def copy_value(value: Any) -> Any:
 
 def _start(value: Any, copies: dict[int, Any]) -> tuple[Shape, Names, Any, Sequence[Any]] | None:
     """Add the copy of a value to `copies` and return None, or return what remains to be copied."""
-    cls: Any = type(value)
+    cls: Any = value.__class__
     shape = shape_of(cls)
     split: Split | None = None
     with suppress(UnsupportedValue):
-        split = shape and (((), ()) if shape.is_scalar else shape.split(value))
+        if shape is not None:
+            split = ((), ()) if shape.is_scalar else shape.split(value)
     if shape is None or split is None:
         copies[id(value)] = deepcopy(value)
         return None

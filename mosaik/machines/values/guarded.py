@@ -85,7 +85,7 @@ def guard(value: Any) -> Any:
     """Return a guarded dict with the items of a dict whose class is in `GUARDED`."""
     guarded = GUARDED[value.__class__](*_arguments(value), value)
     if hasattr(value, "__dict__"):
-        vars(guarded).update(vars(value))
+        guarded.__dict__.update(value.__dict__)
     return guarded
 
 

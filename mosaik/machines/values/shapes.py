@@ -5,6 +5,9 @@ shallow. Records are split and built through their instance dicts and slots, so 
 fields survive, and no `__init__`, `__post_init__`, validator or property runs.
 """
 
+# This module inspects arbitrary classes, whose members no type checker knows.
+# pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false
+
 from __future__ import annotations
 
 import sys
@@ -256,7 +259,7 @@ class _Struct(_Object):
         super().__init__(cls)
         self._constructor = cls
         if hasattr(cls, "__post_init__"):
-            body = {"__post_init__": lambda _: None}  # pyright: ignore[reportUnknownLambdaType]
+            body = {"__post_init__": _do_nothing}
             self._constructor = types.new_class(
                 cls.__name__, (cls,), {}, lambda it: it.update(body)
             )
@@ -280,6 +283,10 @@ class _Struct(_Object):
         if self._constructor is not self.cls:
             vars(object)["__class__"].__set__(value, self.cls)
         return value
+
+
+def _do_nothing(_: object) -> None:
+    pass
 
 
 def _require_no_attributes(value: Any) -> None:
@@ -312,7 +319,7 @@ def _clock(cls: Any) -> Shape:
 
 
 def _split_zone(zone: ZoneInfo) -> tuple[str]:
-    if zone.key is None:
+    if not zone.key:
         raise UnsupportedValue("a ZoneInfo from a file cannot be saved; create it from its key")
     return (zone.key,)
 

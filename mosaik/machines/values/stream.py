@@ -158,7 +158,7 @@ class Writer:
                 try:
                     if type(part) in ATOMS:
                         tokens.append(part)
-                    elif at == len(parts) and issubclass(shape.cls, defaultdict):
+                    elif at == len(parts) and defaultdict in shape.cls.__mro__:
                         tokens.append((0, self._number(self._classes.factory_header(part))))
                     elif len(stack) < _MAX_DEPTH:
                         frame = self._start(part, tokens, at <= fixed)
@@ -177,7 +177,7 @@ class Writer:
 
     def _start(self, value: Any, tokens: list[Any], is_fixed: bool) -> _Frame | None:
         """Append the token that starts a value. Return the frame for its parts, if any remain."""
-        cls: Any = type(value)
+        cls: Any = value.__class__
         shape, later, is_immutable = _describe(cls)
         if shape.is_mutable:
             if is_fixed:

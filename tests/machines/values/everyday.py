@@ -1,5 +1,9 @@
 """Classes that users write every day, and a description of values that owes nothing to the library."""
 
+# These values may be of any class, so `isinstance` narrows them to containers of unknown items.
+# pyright: reportUnknownArgumentType=false, reportUnknownLambdaType=false
+# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
+
 from __future__ import annotations
 
 from collections import ChainMap, UserDict, UserList, defaultdict, deque

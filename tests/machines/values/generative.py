@@ -5,6 +5,10 @@ while commands run, and each of those must restore to the state at which it bega
 function of its seed.
 """
 
+# These values may be of any class, so `isinstance` narrows them to containers of unknown items.
+# pyright: reportUnknownArgumentType=false, reportUnknownLambdaType=false
+# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
+
 from __future__ import annotations
 
 import hashlib
@@ -24,8 +28,8 @@ from zoneinfo import ZoneInfo
 from mosaik import Machine, command
 from mosaik.machines import ApplyContext
 from mosaik.machines.declarations import state
-from mosaik.machines.result_codec import ResultCodec
 from mosaik.machines.values import stream
+from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.position import Cursor
 from tests.machines.values import everyday
 from tests.machines.values.everyday import MUTABLE_RECORDS, Declared, describe
@@ -136,14 +140,14 @@ class _Base(Machine, name="generated"):
         return value
 
     @command
-    def step(self, seed: int, kinds: list[int]) -> tuple[str, _Item]:
+    def step(self, seed: int, kinds: list[int]) -> tuple[str, Any]:
         random = Random(seed)
         deep = [kind for kind in kinds if kind < _FLAT]
         if (kind := random.choice(kinds)) >= _FLAT:
             target = getattr(self, f"a{kind}")
             if isinstance(target, OrderedDict):
-                target[key := random.choice("abcd")] = seed  # pyright: ignore[reportUnknownMemberType]
-                target.move_to_end(key)  # pyright: ignore[reportUnknownMemberType]
+                target[key := random.choice("abcd")] = seed
+                target.move_to_end(key)
             else:
                 _modify(random, target, None)
             return describe(target), target
@@ -167,7 +171,7 @@ def _machine_class(kinds: tuple[int, ...]) -> type[_Base]:
 
 @cache
 def _result_codec() -> ResultCodec:
-    return ResultCodec([_Base().result_type])
+    return ResultCodec([Declared])
 
 
 def _state(machine: Machine, kinds: list[int]) -> str:

@@ -1,5 +1,9 @@
 """What a snapshot of a `Machine` preserves, what it refuses, and how classes may change."""
 
+# These values may be of any class, so `isinstance` narrows them to containers of unknown items.
+# pyright: reportUnknownArgumentType=false, reportUnknownLambdaType=false
+# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
+
 from __future__ import annotations
 
 import types
@@ -16,7 +20,7 @@ import pytest
 
 from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.result_codec import ResultCodec
+from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.testing import MachineHarness
 from tests.machines.test_declared_state import digest
 from tests.machines.values.everyday import Declared, Node, Price, Stock, Ticket, describe

@@ -27,7 +27,7 @@ from pydantic import (
 
 from mosaik.cli.log.payload import decode_payload
 from mosaik.errors import CodecError
-from mosaik.machines.result_codec import ResultCodec
+from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.encoding.codec import Codec, decode_json
 from mosaik.primitives.encoding.declared_types import require_round_trip
 from mosaik.primitives.encoding.type_info import find_unhashable, has_bounded_depth

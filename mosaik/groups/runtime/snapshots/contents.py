@@ -23,8 +23,8 @@ from typing import Any, Final, NamedTuple
 from mosaik._util.threads import LastingExecutor, run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.session_table import CachedResult, SessionState
-from mosaik.machines.result_codec import ResultCodec
 from mosaik.machines.state_machine import Hasher, StateMachine
+from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots import SnapshotArchive

@@ -17,7 +17,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from mosaik.machines.events import Event, EventRequest
+from mosaik.machines.events import Event, EventHistory, EventRequest
 from mosaik.primitives.position import Cursor
 from mosaik.testing.simulation.checks.violation import Property
 
@@ -158,7 +158,8 @@ class KeyValueRecord:
     def next_event(self, prefix: str, since: int) -> _Event | None:
         """Return the first event after a revision whose key has a prefix, or None."""
         request = EventRequest(prefix)
-        return next((each for each in self.events[since:] if request.matches(each.key)), None)
+        matches = EventHistory(has_internal_keys=True).matches
+        return next((each for each in self.events[since:] if matches(request, each.key)), None)
 
     def on_event(self, client: str, prefix: str, since: int, event: _Event) -> None:
         """Check the event that a watcher received after the one at revision `since`."""

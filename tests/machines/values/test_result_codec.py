@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.machines.result_codec import ResultCodec
+from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.position import Index
 
 

@@ -22,7 +22,7 @@ from mosaik import (
     query,
 )
 from mosaik.machines import ApplyContext, Command
-from mosaik.machines.result_codec import ResultCodec
+from mosaik.machines.values.result_codec import ResultCodec
 from tests.machines.test_machine import Booking, Guest, Seats, Taken
 
 KEY = GroupKey.generate()

@@ -2,7 +2,7 @@
 
 A class is looked up by name among the subclasses of `Rejected` that the process has already loaded.
 A name from a peer or a snapshot therefore imports nothing and selects no other kind of class.
-`mosaik.machines.result_codec` encodes rejections with these functions.
+`mosaik.machines.values.result_codec` encodes rejections with these functions.
 """
 
 from __future__ import annotations

@@ -28,8 +28,8 @@ import msgspec
 from msgspec.structs import astuple
 
 from mosaik.errors import Rejected
-from mosaik.machines.rejections import declared_types, find_rejection, lineage, rebuild
 from mosaik.machines.values.classes import Classes
+from mosaik.machines.values.rejections import declared_types, find_rejection, lineage, rebuild
 from mosaik.machines.values.shapes import ATOMS
 from mosaik.machines.values.stream import Reader, Writer, pack, unpack
 from mosaik.primitives.encoding.records import fields_of
@@ -108,7 +108,7 @@ class ResultCodec:
             if (cls := self._structs.get(header)) is not None and list not in map(type, node[1:]):
                 return cls(*node[1:])
             result = Reader(self._classes, drop_unknown=self._across_versions).read(iter(node))
-            cls = type(result)
+            cls = result.__class__
             if _is_plain_struct(cls) and header == self._classes.header(cls, cls.__match_args__):
                 self._structs[header] = cls
         except Exception:  # noqa: BLE001 - as in `encode`
