@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Protocol, runtime_checkable
 
 from mosaik._util.logging import RateLimitedLog
+from mosaik._util.shortage import is_shortage
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.ids import Digest, short
 from mosaik.primitives.peer import PeerEntry
@@ -170,7 +171,7 @@ def ticket_expiration(validator: TicketValidator, entry: PeerEntry, now: float) 
         kind = class_of(validator)
         tickets = entry.tickets_of(kind)
     except Exception as error:  # user code: fail closed
-        raise _report_failure(validator, error) from error
+        raise _report_failure(validator, error, now) from error
     accepted: list[Expiration] = []
     refused: list[InvalidTicket] = []
     for ticket in tickets:
@@ -199,7 +200,7 @@ def validate_ticket(
     except InvalidTicket:
         raise
     except Exception as error:  # user code: fail closed
-        raise _report_failure(validator, error) from error
+        raise _report_failure(validator, error, now) from error
     if not isinstance(expiration, Expiration):
         kind = type(expiration).__name__
         _quiet.warning("%s returned %s instead of an Expiration", _name(validator), kind)
@@ -211,9 +212,10 @@ def validate_ticket(
     return expiration
 
 
-def _report_failure(validator: TicketValidator, error: Exception) -> InvalidTicket:
+def _report_failure(validator: TicketValidator, error: Exception, now: float) -> InvalidTicket:
     _quiet.warning("%s failed, so the ticket is rejected", _name(validator), exc_info=True)
-    return InvalidTicket(f"{_name(validator)} raised {type(error).__name__}")
+    retry_at = now + 1 if is_shortage(error) else None
+    return InvalidTicket(f"{_name(validator)} raised {type(error).__name__}", retry_at=retry_at)
 
 
 def _retry_at(error: InvalidTicket, now: float) -> float | None:

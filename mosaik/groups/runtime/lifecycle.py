@@ -20,7 +20,7 @@ quorum until a leader has resent them or sent a snapshot. If there is no other v
 The group also ends after `MAX_FAILURES` consecutive failures, at once on an error that reopening
 cannot fix, and if the store cannot be opened at the start. Once the group has served, transient
 errors, such as a restarting database server or a full disk, do not count and are retried without
-limit.
+limit. So is any failure while the process lacks file descriptors, even at the start.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
+from mosaik._util.shortage import may_be_shortage
 from mosaik.consensus import LAST_VOTER, Consensus, Done, Leave, Refused, TransferLeadership, View
 from mosaik.errors import (
     ApplyError,
@@ -209,7 +210,7 @@ class RunningGroup:
             # Announce the group before opening the store, which can be slow. A new peer must not
             # conclude meanwhile that the group does not exist.
             self.mesh.start()
-            await self._serve()
+            await self._serve_despite_shortages()
         except MosaikError as error:
             # Log the traceback only if the application's own code raised.
             cause = error.__cause__ if isinstance(error, ApplyError) else None
@@ -221,6 +222,17 @@ class RunningGroup:
             self.cause = error
         finally:
             await self._shut_down()
+
+    async def _serve_despite_shortages(self) -> None:
+        pause = _MIN_BACKOFF
+        while True:
+            try:
+                return await self._serve()
+            except Exception as error:  # An import or a driver may report a shortage as anything.
+                if self.has_ended or not may_be_shortage(error):
+                    raise
+                pause = min(2 * pause, _MAX_BACKOFF)
+                await self._back_off(pause, error, "out of resources")
 
     async def _serve(self) -> None:
         failures = attempts = 0
@@ -253,7 +265,7 @@ class RunningGroup:
                 pause = min(_MIN_BACKOFF * 2 ** min(attempts, _MAX_DOUBLINGS), _MAX_BACKOFF)
                 await self._back_off(pause, error, count)
 
-    async def _back_off(self, seconds: float, error: StorageError, count: str) -> None:
+    async def _back_off(self, seconds: float, error: Exception, count: str) -> None:
         activity, detail = self.driver.activity, f"{error}; reopening it in {seconds:.1f} s"
         self.store_error = type(error).__name__
         activity.counters.store_failures += 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import builtins
 import logging
 import os
-from collections.abc import AsyncGenerator, AsyncIterable, Container, Iterable
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Container, Iterable
 from contextlib import aclosing, suppress
 
 import msgspec
@@ -115,12 +115,17 @@ class SnapshotArchive:
         """
         await self._scan(ref.name, ref)
 
-    async def list(self) -> builtins.list[SnapshotRef]:
-        """Return the valid snapshots, oldest first. This reads and checks each of them in full."""
+    async def list(
+        self, on_unreadable: Callable[[Exception], None] = lambda _: None
+    ) -> builtins.list[SnapshotRef]:
+        """Return the valid snapshots, oldest first. Read each in full, and report those that cannot be."""
         refs: builtins.list[SnapshotRef] = []
         for name in sorted(await self.store.names(self._prefix)):
-            with suppress(InvalidSnapshot, SnapshotUnavailable):
-                refs.append(await self._scan(name, None))
+            try:
+                with suppress(InvalidSnapshot):
+                    refs.append(await self._scan(name, None))
+            except SnapshotUnavailable as error:
+                on_unreadable(error)
         return sorted(refs, key=lambda ref: ref.last_included.index)
 
     async def retain(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from importlib.metadata import entry_points
+from importlib.metadata import MetadataPathFinder, entry_points
 from pathlib import Path
 from typing import Final
 
@@ -52,6 +52,7 @@ def _load(scheme: str) -> Callable[..., SnapshotStore]:
     registered = entry_points(group=ENTRY_POINTS)
     points = {point.value: point for point in registered if point.name == scheme}
     if not points:
+        MetadataPathFinder().invalidate_caches()  # It caches an unreadable directory as empty.
         hint = did_you_mean(scheme, sorted({*_BUILT_IN, *registered.names}))
         raise UnknownScheme(f"no snapshot store has the scheme {scheme!r}; {hint}")
     if len(points) > 1:

@@ -25,6 +25,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from mosaik._util.shortage import is_shortage
 from mosaik.errors import (
     CorruptEntry,
     InternalError,
@@ -73,10 +74,13 @@ def boot_id() -> bytes:
 
     If the kernel provides no boot id, every call returns a new value. Each open then looks like one
     after a reboot, which may empty a store unnecessarily but is safe.
+    A lack of descriptors must not pass for a reboot, so it raises `StorageUnavailable`.
     """
     try:
         return uuid.UUID(_SOURCE.read_text().strip()).bytes
-    except (OSError, ValueError):
+    except (OSError, ValueError) as error:
+        if is_shortage(error):
+            raise StorageUnavailable(f"{_SOURCE} cannot be read: {error}") from error
         return os.urandom(16)
 
 

@@ -134,6 +134,11 @@ class Inventory:
         """Stop relying on a snapshot that is corrupt or missing."""
         self.valid = [each for each in self.valid if each != snapshot]
 
+    def confirm(self, snapshot: SnapshotRef) -> None:
+        """Rely on the recorded snapshot again, if that is the one that has just been read."""
+        if snapshot == self.recorded:
+            self._add_valid(snapshot)
+
     @contextmanager
     def pin(self, snapshot: SnapshotRef) -> Generator[None]:
         """Keep the file of a `valid` snapshot and, within the limit, the entries that follow it."""
@@ -167,15 +172,17 @@ class Inventory:
             self._writers -= 1
             self._on_changed()
 
-    async def scan(self, cluster_id: bytes) -> None:
-        """Read the store, and add the older snapshots from which the log continues to `valid`."""
-        found = await self.archive.list()
+    async def scan(self, cluster_id: bytes) -> list[Exception]:
+        """Add the stored snapshots from which the log continues to `valid`. Return the read errors."""
+        errors: list[Exception] = []
+        found = await self.archive.list(errors.append)
         self._clusters.add(cluster_id)
         for snapshot in found:
-            is_continued = await self._is_continued(snapshot)
+            is_continued = await self._is_continued(snapshot) or snapshot == self.recorded
             if is_continued and index_of(snapshot) not in map(index_of, self.valid):
                 self._add_valid(snapshot)
         self.has_garbage = True
+        return errors
 
     async def _is_continued(self, snapshot: SnapshotRef) -> bool:
         """Return True if the snapshot is of this log's committed entries and the rest is unpruned."""

@@ -7,7 +7,8 @@ job at a time:
 
 * **Restoring** comes first and cancels any other job. The applier and all queries are suspended until
   the machine is whole again. The recorded snapshot is tried first, then older ones from which the log
-  continues, then the whole log if nothing is pruned, and last a peer.
+  continues, then the whole log if nothing is pruned, and last a peer. The group ends only if the
+  files are known to be missing or invalid. A store that cannot be read is retried without limit.
 * **Taking** captures the state between two commands, writes it while further commands are applied,
   and only then asks the core to record it and prune the log. Members take their snapshots at the same
   index where they can, so that `digests` can compare them.
@@ -28,8 +29,10 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine
 from contextlib import aclosing, closing, suppress
 from typing import Any, Final, Protocol
 
+from mosaik._util.shortage import is_shortage
 from mosaik.consensus import Compact, SnapshotReceived, View
 from mosaik.errors import (
+    ApplyError,
     ConfigError,
     InternalError,
     InvalidSnapshot,
@@ -61,6 +64,8 @@ _MAX_BACKOFF: Final = 60.0
 _RECORD_TIMEOUT: Final = 30.0
 #: The number of peers' snapshots that one restore tries. They may all be in a newer layout.
 _MAX_FETCHES: Final = 3
+#: Seconds between a restore's attempts to read the store. The last one repeats.
+_READ_PAUSES: Final = (0.1, 0.5, 1.0, 1.0, 2.0, 2.0, 5.0, 5.0)
 
 
 class SnapshotHost(Protocol):
@@ -84,6 +89,10 @@ class SnapshotHost(Protocol):
 
     def wake(self) -> None:
         """Schedule a turn, which calls `SnapshotManager.poll`."""
+        ...
+
+    def resign(self) -> None:
+        """Hand leadership to another voter, if this node is the leader."""
         ...
 
     def suspend_machine(self) -> None:
@@ -572,10 +581,11 @@ class SnapshotManager:
 
     async def _restore(self) -> None:
         """Make the machine whole again, at or after the pruned index. An error ends the group."""
-        fetches = 0
+        fetches = retries = 0
         while True:
             self._recorded.clear()
-            problem = await self._restore_locally()
+            read_errors: list[Exception] = []
+            problem = await self._restore_locally(read_errors)
             if problem is None:
                 return
             view = self._view()
@@ -584,6 +594,10 @@ class SnapshotManager:
                 self._host.reset_machine()
                 return
             if self._recorded.is_set():
+                continue
+            if read_errors:
+                retries += 1
+                await self._wait_for_store(read_errors[0], retries)
                 continue
             fetches += 1
             if fetches > _MAX_FETCHES or not await self._fetch(view.snapshot):
@@ -594,8 +608,24 @@ class SnapshotManager:
                     "`mosaik log reset` to rejoin as a new member"
                 ) from problem
 
-    async def _restore_locally(self) -> InvalidSnapshot | SnapshotUnavailable | None:
-        """Restore the newest valid snapshot and return None, or return why the recorded one failed."""
+    async def _wait_for_store(self, error: Exception, retries: int) -> None:
+        """Pause before the store is read again. If its error lasts, ask the peers for a snapshot."""
+        pause = _READ_PAUSES[min(retries, len(_READ_PAUSES)) - 1]
+        log.error("%s: the snapshot store failed: %s; retrying in %g s", self._name, error, pause)
+        self._host.activity.counters.snapshot_failures += 1
+        self._host.resign()
+        await asyncio.sleep(pause)
+        if retries > len(_READ_PAUSES):
+            await self._fetch(self._view().snapshot)
+
+    async def _restore_locally(
+        self, read_errors: list[Exception]
+    ) -> InvalidSnapshot | SnapshotUnavailable | None:
+        """Restore the newest valid snapshot and return None, or return why the recorded one failed.
+
+        A store reports a missing file and an outage alike. Only its listing tells them apart, so the
+        errors of the listing and of the listed files are added to ``read_errors``. They may pass.
+        """
         view, inventory = self._view(), self.inventory
         if view.snapshot is None:
             return SnapshotUnavailable("the log records no snapshot")
@@ -608,26 +638,19 @@ class SnapshotManager:
             )
         problem = await self._try_restore(inventory, view.snapshot)
         if problem is None:
+            inventory.confirm(view.snapshot)
             return None
-        await self._scan_until_reachable(inventory)
+        try:
+            read_errors += await inventory.scan(view.cluster_id)
+        except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
+            read_errors.append(error)
+        self._needs_scan = bool(read_errors)
         for snapshot in inventory.valid[::-1]:
-            if await self._try_restore(inventory, snapshot) is None:
+            if (failure := await self._try_restore(inventory, snapshot)) is None:
                 return None
+            if isinstance(failure, SnapshotUnavailable):
+                read_errors.append(failure)
         return problem
-
-    async def _scan_until_reachable(self, inventory: Inventory) -> None:
-        """Scan the store. If it is unreachable, fail at the start of the group and retry later on."""
-        while True:
-            self._needs_scan = True
-            try:
-                return await self._scan(inventory)
-            except SnapshotUnavailable as error:
-                if not self._applier.applied:
-                    raise
-                pause = self._next_backoff()
-                message = "%s: the snapshot store failed: %s; retrying in %g s"
-                log.error(message, self._name, error, pause)  # noqa: TRY400 - the message suffices
-                await asyncio.sleep(pause)
 
     async def _try_restore(
         self, inventory: Inventory, snapshot: SnapshotRef
@@ -641,6 +664,12 @@ class SnapshotManager:
         except (InvalidSnapshot, SnapshotUnavailable) as error:
             self.report_invalid(snapshot, error)
             return error
+        except Exception as error:  # From a third-party store, or from the machine's own files.
+            if isinstance(error, ApplyError) and not is_shortage(error):
+                raise
+            failure = SnapshotUnavailable(f"cannot read snapshot {snapshot.name}: {error!r}")
+            self.report_invalid(snapshot, failure)
+            return failure
         self._applier.resume(snapshot.last_included, snapshot.metadata, restored.sessions)
         self._last_index, self._last_bytes = index_of(snapshot), self._applier.applied_bytes
         self._last_size = restored.size

@@ -144,7 +144,7 @@ async def _find(
         try:
             await archive.verify(snapshot)
             scan.sessions.load(await contents.read_sessions(machine, archive, snapshot))
-        except (InvalidSnapshot, SnapshotUnavailable) as error:
+        except (InvalidSnapshot, SnapshotUnavailable, OSError) as error:
             return f"the sessions cannot be read from the snapshot: {error}"
     while scan.index < last.index:
         if is_stopping():

@@ -36,6 +36,7 @@ from pathlib import Path
 from typing import Final
 
 from mosaik._util.fs import sync_directory
+from mosaik._util.shortage import is_shortage
 from mosaik.errors import CorruptEntry
 from mosaik.storage.backends.rocksdb import wal
 from mosaik.storage.backends.saved_copy import SavedDirectory
@@ -112,7 +113,9 @@ def check_records(directory: Path, url: str) -> bool:
     for path in _record_files(directory):
         try:
             content = path.read_bytes()
-        except OSError:
+        except OSError as error:
+            if is_shortage(error):
+                raise  # RocksDB may get a descriptor, and would then open the file unchecked.
             continue
         if interrupted_sequence and wal.sequence_number(content, 0) > interrupted_sequence:
             raise corrupt(interrupted_log, "appears truncated, but the next log continues after it")
@@ -140,7 +143,9 @@ def _record_files(directory: Path) -> Iterator[Path]:
     """Yield the current MANIFEST and then the write-ahead logs, oldest first."""
     try:
         name = (directory / "CURRENT").read_text(encoding="ascii").strip()
-    except (OSError, ValueError):
+    except (OSError, ValueError) as error:
+        if is_shortage(error):
+            raise
         return
     yield directory / Path(name).name
     yield from sorted(directory.glob("*.log"), key=lambda path: (len(path.name), path.name))

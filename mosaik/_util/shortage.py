@@ -1,0 +1,34 @@
+"""Recognizing errors that a lack of file descriptors, kernel memory or threads has caused."""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+from errno import EMFILE, ENFILE, ENOMEM
+from typing import Final
+
+__all__ = ["is_shortage", "may_be_shortage"]
+
+#: Drivers have their own error classes without an `errno`, but they quote the system's text.
+_TEXTS: Final = (*map(os.strerror, (EMFILE, ENFILE, ENOMEM)), "can't start new thread")
+#: More descriptors than opening a store takes. The failed attempt has released those that it got.
+_SPARE_DESCRIPTORS: Final = 32
+
+
+def is_shortage(error: BaseException) -> bool:
+    """Return True if an error or one of its causes says that a resource of the process ran out."""
+    chain = [error]
+    while (cause := chain[-1].__cause__) is not None and cause not in chain:
+        chain.append(cause)
+    return any(text in str(each) for each in chain for text in _TEXTS)
+
+
+def may_be_shortage(error: BaseException) -> bool:
+    """Like `is_shortage`, but also True while descriptors are scarce. SQLite does not name the cause."""
+    try:
+        with ExitStack() as opened:
+            for _ in range(_SPARE_DESCRIPTORS):
+                opened.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+    except OSError as probe:
+        return is_shortage(probe) or is_shortage(error)
+    return is_shortage(error)
