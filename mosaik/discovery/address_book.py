@@ -88,11 +88,12 @@ class AddressBook:
             del self._records[next(unverified, next(iter(self._records)))]
 
     def absent_peers(
-        self, known: Container[PeerId], now_ms: int
+        self, known: Container[PeerId], now_ms: int, *, verified_only: bool = False
     ) -> Iterator[tuple[PeerId, tuple[str, ...]]]:
         """Yield the id and addresses of each recently seen peer that is not in `known`."""
         for peer, record in self._records.items():
-            if peer not in known and now_ms - record.seen_ms < _MAX_AGE_MS:
+            is_recent = now_ms - record.seen_ms < _MAX_AGE_MS
+            if peer not in known and is_recent and (record.verified or not verified_only):
                 yield peer, record.addresses
 
     # Persistence. Losing the file only delays reconnection, so it is not synced.

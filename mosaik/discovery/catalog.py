@@ -244,6 +244,11 @@ class PeerTable:
             return [self._local.raw, *(s.raw for s in self._entries.values())]
         return [self._local.raw, *(self._entries[p].raw for p in peers if p in self._entries)]
 
+    def iter_raws(self) -> Iterator[bytes]:
+        """Like `raws`, but look each entry up in its turn, so that a slow reader keeps no old ones."""
+        yield self._local.raw
+        yield from (signed.raw for signed in map(self.get, list(self._entries)) if signed)
+
     def _has_room(self, signed: SignedPeerEntry) -> bool:
         is_new = signed.entry.peer not in self._entries
         return (

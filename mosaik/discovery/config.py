@@ -22,7 +22,7 @@ class DiscoveryConfig(msgspec.Struct, frozen=True, kw_only=True):
             dropped.
         min_neighbours: The node dials known peers until it has this many gossip links.
         max_neighbours: The node refuses incoming gossip links once it has this many. Its own dials,
-            up to `min_neighbours` plus the bootstrap addresses, can exceed the limit.
+            of bootstrap addresses and absent group members, can exceed the limit.
         max_peers: The maximum number of entries in the catalog.
         max_bytes: The maximum total size of the entries in the catalog, in bytes.
         dial_timeout: The timeout for connecting to a peer, and for `sync_with`.

@@ -23,6 +23,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from mosaik._util.logging import RateLimitedLog
+from mosaik.discovery.address_book import MAX_ENTRIES
 from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.gossip_peer import GossipPeer
@@ -90,6 +91,7 @@ class NeighbourDialer:
         neighbours: Returns the current neighbours.
         catalog: Returns the current catalog.
         absent_peers: Returns the group members missing from the catalog, with their last addresses.
+            If its argument is true, it returns only those that a bond has verified.
         own_addresses: Returns this node's addresses, which are never dialled.
         bootstrap: The bootstrap addresses.
     """
@@ -101,7 +103,7 @@ class NeighbourDialer:
         connect: Connect,
         neighbours: Callable[[], Collection[PeerId]],
         catalog: Callable[[], Catalog],
-        absent_peers: Callable[[], Iterable[tuple[PeerId, tuple[str, ...]]]],
+        absent_peers: Callable[[bool], Iterable[tuple[PeerId, tuple[str, ...]]]],
         own_addresses: Callable[[], Collection[str]],
         bootstrap: Collection[str],
     ) -> None:
@@ -209,18 +211,20 @@ class NeighbourDialer:
     ) -> Iterator[_Target]:
         busy = {target.key for target in self._dialling}
         own_addresses = self._own_addresses()
+        # A peer can make up any number of absent members, and each would keep a dial or a link.
+        is_crowded = len(neighbours) + len(busy) >= self._config.max_neighbours + MAX_ENTRIES
         for address in self._bootstrap:
             if address in own_addresses:
                 continue
             if self._bootstrap_peers.get(address) not in neighbours:
                 target = _Target(address, (address,))
-            elif address in self._hostnames:
+            elif address in self._hostnames and not is_crowded:
                 target = _Target(f"others at {address}", (address,), unknown_only=True)
             else:
                 continue
             if target.key not in busy:
                 yield target
-        for peer, addresses in self._absent_peers():
+        for peer, addresses in self._absent_peers(is_crowded):
             if peer not in neighbours and peer not in busy:
                 yield _Target(peer, addresses, peer)
         if not include_catalog:

@@ -104,7 +104,9 @@ class Discovery:
             connect=self._connect,
             neighbours=self._gossip.neighbours.keys,
             catalog=self.catalog,
-            absent_peers=lambda: self._address_book.absent_peers(self.catalog(), now_ms()),
+            absent_peers=lambda verified_only: self._address_book.absent_peers(
+                self.catalog(), now_ms(), verified_only=verified_only
+            ),
             own_addresses=lambda: self.me().addresses,
             bootstrap=bootstrap,
         )

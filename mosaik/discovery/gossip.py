@@ -9,10 +9,12 @@ forwarded to all neighbours except its source. Signatures are verified before fo
 neighbour that sends a bad signature is itself at fault.
 
 Verifying a signature takes 0.1 ms. Incoming updates are queued and processed in slices of one
-millisecond, so that a catalog of thousands of entries does not delay heartbeats. A neighbour that
-exceeds its rate limit, in entries or bytes, is disconnected before the queue can grow, and its
+millisecond, one of each neighbour in turn, so that a catalog of thousands of entries does not delay
+heartbeats. A neighbour that exceeds its rate limit, in entries or bytes, is disconnected, and its
 queued updates are discarded. Senders therefore pace the updates that they forward; see
-`rate_limit`. Nothing in this module blocks on a peer.
+`rate_limit`. Every new link has a new rate limit, so the queues also have a limit in total. They
+outlast their link, because a departure or a referral is the last thing that a link carries.
+Nothing in this module blocks on a peer.
 """
 
 from __future__ import annotations
@@ -21,7 +23,6 @@ import asyncio
 import logging
 import random
 import time
-from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
@@ -29,7 +30,7 @@ from typing import Final, Protocol
 from mosaik._util.logging import RateLimitedLog
 from mosaik.discovery.catalog import PeerTable, Tombstone, UpsertResult
 from mosaik.discovery.config import DiscoveryConfig
-from mosaik.discovery.gossip_peer import GossipPeer
+from mosaik.discovery.gossip_peer import WORK_OVERHEAD, GossipPeer, Work
 from mosaik.discovery.rate_limit import Update
 from mosaik.discovery.wire import (
     CatalogEnd,
@@ -89,7 +90,9 @@ class Gossip:
         self._loop = asyncio.get_running_loop()
         self._quiet = RateLimitedLog(log)
         self.neighbours: Final[dict[PeerId, GossipPeer]] = {}
-        self._work: deque[tuple[GossipPeer, bytes | DepartureMessage | CatalogEnd]] = deque()
+        #: The current and former neighbours that have queued work, in the order of their turns.
+        self._work: dict[GossipPeer, None] = {}
+        self._max_work = 2 * (config.max_bytes + WORK_OVERHEAD * config.max_peers)
         self._working = False
         self._outgoing: dict[PeerId, tuple[Update, GossipPeer | None]] = {}
 
@@ -111,7 +114,7 @@ class Gossip:
         self.neighbours[link.remote] = neighbour
         link.on_frame = partial(self._on_frame, neighbour)
         link.on_close = partial(self._on_close, neighbour)
-        neighbour.send_catalog(self._table.raws())
+        neighbour.send_catalog(self._table.iter_raws())
         self._handler.neighbours_changed()
         return neighbour
 
@@ -134,8 +137,7 @@ class Gossip:
     def _reject_with_referral(self, link: Link) -> None:
         known = [signed.entry.peer for signed in self._table.snapshot().signed_peers()]
         sample = random.sample(known, min(_REFERRAL_ENTRIES, len(known)))
-        for frame in encode_batches(self._table.raws(sample)):
-            link.send(frame)
+        link.send(next(encode_batches(self._table.raws(sample))))  # the peer may never read it
         link.close(CloseReason.TOO_MANY, "too many neighbours; dial one of the peers just sent")
 
     def _drop(self, neighbour: GossipPeer, code: int, reason: str) -> None:
@@ -158,8 +160,21 @@ class Gossip:
         self._handler.neighbours_changed()
 
     def _discard_work(self, neighbour: GossipPeer) -> None:
-        """Discard the queued updates of a neighbour that violated the protocol."""
-        self._work = deque(item for item in self._work if item[0] is not neighbour)
+        self._work.pop(neighbour, None)
+        neighbour.clear_work()
+
+    def _limit_work(self) -> None:
+        """Discard the longest queues, those of closed links first, until the rest is within the limits."""
+        while (
+            sum(each.work_size for each in self._work) > self._max_work
+            or sum(each.link.closed for each in self._work) > self._config.max_neighbours
+        ):
+            longest = max(self._work, key=lambda each: (each.link.closed, each.work_size))
+            self._quiet.warning("too much gossip; discarding that of %s", longest.peer.short)
+            self._discard_work(longest)
+            # A neighbour that reconnects sends its whole catalog again.
+            self._drop(longest, CloseReason.TOO_MANY, "too much gossip at once")
+            self._handler.neighbours_changed()
 
     def drop_silent(self, max_idle: float) -> None:
         """Close the links on which nothing was received for `max_idle` seconds."""
@@ -204,6 +219,9 @@ class Gossip:
         except (CodecError, ProtocolViolation):  # the link closes itself on these errors
             self._discard_work(neighbour)
             raise
+        if neighbour.work_size:
+            self._work[neighbour] = None
+            self._limit_work()
         if self._work and not self._working:
             self._working = True
             self._loop.call_soon(self._process_work)
@@ -212,27 +230,31 @@ class Gossip:
         match message:
             case Entries(raws):
                 neighbour.charge(len(raws), sum(map(len, raws)))
-                self._work.extend((neighbour, raw) for raw in raws)
+                neighbour.add_work(*raws)
             case Pull():
                 catalog = self._table.raws()
                 neighbour.charge(len(catalog), sum(map(len, catalog)))
-                neighbour.send_catalog(catalog)
+                neighbour.send_catalog(self._table.iter_raws())
             case DepartureMessage(raw):
                 neighbour.charge(1, len(raw))
-                self._work.append((neighbour, message))
+                neighbour.add_work(message)
             case CatalogEnd():
                 neighbour.charge(1, 0)
-                self._work.append((neighbour, message))
+                neighbour.add_work(message)
 
     def _process_work(self) -> None:
         deadline = time.perf_counter() + _TIME_SLICE
         while self._work and time.perf_counter() < deadline:
-            self._handle(*self._work.popleft())
+            neighbour = next(iter(self._work))
+            del self._work[neighbour]
+            self._handle(neighbour, neighbour.take_work())
+            if neighbour.work_size:
+                self._work[neighbour] = None
         self._working = bool(self._work)
         if self._working:
             self._loop.call_soon(self._process_work)
 
-    def _handle(self, neighbour: GossipPeer, item: bytes | DepartureMessage | CatalogEnd) -> None:
+    def _handle(self, neighbour: GossipPeer, item: Work) -> None:
         try:
             match item:
                 case CatalogEnd():

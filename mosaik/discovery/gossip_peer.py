@@ -1,22 +1,29 @@
-"""The state of one gossip link: its rate limits, send queue and catalog synchronization."""
+"""The state of one gossip link: its rate limits, queues and catalog synchronization."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections import deque
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.rate_limit import SENDER_SHARE, TokenBucket, Update, UpdateQueue, update_size
-from mosaik.discovery.wire import CatalogEnd, DepartureMessage, Pull, codec, encode_batches
+from mosaik.discovery.wire import CatalogEnd, Pull, codec, encode_batches
 from mosaik.errors import LinkClosed, ProtocolViolation
 from mosaik.primitives.ids import PeerId
-from mosaik.transport.contract import CloseReason, Link
+from mosaik.transport.contract import Link
 
-__all__ = ["GossipPeer"]
+__all__ = ["WORK_OVERHEAD", "GossipPeer", "Work"]
 
-#: Unsent bytes above which a neighbour is disconnected as too slow. It exceeds two full catalogs.
-_MAX_BACKLOG: Final = 40 * 1024 * 1024
+#: A received entry, departure or end of a catalog that waits to be processed.
+Work = Update | CatalogEnd
+
+#: The memory overhead of one item of work, in bytes.
+WORK_OVERHEAD: Final = 64
+#: Unsent bytes above which nothing more is encoded for a link. A link keeps them even for a while
+#: after it has closed, and a peer can open any number of links without reading.
+_WINDOW: Final = 512 * 1024
 #: Minimum seconds between batches of rate-limited updates.
 _FLUSH_INTERVAL: Final = 0.05
 
@@ -29,6 +36,7 @@ class GossipPeer:
         created_at: The event loop's time when the link was established.
         last_heard: The event loop's time of the last received message.
         has_synced: Whether the peer's full catalog has arrived at least once.
+        work_size: The bytes of memory that the received items take until they are processed.
     """
 
     def __init__(self, link: Link, config: DiscoveryConfig) -> None:
@@ -42,6 +50,9 @@ class GossipPeer:
         self._receive_limit = TokenBucket(config, self.created_at)
         self._send_limit = TokenBucket(config, self.created_at, SENDER_SHARE)
         self._pending = UpdateQueue(config)
+        self._catalog: Iterator[bytes] | None = None  # the part that is still to be sent
+        self._work: deque[Work] = deque()
+        self.work_size = 0
         self._timer: asyncio.TimerHandle | None = None
 
     @property
@@ -63,43 +74,54 @@ class GossipPeer:
         if not self._receive_limit.spend(entries, size, self.last_heard):
             raise ProtocolViolation("the peer exceeded the gossip rate limit for entries or bytes")
 
+    def add_work(self, *items: Work) -> None:
+        """Queue received items."""
+        self._work.extend(items)
+        self.work_size += sum(map(_work_size, items))
+
+    def take_work(self) -> Work:
+        """Remove and return the oldest received item."""
+        self.work_size -= _work_size(self._work[0])
+        return self._work.popleft()
+
+    def clear_work(self) -> None:
+        """Discard the received items."""
+        self._work.clear()
+        self.work_size = 0
+
     def enqueue(self, peer: PeerId, update: Update) -> None:
         """Queue an update about a peer for the next `flush`."""
         self._pending.put(peer, update)
 
     def flush(self) -> None:
-        """Send as many queued updates as the rate limit allows, and schedule the rest."""
+        """Send as much as the window and the rate limit allow, and schedule the rest."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        now = self._loop.time()
+        now, room = self._loop.time(), _WINDOW - self.link.backlog
         entries: list[bytes] = []
-        departures: list[bytes] = []
-        while self._pending and not self._send_limit.delay(now):
-            update = self._pending.pop()
-            self._send_limit.spend(1, update_size(update), now)
-            if isinstance(update, DepartureMessage):
-                departures.append(codec.encode(update))
+        others: list[bytes] = []
+        while room > 0 and (self._catalog or (self._pending and not self._send_limit.delay(now))):
+            item = next(self._catalog, CatalogEnd()) if self._catalog else self._pending.pop()
+            self._send_limit.spend(1, _work_size(item) - WORK_OVERHEAD, now)
+            room -= _work_size(item)
+            if isinstance(item, bytes):
+                entries.append(item)
             else:
-                entries.append(update)
-        self.send([*encode_batches(entries), *departures])
-        if self._pending and not self.link.closed:
-            wait = max(self._send_limit.delay(now), _FLUSH_INTERVAL)
-            self._timer = self._loop.call_later(wait, self.flush)
-
-    def send(self, frames: Iterable[bytes]) -> None:
-        """Send frames, or close the link if the peer has left too much unread."""
-        for frame in frames:
-            if self.link.backlog > _MAX_BACKLOG:
-                self.link.close(CloseReason.TOO_MANY, "too slow")
-                return
+                others.append(codec.encode(item))
+            if isinstance(item, CatalogEnd):
+                self._catalog = None
+        for frame in (*encode_batches(entries), *others):
             self.link.send(frame)
+        if (self._catalog or self._pending) and not self.link.closed:
+            # Poll, because a link does not announce that it has drained.
+            wait = 0.0 if self._catalog else self._send_limit.delay(now)
+            self._timer = self._loop.call_later(max(wait, _FLUSH_INTERVAL), self.flush)
 
-    def send_catalog(self, raws: Sequence[bytes]) -> None:
-        """Send a whole catalog immediately. Later updates wait until the rate limit has recovered."""
-        self._send_limit.spend(len(raws) + 1, sum(map(len, raws)), self._loop.time())
-        self.send(encode_batches(raws))
-        self.send([codec.encode(CatalogEnd())])
+    def send_catalog(self, raws: Iterator[bytes]) -> None:
+        """Send a whole catalog, in place of an unfinished one. Only updates wait for the rate limit."""
+        self._catalog = raws
+        self.flush()
 
     def send_pull(self, raws: Sequence[bytes]) -> None:
         """Request the peer's catalog.
@@ -108,7 +130,7 @@ class GossipPeer:
         its size.
         """
         self._send_limit.spend(len(raws), sum(map(len, raws)), self._loop.time())
-        self.send([codec.encode(Pull())])
+        self.link.send(codec.encode(Pull()))
 
     async def wait_synced(self) -> None:
         """Wait until the peer's next full catalog has arrived.
@@ -138,3 +160,7 @@ class GossipPeer:
         if future is not None and not future.done():
             future.set_exception(LinkClosed(code, reason))
             future.exception()  # mark it as retrieved, because there may be no waiter
+
+
+def _work_size(item: Work) -> int:
+    return WORK_OVERHEAD + (0 if isinstance(item, CatalogEnd) else update_size(item))

@@ -203,7 +203,11 @@ class Connection(asyncio.Protocol):
         if kind == CLOSE:
             self._finish(*parse_close(body), died=False)
             self._closing = True
+            self._out.clear()
+            self._out_size = 0
             self.transport.close()
+            # The event loop would wait forever for a peer that does not read what was written.
+            self._linger = self._linger or self._loop.call_later(LINGER, self.abort)
         elif kind == HELLO and self._hello is not None:
             on_hello, self._hello = self._hello, None
             try:

@@ -170,6 +170,9 @@ class BaseLink(ABC):
             return
         self._end = (code, reason, died)
         self._wake()
+        if self._handler is None:
+            # Break the cycle, or the buffers of a refused link would wait for a full collection.
+            self._deliver = _ignore_frame
         if self._close_handler is not None:
             self._loop.call_soon(self._report_close)
 

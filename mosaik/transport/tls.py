@@ -326,6 +326,11 @@ class TlsTransport:
                 log.debug("%s disconnected during the handshake", connection.peername)
             else:
                 self._quiet.warning("%s was not admitted: %s", connection.peername, error)
+            try:
+                await asyncio.wait([connection.lost])  # it counts as half-open until then
+            except asyncio.CancelledError:
+                connection.abort()
+                raise
         except ConnectionResetError:
             log.debug("%s disconnected during the handshake", connection.peername)  # as above
         except OSError as error:  # includes ssl.SSLError

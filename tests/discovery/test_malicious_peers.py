@@ -12,7 +12,16 @@ from unittest.mock import Mock
 
 import pytest
 
-from mosaik.discovery import Catalog, Event, PeerUpdated, gossip, wire
+from mosaik.discovery import (
+    Catalog,
+    Event,
+    PeerUpdated,
+    address_book,
+    dialer,
+    gossip,
+    gossip_peer,
+    wire,
+)
 from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.gossip_peer import GossipPeer
 from mosaik.discovery.rate_limit import TokenBucket
@@ -259,7 +268,7 @@ async def test_too_many_bytes_close_link_and_free_queue(
     few, more = large_entries(net, 30), large_entries(net, 40)
     for raw in few:
         attacker.send(Entries((raw,)))
-    await until(lambda: len(waiting._work) == 30)
+    await until(lambda: sum(len(each._work) for each in waiting._work) == 30)
     attacker.send(Entries(tuple(more)))
     code, reason, _ = await asyncio.wait_for(attacker.close_future, 5)
     assert code == CloseReason.PROTOCOL_VIOLATION
@@ -281,7 +290,7 @@ def flush_unlimited(neighbour: GossipPeer) -> None:
     while neighbour._pending:
         updates = neighbour._pending.pop()
         assert isinstance(updates, bytes)
-        neighbour.send(wire.encode_batches([updates]))
+        neighbour.link.send(wire.codec.encode(Entries((updates,))))
 
 
 def has_entries(node: Node, updates: set[bytes]) -> bool:
@@ -295,14 +304,14 @@ async def test_node_forwarding_flood_stays_within_rate_limit(
     """Each attacker stays within its limit, but their combined updates exceed the limit of one link."""
     from tests.discovery.conftest import Attacker, settle
 
-    if not paced:
-        monkeypatch.setattr(GossipPeer, "flush", flush_unlimited)
     one, two = await net.full(2, max_peers=40)
     await settle()  # after a simultaneous dial, wait until one link is closed
     link = two.discovery._gossip.neighbours[one.peer].link
     attackers = [Attacker(net) for _ in range(6)]
     for attacker in attackers:
         await attacker.dial(one)
+    if not paced:
+        monkeypatch.setattr(GossipPeer, "flush", flush_unlimited)
     updates: set[bytes] = set()
     with monkeypatch.context() as flood:
         # No tokens are added during the flood. On a busy machine it would otherwise be within the limit.
@@ -354,22 +363,103 @@ async def test_silent_peer_is_disconnected(net: Net, attacker: Attacker) -> None
     assert (await attacker.close_future)[0] == CloseReason.TIMEOUT
 
 
-async def test_peer_that_does_not_read_is_disconnected(
+async def test_peer_that_does_not_read_gets_one_window_and_the_rest_later(
     net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from mosaik.discovery import gossip_peer
-
-    monkeypatch.setattr(gossip_peer, "_MAX_BACKLOG", 4096)
+    """A link keeps its unsent bytes after it has closed, so they must be few."""
+    monkeypatch.setattr(gossip_peer, "_WINDOW", 8000)
     (one,) = await net.full(1)
+    catalog = large_entries(net, 30)
+    for raw in catalog[:20]:
+        one.discovery.feed(SignedPeerEntry.decode(raw))
     await attacker.dial(one)
-    await until(lambda: attacker.received)
     net.hub.separate(attacker.peer, one.peer)
-    for n in range(200):
-        one.discovery.add_tags(Digest(str(n)))
-        await turns()
-    assert one.discovery.neighbours() == ()
+    for raw in catalog[20:]:
+        one.discovery.feed(SignedPeerEntry.decode(raw))
+    await leave_time(0.06)
+    assert 0 < one.discovery._gossip.neighbours[attacker.peer].link.backlog < 10_000
     net.hub.heal()
-    assert (await attacker.close_future)[0] == CloseReason.TOO_MANY
+    await until(lambda: received_entries(attacker).issuperset(catalog))
+    assert attacker.received.count(CatalogEnd()) == 1
+
+
+def received_entries(peer: Attacker) -> set[bytes]:
+    return {raw for each in peer.received if isinstance(each, Entries) for raw in each.raws}
+
+
+@pytest.mark.parametrize(("closes", "count"), [(True, 30), (False, 30), (True, 1)])
+async def test_work_of_new_identities_is_bounded_in_total(
+    net: Net, monkeypatch: pytest.MonkeyPatch, closes: bool, count: int
+) -> None:
+    """Each link stays within its rate limit. A closed link costs memory even if it has little work."""
+    from tests.discovery.conftest import Attacker
+
+    monkeypatch.setattr(gossip, "_TIME_SLICE", -1.0)  # never process the queue
+    one = await net.node(max_bytes=40_000, max_peers=40, max_neighbours=8)
+    message = Entries(tuple(large_entries(net, count)))
+    for _ in range(20):
+        attacker = Attacker(net)
+        await attacker.dial(one)
+        attacker.send(message)
+        if closes:
+            attacker.link.close()
+        await turns(5)
+    queues = one.discovery._gossip._work
+    assert 0 < sum(len(each._work) for each in queues) <= 90
+    assert len(queues) <= 9
+
+
+async def test_work_of_closed_links_is_discarded_before_that_of_a_neighbour(
+    net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from tests.discovery.conftest import Attacker
+
+    one = await net.node(max_bytes=40_000, max_peers=40)
+    honest, junk = large_entries(net, 30), Entries((attacker.signed().raw,) * 70)
+    with monkeypatch.context() as busy:
+        busy.setattr(gossip, "_TIME_SLICE", -1.0)
+        await attacker.dial(one)
+        attacker.send(Entries(tuple(honest)))
+        for _ in range(10):
+            other = Attacker(net)
+            await other.dial(one)
+            other.send(junk)
+            other.link.close()
+            await turns(5)
+        assert len(one.discovery._gossip._work) < 11
+    await until(partial(has_entries, one, set(honest)))
+    assert not attacker.link.closed
+
+
+@pytest.mark.parametrize("answers", [True, False])
+async def test_made_up_absent_members_cause_a_bounded_number_of_dials_and_links(
+    net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch, answers: bool
+) -> None:
+    """Each identity lists the node's group and departs, so that the node looks for it."""
+    from tests.discovery.conftest import Attacker
+
+    for module in (address_book, dialer):
+        monkeypatch.setattr(module, "MAX_ENTRIES", 4)
+    monkeypatch.setattr(dialer, "_IDLE_FACTOR", 0)
+    one = await net.node(min_neighbours=1, max_neighbours=2)
+    one.discovery.add_groups(NETWORK)
+    await attacker.dial(one)
+
+    async def hang(*_: object, **__: object) -> None:
+        await asyncio.Event().wait()
+
+    if not answers:
+        monkeypatch.setattr(one.transport, "dial", hang)
+    for _ in range(30):
+        fake = Attacker(net)
+        await fake.transport.start(lambda _: None)
+        signed = fake.signed(addresses=(fake.transport.address,), groups=frozenset({NETWORK}))
+        departure = SignedDeparture.sign(fake.secret, NETWORK, signed.entry.version, net.clock.ms)
+        attacker.send(Entries((signed.raw,)), DepartureMessage(departure.raw))
+        await until(partial(one.discovery._table.tombstone, fake.peer))
+        one.discovery._dialer.wake()
+        await turns(20)
+    assert 2 < len(one.discovery.neighbours()) + len(one.discovery._dialer._dialling) <= 10
 
 
 async def test_full_node_refers_dialler_to_other_peers(net: Net, attacker: Attacker) -> None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
 import logging
 import re
 import ssl
+import weakref
 from pathlib import Path
 
 import pytest
@@ -341,3 +343,56 @@ async def test_oversized_frame_is_buffered_without_limit(
 def connection_of(link: Link) -> connection.Connection:
     assert isinstance(link, tls.TlsLink)
     return link._connection
+
+
+# Connections that have ended, but still use memory.
+
+
+async def test_refused_connection_counts_as_half_open_until_its_socket_is_closed(
+    node: Node, caplog: pytest.LogCaptureFixture
+) -> None:
+    client = await node.raw(client_context())
+    client.writer.write(hello(Digest("another network")))
+    client.writer.transport.pause_reading()  # type: ignore[attr-defined]  # it ignores the shutdown
+    await until(lambda: "was not admitted" in caplog.text)
+    assert len(node.transport._half_open) == 1
+    client.writer.transport.abort()
+    await until(lambda: not node.transport._half_open)
+
+
+async def test_peer_that_closes_without_reading_leaves_no_unsent_data(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection, "LINGER", 0.05)
+    monkeypatch.setattr(tls, "SHUTDOWN_TIMEOUT", 10.0)
+    client = await node.raw(client_context())
+    client.writer.write(hello())
+    client.writer.transport.pause_reading()  # type: ignore[attr-defined]  # it is a full transport
+    await until(lambda: node.links)
+    (accepted,) = node.transport._connections
+    node.links[0].send(bytes(16 << 20))
+    await until(lambda: accepted._paused)
+    client.writer.write(close_frame(0, ""))
+    try:
+        await until(lambda: node.links[0].closed)
+        assert not accepted._out
+        await until(accepted.lost.done, 5)
+    finally:
+        client.writer.transport.abort()
+
+
+async def test_link_that_closes_in_its_handshake_is_freed_without_garbage_collection(
+    node: Node,
+) -> None:
+    """Few objects hold its large buffers, so a large program may not collect them for a long time."""
+    links = weakref.WeakSet[Link]()
+    node.transport._accept = links.add
+    gc.disable()
+    try:
+        client = await node.raw(client_context())
+        client.writer.write(hello() + HEADER.pack(1000, DATA) + bytes(1000))
+        await until(lambda: links)
+        client.writer.transport.abort()
+        await until(lambda: not links, 5)
+    finally:
+        gc.enable()

@@ -97,10 +97,10 @@ class Admission:
         for peer in [peer for peer, each in self._verdicts.items() if now >= each.until]:
             del self._verdicts[peer]
 
-    def retain(self, peers: Iterable[PeerId]) -> None:
-        """Remove the verdicts of all peers except these."""
-        kept = set(peers)
-        for peer in [peer for peer in self._verdicts if peer not in kept]:
+    def retain(self, entries: Iterable[SignedPeerEntry]) -> None:
+        """Remove the verdicts on all entries except these."""
+        kept = set(entries)
+        for peer in [peer for peer, each in self._verdicts.items() if each.entry not in kept]:
             del self._verdicts[peer]
 
     def _on_keys_rotated(self) -> None:

@@ -269,9 +269,9 @@ class Mesh:
         """Return the unverified peers that the search may dial, and prune the state of vanished peers."""
         members = list(self._node.members(self._config.group_id))
         others = self.comparisons.pending()
-        listed = {each.entry.peer for each in (*members, *others)}
-        self._admission.retain([*listed, *(bond.remote for bond in self.bonds)])
-        self._disproved = {peer: entry for peer, entry in self._disproved.items() if peer in listed}
+        listed = {*members, *others}  # Replaced entries do not count towards the catalog's limit.
+        self._admission.retain([*listed, *(bond.peer() for bond in self.bonds)])
+        self._disproved = {peer: each for peer, each in self._disproved.items() if each in listed}
         unknown = [entry for entry in members if entry.entry.peer not in self._known]
         return self._unverified([*unknown, *others])
 

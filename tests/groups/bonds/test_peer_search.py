@@ -132,3 +132,20 @@ async def test_search_pauses_after_immediate_dial_failures(world: World) -> None
         await until(lambda: len(dials.dialled) > 2 * MAX_ATTEMPTS)
         # Some slot has made its third attempt by now, so two delays have passed.
         assert time.monotonic() - began >= 2 * FAILURE_DELAY
+
+
+async def test_search_keeps_nothing_about_an_entry_that_was_replaced(world: World) -> None:
+    """The catalog limits the bytes of the current entries, so a peer could leave larger ones behind."""
+    group = join(await world.node())
+    await group.when().online()
+    mesh, secret, now = group._running.mesh, SecretKey.generate(), int(time.time() * 1000)
+    groups = frozenset({GROUP.group_id})
+    entry = PeerEntry(
+        network=world.network, version=PeerVersion(now, now), peer=secret.peer, groups=groups
+    )
+    old = entry.sign(secret)
+    mesh._disproved[secret.peer] = old
+    mesh._admission._verdicts[secret.peer] = mesh._admission._evaluate(old, time.time())
+    world.put(entry.revised(now).sign(secret))
+    await until(lambda: not mesh._disproved and not mesh._admission._verdicts, 5)
+    await close(group)
