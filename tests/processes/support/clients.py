@@ -26,7 +26,7 @@ from mosaik.machines import Counter
 from mosaik.machines.key_value import Delete, Get, Put, Transaction
 from mosaik.testing import Cluster, Recorder
 from mosaik.testing.linearizability import KeyValueModel, assert_linearizable, assert_not_vacuous
-from tests.processes.support import fencing, key_value
+from tests.processes.support import fencing, key_value, suspension
 from tests.processes.support.kills import FAST, FREQUENT_SNAPSHOTS
 from tests.processes.support.leader_faults import LEADER_FAULTS, failed_leader
 
@@ -118,7 +118,7 @@ class _Workload:
 
 
 async def history(faults: int, seed: int, directory: Path) -> dict[str, int]:
-    """Pause, partition and kill leaders in turn, and assert that the clients' history is linearizable.
+    """Pause, partition, kill and suspend leaders in turn, and assert that the history is linearizable.
 
     Each node has a client on its side of every partition. One task of each client only reads, so
     that a blocked write does not keep it from reading a deposed leader's state.
@@ -131,6 +131,7 @@ async def history(faults: int, seed: int, directory: Path) -> dict[str, int]:
         snapshots=FREQUENT_SNAPSHOTS if seed % 2 else None,
         machine=f"{key_value.__name__}:small",
         instrumented=True,
+        wrapper=suspension.WRAPPER,
     )
     async with cluster, AsyncExitStack() as stack:
         await cluster.wait_online()
@@ -143,7 +144,7 @@ async def history(faults: int, seed: int, directory: Path) -> dict[str, int]:
                 for task in range(3)
             )
         async with _load(calls) as progress:
-            for fault in islice(cycle(LEADER_FAULTS), faults):
+            for fault in islice(cycle((*LEADER_FAULTS, "suspend")), faults):
                 await progress()
                 async with AsyncExitStack() as during_fault:
                     with recorder.leader_change():

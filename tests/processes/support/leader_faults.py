@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from mosaik.testing import Cluster
+from tests.processes.support.suspension import SUSPEND
 
 __all__ = ["LEADER_FAULTS", "failed_leader"]
 
@@ -16,10 +17,17 @@ LEADER_FAULTS: Final = ("pause", "partition", "kill")
 
 @asynccontextmanager
 async def failed_leader(cluster: Cluster, fault: str) -> AsyncGenerator[None]:
-    """Inject a fault into the leader, enter once it has a successor, and undo the fault on exit."""
+    """Inject a fault into the leader, enter once it has a successor, and undo the fault on exit.
+
+    Besides `LEADER_FAULTS` there is "suspend", for a cluster that has the wrapper of `suspension`. As
+    with a virtual machine, the leader resumes before the traffic that it has missed is sent again.
+    """
     leader = await cluster.leader()
     if fault == "pause":
         leader.pause()
+    elif fault == "suspend":
+        leader.process.send_signal(SUSPEND)
+        cluster.partition([leader])
     elif fault == "partition":
         cluster.partition([leader])
     else:
@@ -29,6 +37,11 @@ async def failed_leader(cluster: Cluster, fault: str) -> AsyncGenerator[None]:
     yield
     if fault == "pause":
         leader.resume()
+    elif fault == "suspend":
+        leader.resume()
+        while leader.leader_term is not None:
+            await leader.wait_for_event(lambda _: True, after=leader.event_count)
+        cluster.heal()
     elif fault == "partition":
         cluster.heal()
     else:
