@@ -563,7 +563,8 @@ class ClusterLost(GroupError):
     """Acknowledged entries were lost, so this node accepts no commands or a wait cannot end.
 
     Either a majority of a volatile group restarted and lost its log, or this node's store was
-    rolled back, or an awaited position belongs to a cluster that another has replaced.
+    rolled back, or an awaited position belongs to a cluster that another has replaced. If no member
+    has an entry that this node has applied, the group ends with this error.
     """
 
 

@@ -13,7 +13,7 @@ import msgspec
 
 from mosaik.consensus.messages import Envelope
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.membership import Configuration, GroupSettings
 
 __all__ = [
@@ -56,6 +56,8 @@ class RecoveredState(msgspec.Struct, frozen=True, kw_only=True):
             `last_id`; 0 if there is none.
         suspect_term: An upper bound on the terms of the acknowledged entries in that tail.
         snapshot: The recorded snapshot. It must cover all pruned entries.
+        applied: The last entry that this process applied before it reopened the store, if any.
+        applied_metadata: The summary of the entries up to that one.
     """
 
     peer: bytes
@@ -68,6 +70,8 @@ class RecoveredState(msgspec.Struct, frozen=True, kw_only=True):
     suspect: int = 0
     suspect_term: int = 0
     snapshot: SnapshotRef | None = None
+    applied: LogId = LogId()
+    applied_metadata: SnapshotMetadata = SnapshotMetadata()
 
 
 class Received(msgspec.Struct, frozen=True, gc=False):

@@ -30,7 +30,7 @@ from msgspec.structs import replace
 
 from mosaik.consensus import messages, quiescence, steady
 from mosaik.consensus.effects import Effects, EventKind, View
-from mosaik.consensus.faults import corrupt_tail, rollback, volatile
+from mosaik.consensus.faults import applied, corrupt_tail, rollback, volatile
 from mosaik.consensus.inputs import (
     Bonded,
     BootstrapGate,
@@ -117,6 +117,7 @@ class Consensus:
     Raises:
         InternalError: ``recovered`` has no store id, lacks the last entry of a non-empty log, or is pruned
             beyond its snapshot.
+        ClusterLost: The log has lost an applied entry, and no other member can supply it.
     """
 
     def __init__(
@@ -127,6 +128,7 @@ class Consensus:
         core.set_timeouts(core.recorded_timeouts)
         snapshot.on_start(core, recovered.snapshot)
         corrupt_tail.on_start(core, recovered)
+        applied.on_start(core, recovered)
         if core.is_sole_voter:
             core.set_election_timer(now)  # There can be no other leader to wait for.
         self.view = _build_view(core)
@@ -186,11 +188,14 @@ class Consensus:
 
         Raises:
             InternalError: An invariant is broken. The replica must not be stepped again.
+            ClusterLost: An applied entry is lost; see `faults.applied`. The same holds.
         """
         core = self._core
         core.begin_step(now, wall_ms)
+        applied.require_holder(core)
         for item in inputs:
             _handle(core, item)
+        applied.require_unchanged(core)
         if core.is_steady and now < self._deadline:
             effects = _finish_routine_step(core)
             self.view = _advance_view(core, self.view)
@@ -404,6 +409,7 @@ def _on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) -
     if status.nonce:
         core.send_to_peer(sender.peer, core.status(echo=status.nonce))
     rollback.on_status(core, sender, cluster_id, status)
+    applied.on_status(core, sender, cluster_id, status)
     merge.notify_if_abandoned(core, sender.peer, cluster_id)
     for abandoned, successor in status.abandoned:
         merge.on_abandoned_notice(core, sender, messages.AbandonedNotice(abandoned, successor))
@@ -591,9 +597,10 @@ def _next_deadline(core: Core) -> float:
 
 
 def _needs_polling(core: Core) -> bool:
-    """Return True while a bootstrap, a join or a removal is in progress. Their requests are resent."""
+    """Return True while a bootstrap, a join, a removal or the search for an applied entry is in progress."""
     return (
         bool(core.leave.tokens or core.leave.forwarded)
+        or bool(core.suspect and core.recovery.lacking)
         or core.is_uninitialized
         or not core.is_bootstrapped
         or core.configuration.find(core.me) is None

@@ -612,7 +612,7 @@ class Core:
         self.summary = LogSummary()
         self._read_configuration()
         self.acked_positions = {}
-        self.suspect = 0
+        self.suspect, self.recovery.applied = 0, None
         self.log.reset()
         self.commit_index = 0
         # The random delay keeps replicas that reset together from proposing together.

@@ -8,9 +8,9 @@ the store.
 
 A failed write poisons the open store, because the contents of the disk are then unknown. The
 replica stops leading, voting and acknowledging at once. After the store is reopened, a new core is
-built from what the store holds, never from memory. The state machine keeps its state only if the
-store still holds the last applied entry, as identified by its chained checksum. Otherwise the
-machine is reset and the log is replayed, or it is restored from a snapshot. Bonds stay up throughout.
+built from it. Bonds stay up throughout, and the replica never goes back: it keeps its term, its vote
+and its state machine, and entries that the store has lost become a suspect tail. The group ends if
+the last applied entry does not come back (`mosaik.consensus.faults.applied`).
 
 If an acknowledged entry is corrupt and the node's snapshot covers it, the log is pruned up to that
 snapshot. Otherwise the node tries to repair the entry from its peers. If that fails, the log is
@@ -34,6 +34,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from mosaik._util.shortage import may_be_shortage
 from mosaik.consensus import LAST_VOTER, Consensus, Done, Leave, Refused, TransferLeadership, View
@@ -79,6 +81,7 @@ from mosaik.groups.runtime.versions.stored import require_stored_record
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Role
+from mosaik.storage import GroupLog
 from mosaik.storage.snapshots import SnapshotArchive
 
 __all__ = ["ENDED", "MAX_FAILURES", "RunningGroup"]
@@ -169,6 +172,8 @@ class RunningGroup:
         self._pruned_for: set[int] = set()
         self.opened: OpenedLog | None = None
         """The log, or None while it is not open."""
+        #: The log that was opened last. Once closed, it still tells what the replica has acknowledged.
+        self._last_log: GroupLog[Any] | None = None
         self._stop = asyncio.Event()
         #: Interrupts `_serve_once`: with a store error to reopen, with None to stop, or by raising
         #: the error that ends the group.
@@ -297,23 +302,19 @@ class RunningGroup:
         """
         config = self.config
         opened = await open_log(
-            self.storage,
-            config,
-            self.node,
-            self.machine,
-            self.driver.applier.applied,
-            self._corruption,
+            self.storage, config, self.node, self.machine, self._last_log, self._corruption
         )
+        self._last_log = opened.storage
         try:
             if not self._served:
                 await require_stored_record(self.driver.applier.code, opened)
-            if not self._can_keep_machine(opened):
-                self.driver.reset_machine()
+            applied, metadata = self.driver.applier.last_id, self.driver.applier.metadata(b"")
+            recovered = replace(opened.recovered, applied=applied, applied_metadata=metadata)
             await self._resume_machine(opened)
             self._volatile = opened.volatile
             parameters = config.consensus.parameters(config.group_id, volatile=opened.volatile)
             rng = random.Random(os.urandom(32))  # noqa: S311 - only for timer jitter
-            core = Consensus(parameters, opened.recovered, rng, self._loop.time())
+            core = Consensus(parameters, recovered, rng, self._loop.time())
             if opened.volatile:
                 _require_not_durable_member(core)
             if self._stop.is_set():
@@ -361,13 +362,6 @@ class RunningGroup:
     def match_indices(self) -> dict[bytes, int]:
         """Return `Consensus.match_indices`, or nothing while the store is not open."""
         return self._core.match_indices() if self._core and self.driver.view else {}
-
-    def _can_keep_machine(self, opened: OpenedLog) -> bool:
-        """Return True if the reopened log continues the applied state, directly or with a snapshot."""
-        applier = self.driver.applier
-        if applier.applied < opened.recovered.last_pruned.index:
-            return self.driver.previous_cluster_id in (b"", opened.recovered.hard_state.cluster_id)
-        return opened.checksum_at_applied == applier.checksum
 
     async def _resume_machine(self, opened: OpenedLog) -> None:
         """Resume a machine with durable state. Otherwise it stays suspended until it is restored."""

@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from mosaik.errors import CorruptEntry, StorageFull
+from mosaik.errors import CorruptEntry, StorageFull, UnexpectedStore
 from mosaik.primitives.entry import Corruption, Entry
 from mosaik.primitives.ids import short
 from mosaik.primitives.position import MAX_COUNT
@@ -23,6 +23,7 @@ from mosaik.storage.store.crash_recovery import (
     has_other_voters,
     is_corrupt,
     last_stored_index,
+    last_term,
     recover,
 )
 from mosaik.storage.store.format.metadata import STORE_KEY, LogRecord, log_record
@@ -30,9 +31,9 @@ from mosaik.storage.store.format.segments import ReadSegments, find, read
 from mosaik.storage.store.format.watermark import MAX_LOGS, Mark, Watermark
 from mosaik.storage.store.ownership import check_components, is_former_identity, is_unused
 from mosaik.storage.store.repair import has_hidden_start, pruned_record, splice, uncovered_segments
-from mosaik.storage.store.state import LogState
+from mosaik.storage.store.state import LogSlot, LogState, term_at
 
-__all__ = ["LogCatalog", "record_suspect_range"]
+__all__ = ["LogCatalog", "record_suspect_range", "rolled_back_error"]
 
 
 class LogCatalog:
@@ -239,6 +240,45 @@ class LogCatalog:
         state = self.state(record)
         # There is no suspect range if the entry was truncated after the failed read.
         return record_suspect_range(record, state) if state.suspect is not None else None
+
+    def is_rolled_back(self, stored: LogRecord, known: LogState) -> bool:
+        """Return True if the store lacks one of the commits that led to the state ``known``."""
+        end = max(self._stored_end(stored), stored.suspect)
+        return (stored.revision, end) < (known.revision, known.end)
+
+    def resumed_state(self, stored: LogRecord | None, previous: LogSlot) -> LogState:
+        """Return a log's previous state, with the entries that the store has lost as a suspect tail.
+
+        Raises:
+            UnexpectedStore: The store holds entries that the log had replaced, or never had.
+        """
+        known, group = previous.state, previous.identity.group
+        end = self._stored_end(stored) if stored is not None else 0
+        if stored is not None and end > known.last_pruned.index:
+            is_same_cluster = stored.hard_state.cluster_id == known.hard_state.cluster_id
+            if not is_same_cluster or last_term(stored) != term_at(known, end):
+                raise rolled_back_error(self._url, f"another entry at index {end}")
+        term = max(known.last_id.term, known.suspect_term)
+        record = replace(known.record(b"", previous.identity), suspect=known.end, suspect_term=term)
+        if known.snapshot is not None and end < known.snapshot.last_included.index:
+            record = pruned_record(record, known.snapshot.last_included, known.end)
+        last_segment = self._engine.last_segment(group)
+        return recover(record, self.segments(group), last_segment, Mark(), url=self._url)
+
+    def _stored_end(self, record: LogRecord) -> int:
+        last_segment = self._engine.last_segment(record.identity.group)
+        return max(last_stored_index(record, last_segment), record.last_pruned.index)
+
+
+def rolled_back_error(url: str, found: str) -> UnexpectedStore:
+    """Return the error for a reopened store on which the running replica cannot continue."""
+    return UnexpectedStore(
+        f"{url} was rolled back or replaced while this node ran: it holds {found}. Bring back the "
+        "newer store and restart. If there is none and the group works without this node, run "
+        "`mosaik log reset`; otherwise stop all nodes and run `mosaik recover plan --rolled-back`",
+        expected=url,
+        found=found,
+    )
 
 
 def record_suspect_range(record: LogRecord, state: LogState) -> tuple[LogRecord, LogState]:

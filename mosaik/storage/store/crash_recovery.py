@@ -40,6 +40,7 @@ __all__ = [
     "is_complete",
     "has_other_voters",
     "last_stored_index",
+    "last_term",
     "recover",
     "rebuild_term_starts",
     "state_from_record",
@@ -115,7 +116,7 @@ def recover(
         term_starts=starts_before(record.term_starts, last_id.index + 1),
         snapshot=record.snapshot,
         suspect=IndexRange(last_id.index + 1, max_index) if max_index > last_id.index else None,
-        suspect_term=max(last_id.term, record.suspect_term, _last_term(record)),
+        suspect_term=max(last_id.term, record.suspect_term, last_term(record)),
         has_corrupt_tail=max(end.max_index, _last_start(record)) > last_id.index,
         revision=record.revision,
         faulty_index=record.faulty_index,
@@ -154,7 +155,7 @@ def _last_start(record: LogRecord) -> int:
     return record.term_starts[-1][0] if record.term_starts else 0
 
 
-def _last_term(record: LogRecord) -> int:
+def last_term(record: LogRecord) -> int:
     """Return the term of the last acknowledged entry. A term's first entry is written with the record."""
     return record.term_starts[-1][1] if record.term_starts else record.last_pruned.term
 

@@ -50,6 +50,11 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
         return Mark(self.last_id, self.revision)
 
     @property
+    def end(self) -> int:
+        """The last index of the log, including a suspect tail."""
+        return self.suspect.end if self.suspect is not None else self.last_id.index
+
+    @property
     def ends_before_snapshot(self) -> bool:
         """True if corruption has cut the log off before the last entry of its snapshot."""
         return self.snapshot is not None and self.last_id.index < self.snapshot.last_included.index

@@ -463,6 +463,34 @@ class EngineStore:
 
     # -- Opening a log -----------------------------------------------------------------------------
 
+    def resume_log(self, previous: LogSlot) -> None:
+        """Make a log continue from the state that it had before this process reopened the store.
+
+        If the store was rolled back, the log keeps its hard state and its snapshot, and the lost
+        entries become a suspect tail. Raises like `LogCatalog.resumed_state`.
+        """
+        with self._lock, self.translate_errors():
+            engine, identity, known = self._require_usable(), previous.identity, previous.state
+            group, stored = identity.group, self.catalog.find(identity.group)
+            if stored is not None and not self.catalog.is_rolled_back(stored, known):
+                return
+            last = max(known.last_id, self.catalog.mark(group).last_id, key=lambda each: each.index)
+            self.acknowledge(group, Mark(last, known.revision))  # A restart must notice it too.
+            self.flush_watermark()
+            state = self.catalog.resumed_state(stored, previous)
+            # After a write, the server that still has the lost entries would count as rolled back.
+            # So the first batch records the tail, if the watermark guards it until then.
+            can_wait = self._watermark is not None and state.suspect is not None
+            if not (can_wait and stored is not None and stored.snapshot == state.snapshot):
+                # Skip the revision that the write in flight may have used on that server.
+                state = replace(state, revision=known.revision + 2)
+                meta = log_record.encode(state.record(self.record.store, identity))
+                self.catalog.expect(identity)
+                self.transact(engine, [Change(log=group, meta=meta)])
+            self._slots[group] = LogSlot(identity, state)
+        message = "%s was rolled back: the log of group %s ends at index %d, and had reached %d"
+        _logger.error(message, self.url, short(group), state.last_id.index, known.last_id.index)
+
     def _open(self, engine: Engine, identity: LogIdentity) -> LogSlot:
         record = self.catalog.find(identity.group) or self._create_log(engine, identity)
         state = self.catalog.state(record)
@@ -693,6 +721,9 @@ class EngineStore:
     def _mark_poisoned(self, error: BaseException) -> None:
         self._poison = error
         _logger.error("%s is poisoned: %s: %s", self.url, type(error).__name__, error)
+        if self.is_remote and self._watermark is not None:
+            with suppress(OSError):  # The next server may be a standby that lacks the last commits.
+                self._watermark.flush()
         try:
             self._release(clean=False)
         except Exception as close_error:  # noqa: BLE001

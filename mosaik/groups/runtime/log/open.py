@@ -37,6 +37,7 @@ from mosaik.storage import (
     Writer,
 )
 from mosaik.storage.data_dir.store_check import StoreCheck, open_unrecorded
+from mosaik.storage.store.catalog import rolled_back_error
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.ownership import check_supplied_log
 from mosaik.storage.store.store import EngineStore
@@ -150,7 +151,6 @@ class OpenedLog:
         log: GroupLog[Any],
         identity: LogIdentity,
         recovered: RecoveredState,
-        checksum_at_applied: int,
         store_check: StoreCheck | None = None,
     ) -> None:
         self._store_check = store_check
@@ -161,8 +161,6 @@ class OpenedLog:
         self._is_deleted = False
         self.identity = identity
         self.recovered = recovered
-        self.checksum_at_applied = checksum_at_applied
-        """The checksum of the entry at the ``applied`` index passed to `open_log`, or 0."""
         self.volatile = Capability.KILL_SAFE not in writer.store.describe().capabilities
         """True if the store loses its data when the process dies."""
         self.logs_with_commands = _logs_with_commands(writer, identity)
@@ -385,7 +383,7 @@ async def open_log(
     config: GroupConfig,
     node: HostNode,
     machine: StateMachine[Any, Any, Any],
-    applied: int,
+    previous: GroupLog[Any] | None,
     corruption: CorruptEntry | None = None,
 ) -> OpenedLog:
     """Open a group's log on the store's writer thread.
@@ -395,13 +393,14 @@ async def open_log(
         config: The group's identity.
         node: The node that hosts the group.
         machine: The state machine. Only its types and signatures are used.
-        applied: The index whose checksum to return as `OpenedLog.checksum_at_applied`.
+        previous: The log as this run of the group last had it open. The new one continues from it.
         corruption: A corrupt entry that could not be repaired. The log is opened without it and all
             later entries.
 
     Raises:
         CorruptEntry: An acknowledged entry is corrupt.
-        UnexpectedStore: The store is not the one that the data directory records.
+        UnexpectedStore: The store is not the one that the data directory records, or it cannot
+            continue from ``previous``.
         StorageError: The store cannot be opened.
         ConfigError: The store's durability does not suit this node or this choice.
     """
@@ -421,8 +420,9 @@ async def open_log(
             log = supplied_log
         if check is not None:
             check.accept(log)
-        checksum = _checksum_at(log, applied)
-        return OpenedLog(writer, log, identity, recover(log, node.peer), checksum, check)
+        if previous is not None:
+            _require_continuation(previous, log)
+        return OpenedLog(writer, log, identity, recover(log, node.peer), check)
 
     def work() -> OpenedLog:
         _require_durability(choice, node, writer.store)
@@ -432,6 +432,8 @@ async def open_log(
             check.require_log(writer.store)
         if supplied_log is None and isinstance(writer.shared_store, EngineStore):
             writer.shared_store.rebind_unused(identity, check.require_expected if check else None)
+        if isinstance(previous, EngineLog) and isinstance(writer.shared_store, EngineStore):
+            writer.shared_store.resume_log(previous.slot)
         if corruption is None or _is_readable(writer.store, identity, corruption.index):
             return opened(marked_faulty=False)
         earliest = corruption
@@ -450,6 +452,22 @@ async def open_log(
     except BaseException:  # Close the store on cancellation too.
         await writer.close()
         raise
+
+
+def _require_continuation(previous: GroupLog[Any], log: GroupLog[Any]) -> None:
+    """Refuse a reopened log that went back. Only an `EngineStore` can turn that into a suspect tail."""
+
+    def progress(each: GroupLog[Any]) -> tuple[int, int, bool, int]:
+        hard, last = each.hard_state, each.last_id
+        # Only entries of the current term are never truncated.
+        index = last.index if last.term == hard.term and log.suspect is None else 0
+        return hard.incarnation, hard.term, hard.voted_for is not None, index
+
+    old, new, url = previous.hard_state, log.hard_state, log.store.describe().url
+    if old.first_command and new.cluster_id != old.cluster_id:
+        raise rolled_back_error(url, "no log of this node's cluster")
+    if new.store == old.store and progress(log) < progress(previous):
+        raise rolled_back_error(url, f"an older log (term {new.term}, index {log.last_id.index})")
 
 
 def _is_readable(store: Store, identity: LogIdentity, index: int) -> bool:

@@ -80,8 +80,8 @@ meta: Final = Table(
     sqlite_with_rowid=False,
 )
 #: The stores in a server's database. Every open increments ``epoch`` and may write only while the
-#: epoch is unchanged. ``written`` is the epoch of the last write. An SQLite file is one store and
-#: leaves this table empty.
+#: epoch is unchanged. ``written`` has the epoch of the last write in its low 32 bits, and a count of
+#: writes above them. An SQLite file is one store and leaves this table empty.
 stores: Final = Table(
     "mosaik_stores",
     metadata,

@@ -13,7 +13,8 @@ connection cannot tell whether its last COMMIT is still in progress. The second 
 *epoch*, a fencing token. Every open increments it, which waits for any such transaction to end.
 Every transaction starts by updating the store's row on condition that the epoch is still its own.
 If it is not, another process has opened the store, and nothing is written. The same update records
-the epoch of the last write, which a read-only open leaves unchanged.
+the epoch of the last write, which a read-only open leaves unchanged, and counts the write. The count
+is part of the condition, so a rollback is noticed even if the session survives it, as behind a proxy.
 
 Durability depends on the server's settings, which the engine reads back and reports. Standbys are
 not considered. If the connection is lost during COMMIT, the outcome is unknown. The store is then
@@ -60,6 +61,8 @@ __all__ = ["ServerEngine", "ServerPlugin"]
 _logger = logging.getLogger(__name__)
 #: The largest index that fits into a BIGINT column.
 _MAX_INDEX: Final = (1 << 63) - 1
+#: The column ``written`` holds a count of writes times this, plus the epoch of the last one.
+_WRITE: Final = 1 << 32
 #: The maximum number of segments in one read. Their lengths are fetched first, to respect the byte
 #: limit.
 _MAX_SEGMENTS_PER_READ: Final = 256
@@ -93,12 +96,10 @@ class _Statements:
             .where(of_log, rows.c.first <= first)
             .scalar_subquery()
         )
-        self.fence = (
-            update(stores)
-            .where(stores.c.number == number, stores.c.epoch == bindparam("epoch_"))
-            .values(written=stores.c.epoch)
-        )
-        self.epoch = select(stores.c.epoch).where(stores.c.number == number)
+        own = stores.c.number == number, stores.c.epoch == bindparam("epoch_")
+        unchanged = *own, stores.c.written == bindparam("written_")
+        self.fence = update(stores).where(*unchanged).values(written=bindparam("next_"))
+        self.check = select(stores.c.number).where(*unchanged)
         self.put_segments = dialect.upsert(rows)
         self.put_meta = dialect.upsert(meta)
         self.delete_meta = delete(meta).where(meta.c.log == log)
@@ -154,7 +155,8 @@ class ServerEngine:
                 self._prepare_tables(create, options.timeout)
                 self._settings = dialect.settings(self._connection, self._url)
                 self._lock(options.lock_timeout)
-                number, self.epoch, self.last_write_epoch = self._begin_epoch(create)
+                number, self.epoch, self._written = self._begin_epoch(create)
+                self.last_write_epoch = self._written % _WRITE
         except BaseException:  # end the session, which releases the lock, on any failure
             self.close()
             raise
@@ -241,7 +243,7 @@ class ServerEngine:
         """Increment the store's epoch. The row lock waits for the previous writer's last transaction.
 
         Returns:
-            The store's number, the new epoch, and the epoch of the last write.
+            The store's number, the new epoch, and the column ``written``.
         """
         from sqlalchemy import insert, select, update
 
@@ -315,25 +317,27 @@ class ServerEngine:
 
     def _superseded(self) -> StorageLocked:
         return StorageLocked(
-            f"another process has opened store {self._store!r} in the meantime; nothing "
-            "was written",
+            f"another process has opened store {self._store!r} in the meantime, or it was "
+            "rolled back; nothing was written",
             url=self._url,
         )
 
     def check(self) -> None:
         with self._translate_errors():
             self._dialect.check_session(self._connection, self._url)
-            epoch = self._connection.execute(self._statements.epoch).scalar()
-        if epoch != self.epoch:
-            raise self._superseded()
+            expected = {"epoch_": self.epoch, "written_": self._written}
+            if self._connection.execute(self._statements.check, expected).first() is None:
+                raise self._superseded()
 
     def commit(self, changes: Sequence[Change]) -> None:
         from sqlalchemy.exc import DBAPIError
 
-        connection, epoch = self._connection, {"epoch_": self.epoch}
+        connection = self._connection
+        written = ((self._written // _WRITE + 1) * _WRITE + self.epoch) & _MAX_INDEX
+        fence = {"epoch_": self.epoch, "written_": self._written, "next_": written}
         with self._translate_errors(), self._transaction():
             try:
-                if connection.execute(self._statements.fence, epoch).rowcount != 1:
+                if connection.execute(self._statements.fence, fence).rowcount != 1:
                     raise self._superseded()
                 for change in changes:
                     self._apply(connection, change)
@@ -343,7 +347,7 @@ class ServerEngine:
                 if self._dialect.is_full(error.orig or error) and not error.connection_invalidated:
                     raise StorageFull("the server's disk is full", url=self._url) from error
                 raise
-        self.last_write_epoch = self.epoch
+        self.last_write_epoch, self._written = self.epoch, written
 
     @contextmanager
     def _transaction(self) -> Generator[None]:

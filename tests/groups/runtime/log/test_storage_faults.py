@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import inspect
 import threading
 import time
@@ -10,6 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from mosaik.consensus import Persist
 from mosaik.errors import (
@@ -24,6 +26,7 @@ from mosaik.errors import (
     StorageMismatch,
     StoragePoisoned,
     StorageUnavailable,
+    UnexpectedStore,
 )
 from mosaik.groups import ConsensusConfig, Consistency, GroupKey, Observer
 from mosaik.groups.runtime import lifecycle
@@ -31,7 +34,7 @@ from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log import io, repair_fetch
 from mosaik.groups.runtime.log.io import LogIO
 from mosaik.machines import Counter
-from mosaik.primitives.hard_state import WriteBatch
+from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.storage import LogIdentity
 from mosaik.storage.backends.memory import MemoryEngine
 from tests.groups.fakes import KEY, FakeLog, FakeNode, FakeStore, World, fast
@@ -346,30 +349,6 @@ async def test_slow_sync_does_not_block_event_loop(world: World) -> None:
     await close_all(groups)
 
 
-async def test_machine_is_replayed_when_store_lost_applied_entries(world: World) -> None:
-    """A machine that is ahead of its store must be reset."""
-    node = await world.node()
-    store = FakeStore()
-    group = join(node, store)
-    await group.when().online()
-    await group.execute_many([Counter.Increment(1)] * 5)
-    log = next(iter(store.opened.values()))
-    fault = Fault(store, StoragePoisoned)
-
-    def forget(batch: WriteBatch[Any]) -> Exception | None:
-        error = fault.fail(batch)
-        if error is not None:
-            del log.rows[-2:]  # A failed sync may lose earlier writes.
-        return error
-
-    store.fail = forget
-    with pytest.raises(Offline):
-        await group.execute(Counter.Increment(1))
-    await group.when().online()
-    assert await group.query(Counter.Value()) == 3
-    await group.close()
-
-
 async def test_unreachable_store_is_retried_beyond_failure_limit(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -397,30 +376,38 @@ async def test_unreachable_store_is_retried_beyond_failure_limit(
     await group.close()
 
 
-async def test_applied_index_reverts_when_store_reopens_shorter(world: World) -> None:
-    nodes, stores, groups = await formed(world)
-    other = next(i for i, group in enumerate(groups) if not group.is_leader)
-    last = (await groups[other].execute_many([Counter.Increment(1)] * 5)).end
-    world.hub.isolate(nodes[other].peer)
-    (log,) = stores[other].opened.values()
-    del log.rows[-2:]
-    shorter = groups[other].when().committed().reverted()
-    groups[other]._running._on_storage_error(StoragePoisoned("planted by the test"))
-    assert await asyncio.wait_for(shorter, 5) < last
-    assert await groups[other].query(Counter.Value(), Consistency.WEAK) < 5
-    await close_all(groups)
+@pytest.mark.parametrize("lost", ["entries", "term", "vote", "cluster"])
+async def test_group_ends_when_a_store_without_an_engine_reopens_with_less(
+    world: World, lost: str
+) -> None:
+    store = FakeStore()
+    group = join(await world.node(), store)
+    await group.when().online()
+    await group.execute_many([Counter.Increment(1)] * 5)
+    ((key, log),) = store.opened.items()
+    older = store.opened[key] = copy.copy(log)
+    older.rows = log.rows[:-2] if lost == "entries" else log.rows
+    older.hard_state = {
+        "term": replace(log.hard_state, term=log.hard_state.term - 1),
+        "vote": replace(log.hard_state, voted_for=None),
+        "cluster": HardState(store=bytes(16)),
+    }.get(lost, log.hard_state)
+    ended = group.when().committed().advanced()
+    group._running._on_storage_error(StoragePoisoned("planted by the test"))
+    with pytest.raises(GroupTerminated, match="rolled back or replaced") as raised:
+        await asyncio.wait_for(ended, 10)
+    assert isinstance(raised.value.__cause__, UnexpectedStore)
+    await group.close()
 
 
-async def test_pending_command_is_outcome_unknown_after_store_reopens_empty(
+async def test_sole_member_ends_when_its_volatile_store_reopens_empty(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next cluster reuses the terms and indices, with another command at this one's position."""
     node = await world.node(durable=False)
     stage = node.groups.with_key(KEY).with_state_machine(Counter())
     group = stage.with_consensus_config(ConsensusConfig(bootstrap_delay=0.1)).join()
     await group.when().online()
-    for _ in range(3):
-        await group.execute(Counter.Increment(1))
+    await group.execute(Counter.Increment(1))
     commit = MemoryEngine.commit
 
     def fails(*_: object) -> None:
@@ -428,13 +415,8 @@ async def test_pending_command_is_outcome_unknown_after_store_reopens_empty(
         raise MemoryError("planted by the test")
 
     monkeypatch.setattr(MemoryEngine, "commit", fails)
-    lost = group.execute(Counter.Increment(1000))
-    await group.when().offline()
-    await group.when().online()
-    for done in range(1, 7):
-        assert (await group.execute(Counter.Increment(1))).result == done
-    with pytest.raises(OutcomeUnknown):
-        await lost
+    with pytest.raises(GroupTerminated, match="no member has it"):
+        await group.execute(Counter.Increment(1000))
     await group.close()
 
 

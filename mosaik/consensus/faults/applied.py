@@ -1,0 +1,72 @@
+"""Holding on to what a process has applied, after it has reopened its store.
+
+The rules for a suspect tail bring a lost entry back if a member has it. The replica stops if no member
+has, or if a leader would replace it, as one elected by voters that restarted on rolled-back stores may.
+"""
+
+from __future__ import annotations
+
+from mosaik.consensus.inputs import RecoveredState
+from mosaik.consensus.messages import Status
+from mosaik.consensus.state.core import Core
+from mosaik.errors import ClusterLost
+from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.membership import Replica
+
+__all__ = ["on_start", "on_status", "require_holder", "require_unchanged"]
+
+
+def on_start(core: Core, recovered: RecoveredState) -> None:
+    """Remember the last applied entry. Raise `ClusterLost` if it is lost already."""
+    if recovered.applied.index:
+        members = recovered.applied_metadata.configs[-1][1].members
+        core.recovery.applied = recovered.applied
+        core.recovery.members = frozenset(each.replica.peer for each in members) - {core.me.peer}
+        require_holder(core)
+        require_unchanged(core)
+
+
+def on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) -> None:
+    """Record whether a peer lacks the entry. That outlasts its bond, because it may stop first."""
+    state = core.recovery
+    if state.applied is not None:
+        index = status.first_corrupt - 1 if status.first_corrupt else status.last.index
+        state.lacking.discard(sender.peer)
+        if cluster_id != core.cluster_id or (status.last.term, index) < state.applied.cursor:
+            state.lacking.add(sender.peer)
+
+
+def require_holder(core: Core) -> None:
+    """Raise `ClusterLost` if no member has the entry. Call it first in a step, after replies have left."""
+    state = core.recovery
+    if state.applied is None or state.applied.index <= core.log.last_index:
+        return
+    if state.lacking >= state.members | core.peers.keys() and not core.outbox.is_writing:
+        raise _lost(state.applied, "no member has it any more")
+
+
+def require_unchanged(core: Core) -> None:
+    """Raise `ClusterLost` if the log continues without the entry, before that is written or acknowledged."""
+    applied, log = core.recovery.applied, core.log
+    if applied is None:
+        return
+    if applied.index > log.last_index:
+        is_kept = applied.index <= core.suspect and log.last.term <= applied.term
+    else:
+        is_same = log.checksum_at(applied.index) in (None, applied.checksum)
+        is_same &= log.term_at(applied.index) == applied.term
+        is_kept = is_same or (
+            applied.index < log.last_pruned.index and log.last.term >= applied.term
+        )
+    if not is_kept:
+        raise _lost(applied, "the group's log continues without it")
+    if applied.index <= core.commit_index:
+        core.recovery.applied = None
+
+
+def _lost(applied: LogId, reason: str) -> ClusterLost:
+    return ClusterLost(
+        f"this node has applied entry {applied.index} of term {applied.term}, but {reason}: stores "
+        "were rolled back, emptied or corrupted. Stop all nodes. Bring back the stores that have the "
+        "entry and restart, or accept the loss with `mosaik recover plan --rolled-back`"
+    )

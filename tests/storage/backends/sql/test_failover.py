@@ -1,0 +1,61 @@
+"""Running nodes whose database server goes back to an earlier state."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from mosaik import Network
+from mosaik.errors import ClusterLost, GroupTerminated, StorageLocked
+from mosaik.machines import Counter
+from mosaik.testing.storage.backend import PEER
+from tests.groups.fakes import KEY, fast
+from tests.storage.support import entries, identity
+
+pytest.importorskip("sqlalchemy")
+
+from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
+from tests.storage.backends.sql.test_rollback import Node
+from tests.storage.backends.sql.test_server import kill_session
+
+
+@pytest.mark.parametrize("is_idle", [False, True])
+def test_rollback_is_noticed_although_the_session_survives(
+    subject: ServerUnderTest, tmp_path: Path, is_idle: bool
+) -> None:
+    node = Node(subject, tmp_path)
+    with closing(node.open()) as store:
+        log = store.log(identity(peer=PEER))
+        node.back_up()
+        log.append(entries(1))
+        node.restore()
+        with pytest.raises(StorageLocked, match="rolled back"):
+            as_engine_store(store).check() if is_idle else log.append(entries(1, log.last_id))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("loses_session", [False, True])
+async def test_group_ends_when_its_server_loses_an_applied_entry(
+    subject: ServerUnderTest,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    loses_session: bool,
+) -> None:
+    monkeypatch.setattr("mosaik.groups.runtime.lifecycle._OWNERSHIP_CHECK_INTERVAL", 1000.0)
+    node = Node(subject, tmp_path)
+    async with Network("test", data_dir=tmp_path) as network:
+        stage = network.groups().with_key(KEY).with_consensus_config(fast(bootstrap_expect=1))
+        async with stage.with_state_machine(Counter()).with_log_storage(node.url).join() as group:
+            await group.when().online()
+            await group.execute(Counter.Increment(1))
+            node.back_up()
+            await group.execute(Counter.Increment(1))
+            node.restore()
+            if loses_session:
+                kill_session(subject, SimpleNamespace(shared=group._running.store))
+            with pytest.raises(GroupTerminated) as raised:
+                await group.execute(Counter.Increment(1))
+            assert isinstance(raised.value.__cause__, ClusterLost)
