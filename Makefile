@@ -12,7 +12,7 @@ DEV_STAMP := $(VENV)/.dev-$(KEY)
 DOCS_STAMP := $(VENV)/.docs-$(KEY)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-slow test-all check fix docs bench cards soak clean
+.PHONY: help demo test test-slow test-all check fix docs bench simulate cards soak clean
 
 help:
 	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"
@@ -23,6 +23,7 @@ help:
 	@echo "make fix               format the code and apply safe lint fixes"
 	@echo "make docs              build the documentation site into .mosaik/site"
 	@echo "make bench             compare the backends, and mosaik with etcd and PySyncObj"
+	@echo "make simulate          run the deterministic simulator; ARGS=--help lists its options"
 	@echo "make cards             run the conformance kit on every backend"
 	@echo "make soak PART=...     run a long, resumable campaign; without PART, list them"
 	@echo "make clean             remove the virtual environment and all caches"
@@ -62,6 +63,10 @@ docs: $(DOCS_STAMP)
 
 bench: $(DEV_STAMP)
 	@$(BIN)/python -m bench $(ARGS)
+
+# Options: make simulate ARGS="--seed 17 --trace"
+simulate: $(DEV_STAMP)
+	@$(BIN)/python -m tests.simulation $(ARGS)
 
 # Options: make cards ARGS="--backend sqlite --write"
 cards: $(DEV_STAMP)

@@ -35,12 +35,12 @@ SELECTIONS: Final = {"fast": "not slow", "slow": "slow", "all": "slow or not slo
 #: Tests that never wait and read no real clock, so they pass however slowly they run. Their timeouts
 #: count CPU time (see conftest.py).
 SIMULATIONS: Final = (
-    "tests/testing/simulation/test_seeds.py",
-    "tests/testing/simulation/test_bugs.py",
-    "tests/testing/simulation/test_faults.py",
-    "tests/testing/simulation/test_liveness.py",
-    "tests/testing/simulation/test_workload.py",
-    "tests/consensus/simulation/test_simulation.py",
+    "tests/simulation/selftest/test_seeds.py",
+    "tests/simulation/selftest/test_bugs.py",
+    "tests/simulation/selftest/test_faults.py",
+    "tests/simulation/selftest/test_liveness.py",
+    "tests/simulation/selftest/test_workload.py",
+    "tests/simulation/core/test_simulation.py",
     "tests/consensus/test_mutants.py",
     "tests/consensus/test_rules.py",
 )

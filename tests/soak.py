@@ -77,7 +77,7 @@ class Progress(msgspec.Struct, kw_only=True):
 def _simulate_core(number: int) -> Mapping[str, int]:
     """Run 100 seeds of the consensus simulator."""
     seeds = 100
-    command = [sys.executable, "-m", "tests.consensus.simulation", "--seeds", str(seeds)]
+    command = [sys.executable, "-m", "tests.simulation.core", "--seeds", str(seeds)]
     subprocess.run([*command, "--start", str(number * seeds)], cwd=ROOT, check=True)
     return {"seeds": seeds}
 
@@ -85,7 +85,7 @@ def _simulate_core(number: int) -> Mapping[str, int]:
 def _simulate(number: int) -> Mapping[str, int]:
     """Run 100 seeds of the full simulator, and five with quorum loss."""
     seeds, quorum_loss = 100, 5
-    command = [sys.executable, "-m", "mosaik", "simulate"]
+    command = [sys.executable, "-m", "tests.simulation"]
     run = [*command, "--seed", str(number * seeds), "--seeds", str(seeds)]
     subprocess.run(run, cwd=ROOT, check=True)
     run = [
@@ -180,9 +180,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
     "consensus": SoakPart(
         "20,000 seeds of the consensus simulator", 200, _simulate_core, "mosaik.consensus"
     ),
-    "simulation": SoakPart(
-        "20,000 seeds of the full simulator", 200, _simulate, "mosaik.cli.simulate"
-    ),
+    "simulation": SoakPart("20,000 seeds of the full simulator", 200, _simulate, "mosaik.network"),
     "sqlite": SoakPart("1,000 leaders killed on SQLite", 40, _demo("sqlite")),
     "lmdb": SoakPart("1,000 leaders killed on LMDB", 40, _demo("lmdb")),
     "rocksdb": SoakPart("1,000 leaders killed on RocksDB", 40, _demo("rocksdb")),

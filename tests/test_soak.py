@@ -76,13 +76,13 @@ def test_checksum_covers_only_modules_that_part_uses(
 ) -> None:
     shutil.copytree(soak.ROOT / "mosaik", tmp_path / "mosaik")
     monkeypatch.setattr(soak, "ROOT", tmp_path)
-    before = code("mosaik"), code("mosaik.cli.simulate")
+    before = code("mosaik"), code("mosaik.network")
     _change(tmp_path / "mosaik/cli/log/backup.py")
-    tool = code("mosaik"), code("mosaik.cli.simulate")
+    tool = code("mosaik"), code("mosaik.network")
     assert tool[0] != before[0]
     assert tool[1] == before[1]
     _change(tmp_path / "mosaik/consensus/state/quorum.py")
-    assert code("mosaik.cli.simulate") != before[1]
+    assert code("mosaik.network") != before[1]
 
 
 def _change(path: Path) -> None:

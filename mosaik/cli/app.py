@@ -59,10 +59,6 @@ _COMMANDS: Final = {
     "recover": LazyCommand(
         "mosaik.cli.recover:recover", "Recover a group from corruption or permanent quorum loss."
     ),
-    "simulate": LazyCommand(
-        "mosaik.cli.simulate:simulate",
-        "Run deterministic fault simulations of a group.",
-    ),
     "snapshot": LazyCommand(
         "mosaik.cli.cluster.maintenance:snapshot", "Take snapshots on a running group's members."
     ),

@@ -9,7 +9,6 @@
 - `mosaik.testing.linearizability` checks a recorded history.
 - `mosaik.testing.faults` wraps a store to inject disk faults.
 - `mosaik.testing.storage` is the conformance kit for storage backends.
-- `mosaik.testing.simulation` is the deterministic simulator.
 """
 
 from __future__ import annotations

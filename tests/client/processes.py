@@ -10,11 +10,11 @@ from typing import Any, TypeVar
 from mosaik import Client, Digest
 from mosaik.machines import Counter, StateMachine
 from mosaik.primitives.peer import SecretKey
-from mosaik.testing.simulation.world.loop import VirtualLoop
-from mosaik.testing.simulation.world.network import SimTransport, address_of
-from mosaik.testing.simulation.world.node import GROUP_KEY, NETWORK_ID, SimNode
-from mosaik.testing.simulation.world.patches import EPOCH_MS
 from tests.coordination.cluster import Cluster, simulated
+from tests.simulation.world.loop import VirtualLoop
+from tests.simulation.world.network import SimTransport, address_of
+from tests.simulation.world.node import GROUP_KEY, NETWORK_ID, SimNode
+from tests.simulation.world.patches import EPOCH_MS
 
 T = TypeVar("T")
 AnyClient = Client[Any, Any, Any]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.consensus.mutants import MUTANTS, Mutant
-from tests.consensus.simulation import Property, Simulation, Violation
+from tests.simulation.core import Property, Simulation, Violation
 
 
 def first_violation(mutant: Mutant) -> tuple[int, Violation] | None:
@@ -32,7 +32,7 @@ def test_mutant_is_detected(mutant: Mutant) -> None:
 
 
 #: These need the recovery phase (`test_simulation`), or state machines, snapshot files and clients
-#: (`tests/testing/simulation`).
+#: (`tests/simulation/selftest`).
 ELSEWHERE = {
     Property.LIVENESS,
     Property.LINEARIZABLE,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.consensus.rules import RULES, Bug, Rule
-from tests.consensus.simulation import Violation
+from tests.simulation.core import Violation
 
 PLANTED = [(rule, bug) for rule in RULES for bug in rule.bugs]
 

@@ -15,8 +15,8 @@ from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.roles import LeaderState
 from tests.consensus.mutants import scenarios
 from tests.consensus.rules.registry import Change, edits, returns, skips
-from tests.consensus.simulation import Scenario, Simulation
-from tests.consensus.simulation.node import SimNode
+from tests.simulation.core import Scenario, Simulation
+from tests.simulation.core.node import SimNode
 
 Step = tuple[str, float, Effects, View]
 

@@ -14,8 +14,8 @@ import pytest
 from mosaik.consensus.faults import rollback
 from mosaik.consensus.state.core import Core
 from tests.consensus.mutants import changes_before_commit_in_term, counts_old_terms
-from tests.consensus.simulation import Property, Violation
 from tests.consensus.transcript import Transcript, commands_of
+from tests.simulation.core import Property, Violation
 
 TRANSCRIPTS = Path(__file__).with_name("transcripts")
 

@@ -51,11 +51,11 @@ from mosaik.consensus import (
 )
 from mosaik.consensus import messages as m
 from mosaik.primitives.hard_state import LogId, SnapshotRef
-from mosaik.testing.simulation.checks.snapshot import expected_metadata
-from mosaik.testing.simulation.checks.store import PlainStore
-from tests.consensus.simulation import NodePlan, Property, Scenario, Simulation
-from tests.consensus.simulation.node import SimNode
-from tests.consensus.simulation.snapshots import snapshot_ref
+from tests.simulation.checks.snapshot import expected_metadata
+from tests.simulation.checks.store import PlainStore
+from tests.simulation.core import NodePlan, Property, Scenario, Simulation
+from tests.simulation.core.node import SimNode
+from tests.simulation.core.snapshots import snapshot_ref
 
 __all__ = ["Transcript", "commands_of", "render"]
 

@@ -10,11 +10,11 @@ from unittest.mock import patch
 
 from mosaik import Group
 from mosaik.machines import KeyValue, StateMachine
-from mosaik.testing.simulation.scenario import Scenario
-from mosaik.testing.simulation.world import node as node_module
-from mosaik.testing.simulation.world.loop import VirtualLoop
-from mosaik.testing.simulation.world.node import SimNode
-from mosaik.testing.simulation.world.world import World
+from tests.simulation.scenario import Scenario
+from tests.simulation.world import node as node_module
+from tests.simulation.world.loop import VirtualLoop
+from tests.simulation.world.node import SimNode
+from tests.simulation.world.world import World
 
 T = TypeVar("T")
 AnyGroup = Group[Any, Any, Any]

@@ -18,8 +18,8 @@ from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire
 from mosaik.machines.timers import Timers
 from mosaik.primitives.position import Cursor
-from mosaik.testing.simulation.world.node import SimNode
 from tests.coordination.cluster import Cluster, simulated
+from tests.simulation.world.node import SimNode
 
 Scenario = Callable[[Cluster], None]
 Bug = Callable[[pytest.MonkeyPatch], None]

@@ -19,11 +19,11 @@ from mosaik.groups.runtime import proposals
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.services.watchers import Watchers
 from mosaik.machines import EventPage, EventRequest, KeyValue
-from mosaik.testing.simulation import NetworkQuality
-from mosaik.testing.simulation.checks.key_value import HISTORY_EVENTS
-from mosaik.testing.simulation.world.client import SimClient
-from mosaik.testing.simulation.world.node import SimNode
 from tests.coordination.cluster import AnyGroup, simulated
+from tests.simulation import NetworkQuality
+from tests.simulation.checks.key_value import HISTORY_EVENTS
+from tests.simulation.world.client import SimClient
+from tests.simulation.world.node import SimNode
 
 AnyClient = Client[Any, Any, Any]
 

@@ -11,8 +11,8 @@ import pytest
 
 from mosaik.demo.report import DemoReport
 from mosaik.demo.run import TIMEOUT, DemoOptions, DemoStalled, _Killer
-from mosaik.testing.simulation.world.loop import VirtualLoop
-from mosaik.testing.simulation.world.scheduler import Scheduler
+from tests.simulation.world.loop import VirtualLoop
+from tests.simulation.world.scheduler import Scheduler
 
 COUNT = 40
 

@@ -34,9 +34,9 @@ from mosaik.consensus.messages import (
 )
 from mosaik.primitives.membership import Configuration, Member, Replica, Role
 from tests.consensus.etcd.changes import State
-from tests.consensus.simulation import Property
-from tests.consensus.simulation.node import SimNode
 from tests.consensus.transcript import Transcript
+from tests.simulation.core import Property
+from tests.simulation.core.node import SimNode
 
 __all__ = ["NO_CLUSTER", "Group"]
 

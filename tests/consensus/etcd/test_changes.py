@@ -33,7 +33,7 @@ from tests.consensus.etcd import (
 )
 from tests.consensus.etcd.changes import ALL_VOTERS_GONE
 from tests.consensus.etcd.group import NO_CLUSTER
-from tests.consensus.simulation import Property
+from tests.simulation.core import Property
 
 #: The file and line of each skipped case.
 NOT_APPLICABLE: Final[dict[str, SkipReason]] = {

@@ -9,9 +9,9 @@ from mosaik.consensus.messages import RequestVote
 from mosaik.consensus.raft import election
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica
-from tests.consensus.simulation import Property, Violation
-from tests.consensus.simulation.node import SimNode
 from tests.consensus.transcript import Transcript
+from tests.simulation.core import Property, Violation
+from tests.simulation.core.node import SimNode
 
 
 def do(transcript: Transcript, *commands: str) -> list[str]:

@@ -12,8 +12,8 @@ from mosaik.consensus.messages import Phase, Status, Target
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Role
 from mosaik.primitives.position import Cursor
-from tests.consensus.simulation import Property, Violation
 from tests.consensus.transcript import Transcript
+from tests.simulation.core import Property, Violation
 
 
 def play(transcript: Transcript, *commands: str) -> str:

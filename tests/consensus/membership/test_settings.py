@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.consensus.mutants.scenarios import COMPACTION
-from tests.consensus.simulation import Simulation
+from tests.simulation.core import Simulation
 
 FAULTS = {**COMPACTION.faults, "join": 2, "remove member": 1, "change settings": 12}
 RETUNING = replace(COMPACTION, faults=FAULTS, fault_every=0.5)

@@ -22,7 +22,6 @@ from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.quorum import has_majority
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import BootstrapProposal, Member, Replica
-from mosaik.testing.simulation.checks.store import PlainStore
 from tests.consensus.mutants.registry import mutant, nothing
 from tests.consensus.mutants.scenarios import (
     BOOTSTRAP,
@@ -32,9 +31,10 @@ from tests.consensus.mutants.scenarios import (
     OVERLAP,
     THREE,
 )
-from tests.consensus.simulation import NodePlan, Property
-from tests.consensus.simulation.faults import Faults
-from tests.consensus.simulation.node import SimNode
+from tests.simulation.checks.store import PlainStore
+from tests.simulation.core import NodePlan, Property
+from tests.simulation.core.faults import Faults
+from tests.simulation.core.node import SimNode
 
 __all__: list[str] = []
 

@@ -29,8 +29,8 @@ from tests.consensus.mutants.scenarios import (
     GROWTH,
     SPLIT,
 )
-from tests.consensus.simulation import Property
-from tests.consensus.simulation.network import LinkQuality
+from tests.simulation.core import Property
+from tests.simulation.core.network import LinkQuality
 
 __all__ = ["counts_old_terms"]
 

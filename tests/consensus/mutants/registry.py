@@ -9,7 +9,7 @@ import pytest
 
 from mosaik.consensus.state.core import Core
 from tests.consensus.mutants.scenarios import CHURN
-from tests.consensus.simulation import Property, Scenario
+from tests.simulation.core import Property, Scenario
 
 __all__ = ["MUTANTS", "Mutant", "Plant", "mutant", "nothing"]
 

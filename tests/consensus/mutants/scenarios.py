@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.consensus.simulation import NodePlan, Scenario
-from tests.consensus.simulation.network import LinkQuality
+from tests.simulation.core import NodePlan, Scenario
+from tests.simulation.core.network import LinkQuality
 
 __all__ = [
     "BOOTSTRAP",

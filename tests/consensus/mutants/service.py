@@ -17,7 +17,7 @@ from tests.consensus.mutants.scenarios import (
     MERGE,
     READS,
 )
-from tests.consensus.simulation import Property
+from tests.simulation.core import Property
 
 __all__ = ["changes_before_commit_in_term"]
 

@@ -17,7 +17,7 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef, WriteBatch
 from tests.consensus.mutants.registry import mutant
 from tests.consensus.mutants.scenarios import COMPACTION
-from tests.consensus.simulation import Property
+from tests.simulation.core import Property
 
 __all__: list[str] = []
 

@@ -34,9 +34,9 @@ from mosaik.primitives.membership import (
 )
 from mosaik.primitives.position import MAX_COUNT, Cursor
 from tests.consensus.rules.helpers import status
-from tests.consensus.simulation import Property
-from tests.consensus.simulation.node import SimNode
 from tests.consensus.transcript import Transcript
+from tests.simulation.core import Property
+from tests.simulation.core.node import SimNode
 
 
 def play(transcript: Transcript, *commands: str) -> list[str]:

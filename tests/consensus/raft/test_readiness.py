@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from mosaik.consensus import Effects, Input, View
-from tests.consensus.simulation.node import SimNode
 from tests.consensus.transcript import Transcript
+from tests.simulation.core.node import SimNode
 
 
 class Targets(Transcript):

@@ -17,8 +17,8 @@ from mosaik.consensus.raft import proposals, read_index
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.requests import ForwardedRead
 from mosaik.primitives.membership import Replica
-from tests.consensus.simulation import Violation
 from tests.consensus.transcript import Transcript
+from tests.simulation.core import Violation
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 

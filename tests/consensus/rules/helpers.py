@@ -11,8 +11,8 @@ from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Configuration, Member, Replica
 from mosaik.primitives.position import Cursor
-from tests.consensus.simulation import Property
 from tests.consensus.transcript import Transcript
+from tests.simulation.core import Property
 
 __all__ = [
     "core_of",

@@ -8,8 +8,8 @@ import pytest
 
 from mosaik.consensus import Effects, EventKind, Input, View
 from mosaik.consensus.state.log_time import STEP_AFTER
-from tests.consensus.simulation.node import SimNode
 from tests.consensus.transcript import Transcript
+from tests.simulation.core.node import SimNode
 
 YEAR = 365 * 86_400_000
 TODAY = 56 * YEAR

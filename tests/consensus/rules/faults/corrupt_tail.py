@@ -19,8 +19,8 @@ from tests.consensus.rules.helpers import (
     replicate,
 )
 from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, skips
-from tests.consensus.simulation import Property
 from tests.consensus.transcript import Transcript
+from tests.simulation.core import Property
 
 __all__: list[str] = []
 

@@ -15,8 +15,8 @@ from mosaik.consensus.membership import (
 from mosaik.consensus.raft import follower, leader
 from tests.consensus.rules.helpers import core_of, do, group, matching
 from tests.consensus.rules.registry import bug, edits, replaces, rule
-from tests.consensus.simulation import Property
 from tests.consensus.transcript import Transcript
+from tests.simulation.core import Property
 
 __all__: list[str] = []
 

@@ -24,8 +24,8 @@ from mosaik.primitives.membership import (
 )
 from tests.consensus.rules.helpers import core_of, do, inject, status
 from tests.consensus.rules.registry import bug, edits, returns, rule
-from tests.consensus.simulation import Property
 from tests.consensus.transcript import Transcript
+from tests.simulation.core import Property
 
 __all__ = ["two_uninitialized"]
 

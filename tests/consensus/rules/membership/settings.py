@@ -9,8 +9,8 @@ from mosaik.consensus.membership import reconfigure, settings
 from mosaik.consensus.raft import leader
 from mosaik.primitives.membership import GroupSettings, Timeouts
 from tests.consensus.rules.registry import bug, edits, returns, rule, skips
-from tests.consensus.simulation import NodePlan, Scenario, Simulation
-from tests.consensus.simulation.node import SimNode
+from tests.simulation.core import NodePlan, Scenario, Simulation
+from tests.simulation.core.node import SimNode
 
 QUIET = Scenario(expect=3, seconds=3.0, fault_every=0.0, submit_every=0.0)
 SLOW = Timeouts(3.0, 0.1, 10, 9.0, 0.5, 2.0, 2.0)

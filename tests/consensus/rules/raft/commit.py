@@ -29,8 +29,8 @@ from tests.consensus.rules.registry import (
     skips,
     wraps,
 )
-from tests.consensus.simulation import Property
 from tests.consensus.transcript import Transcript
+from tests.simulation.core import Property
 
 __all__: list[str] = []
 

@@ -15,8 +15,8 @@ from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.run import runs_of
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching, view_of
 from tests.consensus.rules.registry import bug, edits, returns, rule, skips
-from tests.consensus.simulation import Property
 from tests.consensus.transcript import Transcript
+from tests.simulation.core import Property
 
 __all__: list[str] = []
 

@@ -24,8 +24,8 @@ from tests.consensus.rules.helpers import (
     voters,
 )
 from tests.consensus.rules.registry import bug, edits, returns, rule, skips
-from tests.consensus.simulation import Property
 from tests.consensus.transcript import Transcript
+from tests.simulation.core import Property
 
 __all__: list[str] = []
 

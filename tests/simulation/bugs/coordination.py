@@ -1,0 +1,227 @@
+"""Bugs in clients, leases, locks and watches."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from mosaik.client.calls import Call
+from mosaik.client.dispatcher import Dispatcher
+from mosaik.coordination import Lease, Target
+from mosaik.groups.clients.wire import Kind, Replies
+from mosaik.groups.services.timers import LeaderClock
+from mosaik.machines.events import EventHistory, EventPage, EventRequest
+from mosaik.machines.key_value.leases import LeaseTable
+from mosaik.machines.key_value.requests import Expire
+from mosaik.machines.timers import Timers
+from mosaik.primitives.position import Cursor
+from tests.simulation import NetworkQuality, Property, Scenario
+from tests.simulation.bugs.registry import bug
+
+__all__: list[str] = []
+
+
+def _slow_scenario(fault: str, *, clients: int = 3, think_seconds: float = 0.4) -> Scenario:
+    """Return a scenario with one frequent fault, and a network on which calls take long."""
+    return Scenario(
+        coordination=True,
+        clients=clients,
+        think_seconds=think_seconds,
+        seconds=12.0,
+        min_commands=0,
+        min_faults=0,
+        faults={fault: 0.5},
+        network=NetworkQuality(delay_seconds=(0.04, 0.08)),
+    )
+
+
+def _retry_without_session(patch: pytest.MonkeyPatch) -> None:
+    retry = Dispatcher._retry
+
+    def retry_as_new(dispatcher: Dispatcher, call: Call, *, is_unknown: bool) -> None:
+        retry(dispatcher, call, is_unknown=is_unknown)
+        call.session = None
+
+    patch.setattr(Dispatcher, "_retry", retry_as_new)
+
+
+@bug(Property.LINEARIZABLE, seeds=10, coordination=True)
+def client_retries_outside_its_session(patch: pytest.MonkeyPatch) -> None:
+    """A retry gets a new sequence number, so the command is applied twice."""
+    _retry_without_session(patch)
+
+
+@bug(
+    Property.COUNTER,
+    seeds=10,
+    coordination=True,
+    scenario=_slow_scenario("connection reset", clients=2, think_seconds=0.05),
+    ignored=[Property.LINEARIZABLE],
+)
+def increment_is_retried_outside_its_session(patch: pytest.MonkeyPatch) -> None:
+    """The retry of a successful compare-and-swap reports a failure."""
+    _retry_without_session(patch)
+
+
+@bug(Property.MONOTONIC_READS, seeds=5, coordination=True)
+def client_forgets_the_index_that_it_has_seen(patch: pytest.MonkeyPatch) -> None:
+    """A member that is behind answers a weak read at once."""
+    on_replies = Dispatcher.on_replies
+
+    def on_replies_and_forget(dispatcher: Dispatcher, replies: Replies) -> None:
+        on_replies(dispatcher, replies)
+        dispatcher._seen = 0
+
+    patch.setattr(Dispatcher, "on_replies", on_replies_and_forget)
+
+
+@bug(
+    Property.TTL_RESTARTS,
+    seeds=10,
+    coordination=True,
+    scenario=_slow_scenario("leadership transfer"),
+)
+def expiry_is_valid_in_any_term(patch: pytest.MonkeyPatch) -> None:
+    """A deposed leader forwards an expiry to its successor."""
+    is_valid = LeaseTable.is_valid
+
+    def ignoring_term(table: LeaseTable, expire: Expire, at: Cursor) -> bool:
+        return is_valid(table, replace(expire, term=at.term), at)
+
+    patch.setattr(LeaseTable, "is_valid", ignoring_term)
+
+
+@bug(Property.TTL_RESTARTS, seeds=3, coordination=True)
+def new_leader_does_not_restart_ttls(patch: pytest.MonkeyPatch) -> None:
+    """It counts each TTL from the time at which it applied the renewal as a follower."""
+    start = Timers.start
+    deadlines: dict[tuple[Timers, int], float] = {}
+
+    def start_and_remember(timers: Timers, id: int, delay: float) -> None:
+        deadlines[timers, id] = time.monotonic() + delay
+        start(timers, id, delay)
+
+    def resume(clock: LeaderClock, id: int) -> None:
+        is_running = id in clock._timers.delays
+        clock._schedule(id, deadlines[clock._timers, id] - time.monotonic() if is_running else None)
+
+    patch.setattr(Timers, "start", start_and_remember)
+    patch.setattr(LeaderClock, "_restart", resume)
+
+
+@bug(Property.LIVENESS, seeds=3, coordination=True)
+def new_leader_starts_no_timers(patch: pytest.MonkeyPatch) -> None:
+    """A lease that is not renewed after a failover never expires."""
+    poll = LeaderClock.poll
+
+    def poll_new_timers(clock: LeaderClock) -> float:
+        clock._unstarted.clear()
+        return poll(clock)
+
+    patch.setattr(LeaderClock, "poll", poll_new_timers)
+
+
+@bug(
+    Property.HOLDER_STOPS_FIRST,
+    seeds=10,
+    coordination=True,
+    scenario=_slow_scenario("client pause", clients=4),
+)
+def holder_counts_its_deadline_from_the_reply(patch: pytest.MonkeyPatch) -> None:
+    """A late reply to a grant or renewal then extends the lease beyond the leader's deadline."""
+    create, renew = Lease.__init__, Lease._renew
+
+    def create_from_reply(lease: Lease, target: Target, id: int, ttl: float, _: float) -> None:
+        create(lease, target, id, ttl, asyncio.get_running_loop().time())
+
+    async def renew_from_reply(lease: Lease) -> None:
+        before = lease._sent_at
+        await renew(lease)
+        if lease._sent_at != before:
+            lease._sent_at = asyncio.get_running_loop().time()
+
+    patch.setattr(Lease, "__init__", create_from_reply)
+    patch.setattr(Lease, "_renew", renew_from_reply)
+
+
+@bug(
+    Property.ONE_HOLDER,
+    seeds=5,
+    coordination=True,
+    scenario=_slow_scenario("client pause", clients=4),
+    ignored=[Property.HOLDER_STOPS_FIRST],
+)
+def holder_learns_of_loss_only_from_its_timer(patch: pytest.MonkeyPatch) -> None:
+    """A paused holder still considers its lease valid."""
+
+    def is_held(lease: Lease) -> bool:
+        has_timer = hasattr(lease, "_renewer") and not lease._renewer.done()
+        is_own_task = has_timer and asyncio.current_task() is lease._renewer
+        return lease.remaining > 0 if is_own_task else has_timer and not lease._ending
+
+    patch.setattr(Lease, "is_held", property(is_held))
+
+
+@bug(
+    Property.LEASE_LASTS,
+    Property.TTL_RESTARTS,
+    seeds=10,
+    coordination=True,
+    scenario=_slow_scenario("clock jump"),
+)
+def leader_measures_ttls_on_the_wall_clock(patch: pytest.MonkeyPatch) -> None:
+    """A clock that jumps forward ends every lease."""
+    create = LeaderClock.__init__
+
+    class WallClock:
+        def time(self) -> float:
+            return time.time()
+
+    def create_with_wall_clock(clock: Any, *arguments: Any) -> None:
+        create(clock, *arguments)
+        clock._loop = WallClock()
+        poll: Callable[[], float] = clock.poll
+        clock.poll = lambda: poll() - time.time() + time.monotonic()
+
+    patch.setattr(LeaderClock, "__init__", create_with_wall_clock)
+
+
+@bug(Property.TOKENS_RISE, seeds=3, coordination=True)
+def token_of_a_free_lock_is_the_lease_id(patch: pytest.MonkeyPatch) -> None:
+    """A waiter gets a revision as its token, so the two kinds of token are not ordered."""
+    claim = LeaseTable.claim
+
+    def claim_with_id(table: LeaseTable, id: int) -> object:
+        found = claim(table, id)
+        return replace(found, token=id) if found and found.token else found
+
+    patch.setattr(LeaseTable, "claim", claim_with_id)
+
+
+@bug(Property.WATCH, seeds=3, coordination=True)
+def watch_resumes_one_revision_late(patch: pytest.MonkeyPatch) -> None:
+    """A request for events that moves to another member skips a revision."""
+    retry = Dispatcher._retry
+
+    def retry_later_revision(dispatcher: Dispatcher, call: Call, *, is_unknown: bool) -> None:
+        if call.kind is Kind.EVENTS and call.value.since is not None:
+            call.value = replace(call.value, since=call.value.since + 1)
+        retry(dispatcher, call, is_unknown=is_unknown)
+
+    patch.setattr(Dispatcher, "_retry", retry_later_revision)
+
+
+@bug(Property.WATCH, seeds=3, coordination=True)
+def watch_skips_compacted_events(patch: pytest.MonkeyPatch) -> None:
+    """The member continues with its oldest event instead of raising `Compacted`."""
+    read = EventHistory.read
+
+    def read_from_oldest(history: EventHistory, request: EventRequest, since: int) -> EventPage:
+        return read(history, request, max(since, history.compacted))
+
+    patch.setattr(EventHistory, "read", read_from_oldest)

@@ -1,0 +1,95 @@
+"""The registry of planted bugs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+import pytest
+
+from tests.simulation import Property, Scenario
+
+__all__ = ["BUGS", "MIN_COMMANDS", "Bug", "Plant", "bug"]
+
+#: The `min_commands` of scenarios with extra faults, which leave the group less time to serve.
+MIN_COMMANDS: Final = 120
+
+Plant = Callable[[pytest.MonkeyPatch], None]
+
+
+@dataclass(frozen=True)
+class Bug:
+    """One planted bug, and the runs that must detect it.
+
+    Attributes:
+        plant: Installs the bug.
+        detected_by: One of these properties must be violated.
+        seeds: The violation usually occurs within this many seeds.
+        scenario: Replaces the scenario that each seed draws.
+        faults: Overrides the mean seconds between faults of these types.
+        clients: Overrides the number of clients.
+        snapshots: If False, no node takes snapshots.
+        quorum_loss: Use scenarios that destroy data on a majority of the voters.
+        corrupt_tails: The quorum loss corrupts log tails instead of wiping disks.
+        upgrades: Use scenarios that upgrade the nodes' code.
+        coordination: Use scenarios with real clients of a `KeyValue` group.
+        ignored: Properties that would detect the bug earlier. They are disabled to show its
+            consequence.
+    """
+
+    name: str
+    plant: Plant
+    detected_by: frozenset[Property]
+    seeds: int
+    scenario: Scenario | None
+    faults: Mapping[str, float]
+    clients: int | None
+    snapshots: bool
+    quorum_loss: bool
+    corrupt_tails: bool
+    upgrades: bool
+    coordination: bool
+    ignored: frozenset[Property]
+
+
+BUGS: list[Bug] = []
+
+
+def bug(
+    *detected_by: Property,
+    seeds: int,
+    scenario: Scenario | None = None,
+    faults: Mapping[str, float] | None = None,
+    clients: int | None = None,
+    snapshots: bool = True,
+    quorum_loss: bool = False,
+    corrupt_tails: bool = False,
+    upgrades: bool = False,
+    coordination: bool = False,
+    ignored: Iterable[Property] = (),
+) -> Callable[[Plant], Plant]:
+    """Register a planted bug under the name of its function. See `Bug` for the arguments."""
+
+    def register(plant: Plant) -> Plant:
+        name = plant.__name__.strip("_").replace("_", " ")
+        BUGS.append(
+            Bug(
+                name=name,
+                plant=plant,
+                detected_by=frozenset(detected_by),
+                seeds=seeds,
+                scenario=scenario,
+                faults=faults or {},
+                clients=clients,
+                snapshots=snapshots,
+                quorum_loss=quorum_loss,
+                corrupt_tails=corrupt_tails,
+                upgrades=upgrades,
+                coordination=coordination,
+                ignored=frozenset(ignored),
+            )
+        )
+        return plant
+
+    return register

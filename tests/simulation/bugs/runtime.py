@@ -1,0 +1,400 @@
+"""Bugs between the consensus core and its callers: log I/O, proposals, reads, sessions and apply."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterator, Sequence
+from itertools import count
+from typing import Any
+
+import pytest
+
+from mosaik.consensus.effects import Persist
+from mosaik.errors import Offline
+from mosaik.groups import group
+from mosaik.groups.bonds.bond import Bond
+from mosaik.groups.bonds.connection import SharedConnection
+from mosaik.groups.group import Group
+from mosaik.groups.results import AppliedRange, Consistency, Pending
+from mosaik.groups.runtime import apply as applier
+from mosaik.groups.runtime.apply import Applier
+from mosaik.groups.runtime.log.io import LogIO, WriteOutcome
+from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
+from mosaik.groups.runtime.proposals import ProposalPipeline
+from mosaik.groups.runtime.reads import ReadQueue, run_query
+from mosaik.groups.runtime.request import CommandRequest, Request
+from mosaik.groups.runtime.session_table import (
+    CachedResult,
+    ResultDiscarded,
+    SessionTable,
+    UnknownSession,
+)
+from mosaik.groups.session import Session
+from mosaik.machines import ApplyContext, Map
+from mosaik.primitives.session_header import SessionHeader
+from tests.simulation import Property, Scenario
+from tests.simulation.bugs.registry import bug
+
+__all__: list[str] = []
+
+Lookup = CachedResult | ResultDiscarded | UnknownSession | None
+
+
+@bug(Property.DURABLE_ACK, Property.DURABLE_VOTE, Property.DURABLE_TERM, seeds=10)
+def failed_write_counts_as_persisted(patch: pytest.MonkeyPatch) -> None:
+    """The core is told that a write is durable although it failed."""
+
+    def write(log_io: LogIO, write: Persist) -> None:
+        def done(error: WriteOutcome) -> None:
+            del error
+            if not log_io._detached:
+                log_io._on_persisted(write.sequence)
+
+        if not log_io._detached:
+            log_io._log.write(write.batch, done)
+
+    patch.setattr(LogIO, "write", write)
+
+
+@bug(Property.ACKNOWLEDGED, seeds=20, faults={"isolate leader": 4.0})
+def proposal_is_matched_by_index_only(patch: pytest.MonkeyPatch) -> None:
+    """A command counts as applied when another leader's entry is applied at its index."""
+
+    def on_applied(
+        pipeline: ProposalPipeline, first: int, term: int, results: Sequence[Any]
+    ) -> None:
+        del term
+        pipeline._resolve_batches(first, results, is_stream_term=True)
+
+    patch.setattr(ProposalPipeline, "on_applied", on_applied)
+
+
+@bug(Property.LINEARIZABLE, seeds=10)
+def unknown_outcome_is_reported_as_rejected(patch: pytest.MonkeyPatch) -> None:
+    """The caller is told that a command was not applied, although it may be."""
+
+    def mark_unknown(request: Request, reason: str) -> None:
+        request.fail(lambda: Offline(f"rejected: {reason}", request.commands))
+
+    patch.setattr(Request, "mark_unknown", mark_unknown)
+
+
+@bug(Property.LIVENESS, seeds=3)
+def every_second_command_is_rejected(patch: pytest.MonkeyPatch) -> None:
+    """Commands fail for no reason, although a retry succeeds."""
+    calls = count()
+
+    def execute(group: Any, command: Any) -> Pending[Any]:
+        if next(calls) % 2:
+            return original(group, command)
+        pending: Pending[Any] = Pending(loop=group._loop)
+        pending.set_exception(Offline("rejected", [command]))
+        return pending
+
+    target: Any = Group
+    original: Callable[..., Pending[Any]] = target.execute
+    patch.setattr(target, "execute", execute)
+
+
+@bug(Property.ANSWERED, Property.LIVENESS, seeds=3)
+def unknown_outcome_is_never_reported(patch: pytest.MonkeyPatch) -> None:
+    """The affected caller waits forever, while all others are served."""
+
+    def mark_unknown(request: Request, reason: str) -> None:
+        """Leave the request pending."""
+
+    patch.setattr(Request, "mark_unknown", mark_unknown)
+
+
+@bug(Property.LINEARIZABLE, seeds=10, ignored={Property.READ_LINEARIZABLE})
+def strong_read_is_served_locally(patch: pytest.MonkeyPatch) -> None:
+    """The node does not ask the leader for a read index."""
+
+    def submit(reads: ReadQueue, query: Any, pending: Pending[Any]) -> None:
+        run_query(reads._evaluate, query, pending)
+
+    patch.setattr(ReadQueue, "submit", submit)
+
+
+@bug(Property.READ_LINEARIZABLE, seeds=5)
+def strong_read_does_not_wait_for_apply(patch: pytest.MonkeyPatch) -> None:
+    """The node answers when it has the read index, before it has applied that far."""
+
+    def on_confirmed(reads: ReadQueue, token: int, index: int, applied: int) -> None:
+        original(reads, token, min(index, applied), applied)
+
+    original = ReadQueue.on_confirmed
+    patch.setattr(ReadQueue, "on_confirmed", on_confirmed)
+
+
+@bug(Property.ACKNOWLEDGED, seeds=20)
+def failure_does_not_cancel_later_commands(patch: pytest.MonkeyPatch) -> None:
+    """Commands that were queued behind a failed one are still applied."""
+
+    def keep_commands(*_: object) -> None:
+        """Do not fail the later commands."""
+
+    def without_rejecting_queue(method: Callable[..., None]) -> Callable[..., None]:
+        def call(*arguments: object) -> None:
+            with pytest.MonkeyPatch.context() as inner:
+                inner.setattr(ProposalPipeline, "_reject_queued", keep_commands)
+                method(*arguments)
+
+        return call
+
+    patch.setattr(ProposalPipeline, "_fail_later", keep_commands)
+    for name in ("on_disconnected", "_fail_superseded", "mark_all_unknown"):
+        method = getattr(ProposalPipeline, name)
+        patch.setattr(ProposalPipeline, name, without_rejecting_queue(method))
+
+
+@bug(Property.ACKNOWLEDGED, seeds=20, faults={"connection reset": 0.3})
+def forwarded_command_is_resent_after_disconnect(patch: pytest.MonkeyPatch) -> None:
+    """A broken link is treated as a graceful shutdown, so a command is applied twice."""
+    patch.setattr(ProposalPipeline, "on_disconnected", ProposalPipeline.on_goodbye)
+
+
+@bug(Property.WEAK_READ, seeds=10)
+def weak_reads_are_cached(patch: pytest.MonkeyPatch) -> None:
+    """The cache is never invalidated, so a read is older than the node's applied state."""
+    cache: dict[tuple[int, str], Any] = {}
+
+    def query(group: Any, query: Any, consistency: Consistency) -> Pending[Any]:
+        pending = original(group, query, consistency)
+        if consistency is Consistency.WEAK and type(query) is get:
+            cached: Pending[Any] = Pending(loop=group._loop)
+            cached.set_result(cache.setdefault((id(group), query.key), pending.result()))
+            return cached
+        return pending
+
+    target: Any = Group
+    get: Any = Map.Get
+    original: Callable[..., Pending[Any]] = target.query
+    patch.setattr(target, "query", query)
+
+
+@bug(Property.MACHINES_EQUAL, Property.ACKNOWLEDGED, Property.WEAK_READ, seeds=10)
+def uncommitted_entries_are_applied(patch: pytest.MonkeyPatch) -> None:
+    """The node applies its whole log, regardless of the commit index."""
+
+    def advance(applier: Applier, target: int, started: float | None = None) -> None:
+        source: Any = applier._source
+        original(
+            applier,
+            max(target, source._core.view.last_index) if source is not None else target,
+            started,
+        )
+
+    original = Applier.advance
+    patch.setattr(Applier, "advance", advance)
+
+
+@bug(
+    Property.MACHINES_EQUAL,
+    Property.WEAK_READ,
+    Property.ACKNOWLEDGED,
+    seeds=20,
+    faults={"sync failure": 4.0},
+)
+def applier_skips_entries_after_reopen(patch: pytest.MonkeyPatch) -> None:
+    """Entries that were committed while the store was closed are never applied."""
+
+    def attach(applier: Applier, source: Any) -> None:
+        if applier.applied:
+            applier.applied = max(applier.applied, source._core.view.last_index)
+        original(applier, source)
+
+    original = Applier.attach
+    patch.setattr(Applier, "attach", attach)
+
+
+@bug(
+    Property.MACHINES_EQUAL,
+    Property.ACKNOWLEDGED,
+    Property.LINEARIZABLE,
+    Property.WEAK_READ,
+    seeds=10,
+)
+def state_machine_reads_local_clock(patch: pytest.MonkeyPatch) -> None:
+    """The result of a command depends on when each node applies it."""
+
+    def apply(machine: Any, command: Any, context: Any) -> Any:
+        if type(command) is insert and time.time_ns() // 1_000_000_000 % 4 == 0:
+            command = insert(command.key, command.value + 1)
+        return original(machine, command, context)
+
+    target: Any = Map
+    insert: Any = Map.Insert
+    original: Callable[..., Any] = target.apply
+    patch.setattr(target, "apply", apply)
+
+
+@bug(Property.MACHINES_EQUAL, seeds=3)
+def apply_context_has_local_time(patch: pytest.MonkeyPatch) -> None:
+    """The context has the time of the apply instead of the timestamp of the entry."""
+
+    def contexts(executor: Any, entries: Any) -> Iterator[ApplyContext]:
+        now_ms = time.time_ns() // 1_000_000
+        return (each._replace(time_ms=now_ms) for each in original(executor, entries))
+
+    original = applier._Executor._contexts
+    patch.setattr(applier._Executor, "_contexts", contexts)
+
+
+@bug(Property.MACHINES_EQUAL, seeds=5)
+def command_is_applied_twice(patch: pytest.MonkeyPatch) -> None:
+    """The last command of some batches is applied again, which leaves the map unchanged."""
+
+    def apply_each(executor: Any, entries: Any, commands: list[Any], *more: Any) -> list[Any]:
+        results = original(executor, entries, commands, *more)
+        last = len(results) - 1
+        if (entries.first + last) % 10 == 0:
+            original(executor, entries.part(last, 1), [commands[last]], 0.0)
+        return results
+
+    original = applier._Executor._apply_each
+    patch.setattr(applier._Executor, "_apply_each", apply_each)
+
+
+@bug(Property.LIVENESS, seeds=10, faults={"sync failure": 4.0})
+def failed_store_is_not_reopened(patch: pytest.MonkeyPatch) -> None:
+    """The node ignores a write error and stalls."""
+
+    def write(log_io: LogIO, write: Persist) -> None:
+        def done(error: WriteOutcome) -> None:
+            if error is None and not log_io._detached:
+                log_io._on_persisted(write.sequence)
+
+        if not log_io._detached:
+            log_io._log.write(write.batch, done)
+
+    patch.setattr(LogIO, "write", write)
+
+
+@bug(
+    Property.MACHINES_EQUAL,
+    Property.ACKNOWLEDGED,
+    Property.LINEARIZABLE,
+    Property.WEAK_READ,
+    seeds=10,
+    faults={"isolate leader": 4.0},
+)
+def session_retry_is_applied_twice(patch: pytest.MonkeyPatch) -> None:
+    """The replica caches session results but does not look them up."""
+
+    def find(table: SessionTable, header: SessionHeader, time_ms: int) -> Lookup:
+        known = original(table, header, time_ms)
+        return known if isinstance(known, UnknownSession) else None
+
+    original = SessionTable.find
+    patch.setattr(SessionTable, "find", find)
+
+
+@bug(
+    Property.MACHINES_EQUAL,
+    Property.ACKNOWLEDGED,
+    Property.LINEARIZABLE,
+    Property.WEAK_READ,
+    seeds=40,
+    faults={"isolate leader": 4.0, "crash": 4.0},
+)
+def session_result_is_discarded_too_early(patch: pytest.MonkeyPatch) -> None:
+    """The replica also discards the first result that the client has not received."""
+
+    def find(table: SessionTable, header: SessionHeader, time_ms: int) -> Lookup:
+        session = table._sessions.get(header.session)
+        if session is not None and header.first_unanswered > session.first_unanswered:
+            session.results.pop(header.first_unanswered, None)
+        return original(table, header, time_ms)
+
+    original = SessionTable.find
+    patch.setattr(SessionTable, "find", find)
+
+
+@bug(Property.SESSION_RESULT_KEPT, seeds=20, faults={"isolate leader": 4.0})
+def session_releases_result_after_timeout(patch: pytest.MonkeyPatch) -> None:
+    """The session keeps only the results for which a caller is currently waiting."""
+
+    def first_unanswered(session: Session[Any, Any, Any], sequence: int) -> int:
+        original(session, sequence)
+        return min(session._awaited)
+
+    target: Any = Session
+    original: Callable[..., int] = target._first_unanswered
+    patch.setattr(target, "_first_unanswered", first_unanswered)
+
+
+@bug(Property.ACKNOWLEDGED, seeds=3)
+def batch_completes_with_its_first_command(patch: pytest.MonkeyPatch) -> None:
+    """`execute_many` returns before the remaining commands are committed."""
+
+    def applied(request: CommandRequest, index: int, results: Sequence[Any]) -> None:
+        if request.many and not request.pending.done():
+            count = len(request.commands)
+            request.pending.set_result(AppliedRange(index, index + count - 1, [results[0]] * count))
+        original(request, index, results)
+
+    original = CommandRequest.on_applied
+    patch.setattr(CommandRequest, "on_applied", applied)
+
+
+@bug(Property.ACKNOWLEDGED, Property.NO_BUG_REPORTED, seeds=10, faults={"crash": 2.0})
+def resumed_session_reuses_sequence_numbers(patch: pytest.MonkeyPatch) -> None:
+    """A new command collides with one that the previous process sent."""
+
+    def skip_ahead(sequence: int) -> int:
+        return sequence
+
+    patch.setattr(group, "skip_ahead", skip_ahead)
+
+
+@bug(Property.LIVENESS, seeds=20, snapshots=False)
+def repair_requests_are_ignored(patch: pytest.MonkeyPatch) -> None:
+    """Peers do not serve entries to a corrupt replica, so no replica can lead."""
+
+    def serve(fetcher: RepairFetcher, bond: Bond, first: int) -> None:
+        """Send no reply."""
+
+    patch.setattr(RepairFetcher, "_serve", serve)
+
+
+@bug(Property.ANSWERED, seeds=3)
+def session_retry_never_completes(patch: pytest.MonkeyPatch) -> None:
+    """A client that resumes a session waits forever."""
+
+    async def execute(
+        session: Session[Any, Any, Any], command: Any, *, sequence: int | None = None, **more: Any
+    ) -> Any:
+        if sequence is not None:
+            await asyncio.Event().wait()
+        return await original(session, command, sequence=sequence, **more)
+
+    target: Any = Session
+    original: Callable[..., Any] = target.execute
+    patch.setattr(target, "execute", execute)
+
+
+@bug(Property.LIVENESS, seeds=20)
+def leader_with_hung_disk_does_not_step_down(patch: pytest.MonkeyPatch) -> None:
+    """The followers commit without it, while its unwritten entries pile up in memory."""
+
+    def on_stall(log_io: LogIO) -> None:
+        """Keep waiting for the write."""
+
+    patch.setattr(LogIO, "_on_stall", on_stall)
+
+
+@bug(
+    Property.LIVENESS,
+    seeds=4,
+    scenario=Scenario(companion=True, faults={}, seconds=2, min_commands=10, min_faults=0),
+)
+def quiescent_group_ignores_silent_connection(patch: pytest.MonkeyPatch) -> None:
+    """The followers of a silent leader never wake."""
+
+    def notify_watchers(connection: SharedConnection) -> None:
+        """Let the groups sleep."""
+
+    patch.setattr(SharedConnection, "_notify_watchers", notify_watchers)
+    patch.setattr(SharedConnection, "_detect_silence", notify_watchers)

@@ -1,0 +1,63 @@
+"""One simulated node: a consensus core and its disk."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+
+from mosaik.consensus import Consensus, Effects, Input, Parameters, Persist
+from tests.simulation.checks import MonitoredNode, PlainStore
+
+__all__ = ["SimNode"]
+
+
+class SimNode(MonitoredNode):
+    """A node, running or not.
+
+    Attributes:
+        bonds: The peers that this node considers connected.
+        writing: The write in flight.
+        paused: Whether inputs are queued until the node resumes.
+        left: Whether it has left the group permanently.
+    """
+
+    def __init__(self, name: str, peer: bytes, parameters: Parameters, store: PlainStore) -> None:
+        super().__init__(name, peer, store)
+        self.parameters = parameters
+        self.bonds: set[bytes] = set()
+        self.writing: Persist | None = None
+        self.paused = False
+        self.left = False
+        self.queued: list[Input] = []
+        self.wake_at = float("inf")
+        self.deadline = float("inf")
+        self.disk_seconds = (0.001, 0.01)
+        self.clock_ms = 0
+
+    @property
+    def up(self) -> bool:
+        return self.core is not None
+
+    def start(self, now: float, rng: random.Random) -> None:
+        """Start the process on the current disk contents."""
+        self.generation += 1
+        keep = rng.choice((0, 1, 8, 1000))
+        recovered = self.store.recovered(self.peer, keep)
+        self.core = Consensus(self.parameters, recovered, random.Random(rng.random()), now)
+        self.clock_ms = rng.randrange(10_000)
+        self.wake_at = float("inf")
+        self.cluster_id, self.commit = self.store.hard_state.cluster_id, 0
+
+    def stop(self) -> Persist | None:
+        """Stop the process and return the write that was in flight."""
+        writing, self.writing = self.writing, None
+        self.core = None
+        self.paused = False
+        self.bonds = set()
+        self.queued = []
+        return writing
+
+    def step(self, inputs: Sequence[Input], now: float) -> Effects:
+        """Step the core."""
+        assert self.core is not None
+        return self.core.step(inputs, now, int(now * 1000) + self.clock_ms)

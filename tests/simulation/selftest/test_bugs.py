@@ -1,0 +1,66 @@
+"""The simulator detects each planted bug."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from tests.simulation import Property, Simulation
+from tests.simulation.bugs import BUGS, Bug
+from tests.simulation.bugs.search import (
+    detecting_seed,
+    record_seed,
+    recorded_seeds,
+    scenario,
+)
+from tests.simulation.runner import scenario_for_seed
+from tests.simulation.selftest.test_coordination import COORDINATION_SEEDS
+from tests.simulation.selftest.test_seeds import PARTS, SEEDS
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+@pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
+def test_planted_bug_is_detected(bug: Bug) -> None:
+    seed = detecting_seed(bug)
+    assert seed is not None, f"not detected: {bug.name}"
+    if os.environ.get("MOSAIK_RECORD_SEEDS"):
+        record_seed(bug, seed)
+
+    # The correct code must pass the same run. Other tests cover the first unmodified scenarios.
+    covered = COORDINATION_SEEDS if bug.coordination else PARTS * SEEDS
+    unmodified = scenario_for_seed(seed, coordination=bug.coordination)
+    if scenario(bug, seed) != unmodified or seed >= covered:
+        Simulation(seed, scenario(bug, seed)).run()
+
+
+def test_recorded_seeds_belong_to_planted_bugs() -> None:
+    assert recorded_seeds().keys() <= {bug.name for bug in BUGS}
+
+
+def test_registry_has_enough_bugs_with_unique_names() -> None:
+    assert len(BUGS) >= 15
+    assert len({bug.name for bug in BUGS}) == len(BUGS)
+
+
+def test_every_end_to_end_property_detects_some_bug() -> None:
+    """The mutants in `tests/consensus` cover the other properties."""
+    needed = {
+        Property.ACKNOWLEDGED,
+        Property.LINEARIZABLE,
+        Property.WEAK_READ,
+        Property.MACHINES_EQUAL,
+        Property.STOPS_ON_QUORUM_LOSS,
+        Property.LIVENESS,
+        Property.STORE_CONTRACT,
+        Property.COUNTER,
+        Property.MONOTONIC_READS,
+        Property.TOKENS_RISE,
+        Property.ONE_HOLDER,
+        Property.HOLDER_STOPS_FIRST,
+        Property.LEASE_LASTS,
+        Property.TTL_RESTARTS,
+        Property.WATCH,
+    }
+    assert needed <= {which for bug in BUGS for which in bug.detected_by}

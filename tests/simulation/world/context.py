@@ -1,0 +1,104 @@
+"""The state that all parts of one run share."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from typing import Final
+from zlib import crc32
+
+from tests.simulation.checks import Ledger, Property, Violation
+from tests.simulation.checks.key_value import KeyValueRecord
+from tests.simulation.scenario import Scenario, draw_scenario
+from tests.simulation.world.network import SimNetwork
+from tests.simulation.world.scheduler import Scheduler
+
+__all__ = ["RunContext"]
+
+#: Virtual seconds between two checks for a reported error.
+_SLICE_SECONDS: Final = 0.25
+
+
+class RunContext:
+    """The clock, random sources, network, trace and ledger of one run. `World` adds the nodes.
+
+    Attributes:
+        rng: The source of the simulator's own random choices.
+        entropy: The source of randomness for the code under test. It is separate from `rng`, so that
+            a new draw in the library does not shift the simulator's draws.
+        key_value: What the group has done, in a scenario with `Scenario.coordination`.
+        addresses: The address of every node, in order of creation.
+        synced_files: The content of each open file at its last sync, by descriptor. A power failure
+            restores it. Watermarks are the only real files.
+        hash: CRC-32 of the trace so far.
+        trace_hooks: Called with each line of the trace.
+    """
+
+    def __init__(self, seed: int, scenario: Scenario | None, ignored: frozenset[Property]) -> None:
+        self.rng: Final = random.Random(seed)
+        drawn = draw_scenario(self.rng)  # drawn even if overridden, to keep later draws the same
+        self.scenario: Final = scenario or drawn
+        self.entropy: Final = random.Random(self.rng.random())
+        self.scheduler: Final = Scheduler()
+        self.ledger: Final = Ledger(ignored)
+        has_drift = "clock drift" in self.scenario.faults
+        max_clock_rate = self.scenario.clock_rates[1] if has_drift else 1.0
+        self.key_value: Final = KeyValueRecord(self.require, max_clock_rate)
+        self.network: Final = SimNetwork(self.scheduler, self.rng)
+        self.addresses: Final[list[str]] = []
+        self.synced_files: Final[dict[int, bytes]] = {}
+        self.hash = 0
+        self.trace_hooks: Final[list[Callable[[str], None]]] = []
+        self._error: Violation | None = None
+
+    @property
+    def now(self) -> float:
+        """The virtual time in seconds."""
+        return self.scheduler.now
+
+    def run_for(self, seconds: float) -> None:
+        """Advance virtual time.
+
+        Raises:
+            Violation: An error was reported during that time.
+        """
+        end = self.now + seconds
+        while self.now < end:
+            self.scheduler.run_until(min(end, self.now + _SLICE_SECONDS))
+            if self._error is not None:
+                raise self._error
+
+    def report_error(self, error: BaseException | None, message: str) -> None:
+        """Fail the run with an exception that cannot propagate to the caller. The first one is kept."""
+        if self._error is not None:
+            return
+        if isinstance(error, Violation):
+            self._error = error
+        else:
+            self._error = Violation(Property.NO_BUG_REPORTED, f"{message}: {error!r}")
+            self._error.__cause__ = error
+
+    @contextmanager
+    def checking(self) -> Generator[None]:
+        """Fail the run if the block raises a `Violation`, even if the code under test catches it.
+
+        For example, the library treats any exception from a store as a failed write and continues.
+        """
+        try:
+            yield
+        except Violation as violation:
+            self.report_error(violation, "")
+            raise
+
+    def require(self, condition: bool, which: Property, detail: str) -> None:
+        """Check a property from within the code under test. See `checking`."""
+        with self.checking():
+            self.ledger.require(condition, which, detail)
+
+    def trace(self, event: str) -> None:
+        """Append an event to the trace and update the hash."""
+        line = f"{self.now:9.4f} {event}"
+        self.hash = crc32(line.encode(), self.hash)
+        for hook in self.trace_hooks:
+            hook(line)

@@ -1,0 +1,109 @@
+"""The state machine of a simulated node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from itertools import chain
+from typing import Any, Final
+
+import msgspec
+
+from mosaik.machines import ApplyContext, Map
+from tests.simulation.checks.box_office import BoxOffice
+from tests.simulation.checks.results import ContextSummary
+from tests.simulation.checks.versions import required_version
+
+__all__ = ["RecordingMap", "VersionedMap"]
+
+
+class RecordingMap(Map[str, int]):
+    """A map that records the context of every command that it applies.
+
+    The content of the map would not reveal a command that is applied twice or with a wrong timestamp.
+    A snapshot holds only a summary of the contexts. If it grew with the log, snapshots would become
+    ever rarer.
+
+    Args:
+        on_snapshot: Called when a snapshot is started.
+        on_restore: Called when a snapshot has been restored.
+
+    Attributes:
+        restored: The summary of the contexts in the restored snapshot.
+        contexts: The contexts of the commands that were applied after that snapshot.
+        migrations: The versions to which the state was migrated.
+        office: A `Machine` that gets one command for each of the map's, or None.
+    """
+
+    def __init__(self, on_snapshot: Callable[[], None], on_restore: Callable[[], None]) -> None:
+        super().__init__(str, int)
+        self.restored = ContextSummary()
+        self.contexts: list[ApplyContext] = []
+        self.migrations: list[int] = []
+        self.office: BoxOffice | None = None
+        self._on_snapshot: Final = on_snapshot
+        self._on_restore: Final = on_restore
+
+    def apply(self, command: Any, context: ApplyContext) -> Any:
+        self.contexts.append(context)
+        if self.office:
+            self.office.apply(BoxOffice.sell(), context)
+        return super().apply(command, context)
+
+    def schema(self, version: int) -> Mapping[str, str]:
+        """Record no schema. Only a scenario with upgrades does."""
+        return {}
+
+    def reset(self) -> None:
+        self.restored, self.contexts = ContextSummary(), []
+        if self.office:
+            self.office.reset()
+        super().reset()
+
+    def snapshot(self) -> Iterable[bytes]:
+        self._on_snapshot()
+        summary = msgspec.msgpack.encode(self.restored.extended(self.contexts))
+        return chain([summary], self.office.snapshot() if self.office else (), super().snapshot())
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        remaining = iter(chunks)
+        self.restored = msgspec.msgpack.decode(next(remaining), type=ContextSummary)
+        self.contexts = []
+        if self.office:
+            self.office.restore(remaining)
+        super().restore(remaining)
+        self._on_restore()
+
+
+class VersionedMap(RecordingMap):
+    """One version of a map whose later versions add commands; see `checks.versions`."""
+
+    def __init__(
+        self, version: int, on_snapshot: Callable[[], None], on_restore: Callable[[], None]
+    ) -> None:
+        super().__init__(on_snapshot, on_restore)
+        self._version: Final = version
+
+    @property
+    def version(self) -> int:
+        return self._version
+
+    def required_version(self, request: object) -> int:
+        return required_version(request)
+
+    def schema(self, version: int) -> Mapping[str, str]:
+        return {f"command {number}": "record" for number in range(1, version + 1)}
+
+    def migrate(self, version: int) -> None:
+        self.migrations.append(version)
+
+    def reset(self) -> None:
+        self.migrations = []
+        super().reset()
+
+    def snapshot(self) -> Iterable[bytes]:
+        return chain([bytes(self.migrations)], super().snapshot())
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        remaining = iter(chunks)
+        self.migrations = list(next(remaining))
+        super().restore(remaining)

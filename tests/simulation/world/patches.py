@@ -1,0 +1,104 @@
+"""Redirect the library's access to the operating system into the simulation.
+
+The consensus core receives time and randomness as arguments. The runtime around it asks the system
+for the time, random bytes, a writer thread and a store. This module replaces all of those.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import random
+import time
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from typing import Any, Final
+
+from mosaik.consensus import Consensus
+from mosaik.groups.bonds import quiescence
+from mosaik.groups.runtime import lifecycle
+from mosaik.groups.runtime.log import open as log_open
+from mosaik.groups.runtime.snapshots import download
+from mosaik.storage import writer
+from mosaik.storage.contract import Store
+from mosaik.transport import multiplex
+from tests.simulation.world.context import RunContext
+from tests.simulation.world.loop import VirtualLoop
+
+__all__ = ["EPOCH_MS", "FRAGMENT", "patch_system"]
+
+#: The wall-clock time at virtual time 0, in milliseconds since 1970. It is a day in 2026.
+EPOCH_MS: Final = 1_790_000_000_000
+#: The maximum simulated CPU time between two reads of `time.perf_counter`, in seconds.
+_MAX_CPU_SECONDS: Final = 0.0008
+#: The initial window of a snapshot download in bytes. It is smaller than a simulated snapshot.
+_DOWNLOAD_WINDOW: Final = 256
+#: The size of a stream's fragments in bytes. Most Raft messages are smaller, and so can be lost.
+FRAGMENT: Final = 2048
+#: A leader tries to become quiescent at almost every opportunity, even between two requests.
+_IDLE_HEARTBEATS: Final = 0.1
+
+
+@contextmanager
+def patch_system(
+    context: RunContext,
+    *,
+    open_store: Callable[..., Store],
+    create_worker: Callable[[Store], writer.Worker],
+    create_core: Callable[..., Consensus],
+) -> Generator[None]:
+    """Patch the clocks, random sources, `fdatasync` and the given factories until the block exits."""
+    scheduler = context.scheduler
+    cpu_seconds, cpu_rng = 0.0, random.Random(context.entropy.random())
+
+    def monotonic() -> float:
+        loop = scheduler.current_loop
+        return loop.time() if loop is not None else scheduler.now
+
+    def perf_counter() -> float:
+        # Each read adds a little, so that code with a time budget eventually exhausts it.
+        nonlocal cpu_seconds
+        cpu_seconds += cpu_rng.random() * _MAX_CPU_SECONDS
+        return monotonic() + cpu_seconds
+
+    def wall_ms() -> int:
+        loop = scheduler.current_loop
+        if isinstance(loop, VirtualLoop):
+            return loop.wall_ms()
+        return EPOCH_MS + int(scheduler.now * 1000)
+
+    def fdatasync(descriptor: int) -> None:
+        context.synced_files[descriptor] = os.pread(descriptor, os.fstat(descriptor).st_size, 0)
+
+    patches: list[tuple[Any, str, Any]] = [
+        (time, "monotonic", monotonic),
+        (time, "perf_counter", perf_counter),
+        (time, "time_ns", lambda: wall_ms() * 1_000_000),
+        (time, "time", lambda: wall_ms() / 1000),
+        (os, "urandom", context.entropy.randbytes),
+        (os, "fdatasync", fdatasync),
+        (writer, "Worker", create_worker),
+        (log_open, "open_unrecorded", open_store),
+        (log_open, "_NEWEST_ENTRIES", context.scenario.tail_entries),
+        (download, "_MIN_WINDOW", _DOWNLOAD_WINDOW),
+        (multiplex, "FRAGMENT", FRAGMENT),
+        (multiplex, "WINDOW", 2 * FRAGMENT),
+        (quiescence, "_IDLE_HEARTBEATS", _IDLE_HEARTBEATS),
+        (lifecycle, "Consensus", create_core),
+    ]
+    originals = [(module, name, getattr(module, name)) for module, name, _ in patches]
+    random_state, disabled_level = random.getstate(), logging.root.manager.disable
+    workers = dict(writer.workers)
+    try:
+        for module, name, value in patches:
+            setattr(module, name, value)
+        random.seed(context.entropy.random())
+        logging.disable(logging.CRITICAL)  # injected faults would flood the log
+        yield
+    finally:
+        for module, name, value in originals:
+            setattr(module, name, value)
+        random.setstate(random_state)
+        logging.disable(disabled_level)
+        writer.workers.clear()
+        writer.workers.update(workers)
