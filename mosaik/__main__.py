@@ -6,7 +6,5 @@ import sys
 
 from mosaik.cli import main
 
-__all__: list[str] = []
-
 if __name__ == "__main__":
     sys.exit(main())

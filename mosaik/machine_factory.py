@@ -9,8 +9,6 @@ from mosaik.errors import ConfigError
 from mosaik.machines.key_value import KeyValue
 from mosaik.machines.state_machine import StateMachine
 
-__all__ = ["create_machine"]
-
 
 def create_machine(name: str | None) -> StateMachine[Any, Any, Any]:
     """Call the factory at ``package.module:name``. The default is `KeyValue`."""

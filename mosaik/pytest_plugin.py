@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
     from mosaik.testing.processes.cluster import Cluster
 
-__all__ = ["cluster", "pytest_configure"]
 
 #: Timing for nodes on one machine, in seconds: three to ten times faster than the defaults.
 _FAST_TIMING: Final = {

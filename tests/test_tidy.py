@@ -112,9 +112,15 @@ def functions(path: Path) -> Iterator[tuple[str, int]]:
             yield node.name, len(code)
 
 
-def test_every_module_has_a_docstring_and_all() -> None:
+def test_every_module_has_a_docstring() -> None:
     assert [name(path) for path in library() if not ast.get_docstring(parsed(path))] == []
-    assert [name(path) for path in library() if "__all__" not in assigned(parsed(path))] == []
+
+
+def test_only_packages_and_documented_modules_define_all() -> None:
+    pages = "".join(path.read_text() for path in tracked("docs/reference/api/*.md"))
+    documented = {each.replace(".", "/") + ".py" for each in re.findall(r"::: (\S+)", pages)}
+    modules = [path for path in library() if path.name != "__init__.py"]
+    assert {name(path) for path in modules if "__all__" in assigned(parsed(path))} <= documented
 
 
 def assigned(module: ast.Module) -> set[str]:

@@ -1,3 +1,1 @@
 """Internal helpers for files, locks, validation and logging. Nothing here is public API."""
-
-__all__: list[str] = []

@@ -36,16 +36,6 @@ from threading import RLock
 from typing import Any, Final
 from weakref import WeakSet
 
-__all__ = [
-    "close_on_exec",
-    "fork_count",
-    "new_socket",
-    "track_files",
-    "track_loop",
-    "track_socket",
-    "tracking",
-]
-
 #: Held while a socket is created and registered, and during a fork. Do nothing under it that can block.
 #: Reentrant, because a signal handler may fork.
 tracking: Final = RLock()

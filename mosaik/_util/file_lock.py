@@ -18,8 +18,6 @@ from pathlib import Path
 from threading import RLock
 from typing import Final
 
-__all__ = ["FileLock", "LockHeld"]
-
 
 class LockHeld(Exception):
     """The lock is already held.

@@ -10,8 +10,6 @@ import os
 import sys
 from pathlib import Path
 
-__all__ = ["make_directory", "sync_directory", "rewrite_and_sync"]
-
 
 def make_directory(path: Path) -> None:
     """Create a directory and its missing parents durably, accessible only to their owner."""

@@ -7,8 +7,6 @@ from collections.abc import Mapping
 from importlib import import_module
 from typing import Any
 
-__all__ = ["import_lazily"]
-
 
 def import_lazily(package: str, homes: Mapping[str, str], name: str) -> Any:
     """Import ``name`` from its module in ``homes``, and store it in ``package``."""

@@ -6,8 +6,6 @@ import logging
 import time
 from typing import Final
 
-__all__ = ["RateLimitedLog"]
-
 
 class RateLimitedLog:
     """A logger that emits each message template at most once per interval, so a peer cannot flood it.

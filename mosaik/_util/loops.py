@@ -6,8 +6,6 @@ import asyncio
 
 from mosaik.errors import WrongEventLoop
 
-__all__ = ["new_event_loop", "require_loop"]
-
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """Create uvloop's event loop if uvloop is installed, and otherwise asyncio's."""

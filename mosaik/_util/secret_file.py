@@ -18,8 +18,6 @@ import msgspec
 from mosaik._util.fs import sync_directory
 from mosaik.errors import ConfigError
 
-__all__ = ["FileAccess", "KeyFile", "read_secret_file", "write_new_file"]
-
 _VARIABLE: Final = "MOSAIK_NETWORK__ALLOW_GROUP_ACCESS"
 _HINT: Final = (
     "; or, if the file's group is trusted (as with fsGroup in Kubernetes), set allow_group_access "

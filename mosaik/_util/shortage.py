@@ -7,8 +7,6 @@ from contextlib import ExitStack
 from errno import EMFILE, ENFILE, ENOMEM
 from typing import Final
 
-__all__ = ["is_shortage", "may_be_shortage"]
-
 #: Drivers have their own error classes without an `errno`, but they quote the system's text.
 _TEXTS: Final = (*map(os.strerror, (EMFILE, ENFILE, ENOMEM)), "can't start new thread")
 #: More descriptors than opening a store takes. The failed attempt has released those that it got.

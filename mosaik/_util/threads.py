@@ -8,8 +8,6 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import ParamSpec, TypeVar
 
-__all__ = ["LastingExecutor", "run_in_thread", "run_to_completion"]
-
 T = TypeVar("T")
 P = ParamSpec("P")
 

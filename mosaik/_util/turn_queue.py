@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-__all__ = ["TurnQueue"]
-
 
 class TurnQueue:
     """A queue of callers, of which at most ``limit`` have a turn at one time."""

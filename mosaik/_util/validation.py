@@ -9,9 +9,6 @@ from difflib import get_close_matches
 
 from mosaik.errors import ConfigError
 
-__all__ = ["Seconds", "did_you_mean", "nearest", "seconds"]
-
-
 #: A duration as callers pass it. mosaik stores durations as seconds.
 Seconds = float | timedelta
 

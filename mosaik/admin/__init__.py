@@ -4,5 +4,3 @@ recover.
 The ``mosaik log`` and ``mosaik recover`` commands are built on these functions. Apart from a backup
 of a running node, they work on stores whose node is stopped.
 """
-
-__all__: list[str] = []

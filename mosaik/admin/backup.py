@@ -73,29 +73,6 @@ from mosaik.storage.store.maintenance import (
 from mosaik.storage.store.state import starts_from
 from mosaik.storage.store.store import EngineStore
 
-__all__ = [
-    "BACKUP_FORMAT",
-    "BackupContents",
-    "BackupHeader",
-    "BackupResult",
-    "BackupTrailer",
-    "BlockingRunner",
-    "back_up_store",
-    "backup_path",
-    "check_backup",
-    "is_backup",
-    "read_backup",
-    "read_runs",
-    "read_snapshot",
-    "read_snapshot_chunks",
-    "save_backup",
-    "start_at_snapshot",
-    "stream_backup",
-    "truncate_header",
-    "write_backup",
-]
-
-
 T = TypeVar("T")
 
 BACKUP_FORMAT: Final = 2

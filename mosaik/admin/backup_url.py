@@ -17,8 +17,6 @@ from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
 from mosaik.storage.snapshots.contract import is_valid_name
 from mosaik.storage.url import StorageURL
 
-__all__ = ["local_backup", "parse_location", "upload_backup"]
-
 
 def parse_location(location: str | os.PathLike[str]) -> Path | StorageURL:
     """Return a path for a path or a ``file://`` URL, and the parsed URL otherwise.

@@ -35,26 +35,6 @@ from mosaik.storage.contract import Capability, GroupLog, LogIdentity, Store
 from mosaik.storage.offline import as_engine_store, open_offline, require_file_owner
 from mosaik.storage.registry import open_storage
 
-__all__ = [
-    "CopyResult",
-    "LogHeader",
-    "activate_logs",
-    "begin_log",
-    "complete_log",
-    "copy_log",
-    "copy_store",
-    "fill_log",
-    "intact_header",
-    "read_entries",
-    "read_header",
-    "require_durable",
-    "require_empty",
-    "require_equal",
-    "require_finished",
-    "verify_run",
-    "warn_if_incomplete",
-]
-
 #: Bytes of entries that are read at a time, and written in one transaction.
 _SLICE: Final = 1 << 20
 

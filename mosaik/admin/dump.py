@@ -14,8 +14,6 @@ from mosaik.storage.store.maintenance import (
 )
 from mosaik.storage.store.verify import Finding, read_past_corruption
 
-__all__ = ["PrunedRange", "dump_log", "list_groups"]
-
 
 class PrunedRange(NamedTuple):
     """The first and last index of pruned entries, and the name of the log's snapshot, if it has one."""

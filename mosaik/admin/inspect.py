@@ -20,8 +20,6 @@ from mosaik.storage.store.maintenance import (
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
-__all__ = ["LogIdReport", "StoreReport", "StoredLogReport", "StoredSnapshotReport", "inspect_store"]
-
 
 class LogIdReport(msgspec.Struct, frozen=True):
     """A `LogId` with its checksum in hex. The checksum also covers all earlier entries."""

@@ -7,15 +7,6 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol
 
-__all__ = [
-    "ProgressCallback",
-    "ProgressTracker",
-    "ignore_progress",
-    "index_reporter",
-    "log_warning",
-    "no_progress",
-]
-
 #: A function that is called with the amount of work done since its last call, usually in entries.
 ProgressCallback = Callable[[int], None]
 

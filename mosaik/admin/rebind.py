@@ -34,8 +34,6 @@ from mosaik.storage.store.maintenance import inspect_log
 from mosaik.storage.store.ownership import is_unused
 from mosaik.storage.url import StorageURL
 
-__all__ = ["RebindResult", "rebind", "rebind_store"]
-
 #: How many of a log's newest entries a new state machine must be able to decode.
 _CHECKED_ENTRIES: Final = 1000
 #: Backends on which several nodes' stores can share one database.

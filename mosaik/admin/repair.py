@@ -38,8 +38,6 @@ from mosaik.storage.store.store import EngineStore
 from mosaik.storage.store.verify import Finding
 from mosaik.storage.url import StorageURL
 
-__all__ = ["RepairResult", "repair_stores"]
-
 #: The maximum number of bytes read from another log to repair one corrupt range.
 _MAX_READ: Final = 256 * 1024 * 1024
 

@@ -28,8 +28,6 @@ from mosaik.storage.store.maintenance import (
 )
 from mosaik.storage.url import StorageURL, is_memory_url
 
-__all__ = ["ResetPlan", "apply_reset", "plan_reset"]
-
 
 class ResetPlan(NamedTuple):
     """The changes that a reset will make.

@@ -77,19 +77,6 @@ from mosaik.storage.registry import open_storage
 from mosaik.storage.store.batch import STORE_ID_SIZE
 from mosaik.transport.identity import Identity
 
-__all__ = [
-    "RestoreResult",
-    "as_new_replica",
-    "force_new_cluster",
-    "is_bootstrapped",
-    "last_time_ms",
-    "read_config",
-    "reconfigured_settings",
-    "restore_log",
-    "restore_store",
-    "select_new_clusters",
-]
-
 
 def is_bootstrapped(header: LogHeader) -> bool:
     """Return whether the log is known to be bootstrapped, and so may hold acknowledged commands."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import short
 
-__all__ = ["select_groups"]
-
 
 def select_groups(groups: list[bytes], prefix: str | None) -> list[bytes]:
     """Return the one group whose hex id starts with a prefix, or all groups if the prefix is None.

@@ -32,16 +32,6 @@ from mosaik.storage.snapshots import FileSnapshotStore, SnapshotArchive, open_sn
 from mosaik.storage.url import StorageURL
 from mosaik.transport.identity import KEY_NAME
 
-__all__ = [
-    "SNAPSHOT_ERRORS",
-    "SnapshotFiles",
-    "find_data_dir",
-    "has_entry",
-    "no_snapshot_error",
-    "run_blocking",
-    "search_snapshots",
-]
-
 T = TypeVar("T")
 
 #: The errors for a snapshot that is missing, unreachable or corrupt.

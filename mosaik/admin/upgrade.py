@@ -27,8 +27,6 @@ from mosaik.storage.registry import storage_format
 from mosaik.storage.store.maintenance import inspect_log, raise_format, repack_log, survey_logs
 from mosaik.storage.store.store import EngineStore
 
-__all__ = ["UpgradeResult", "upgrade_store"]
-
 
 class UpgradeResult(NamedTuple):
     """What an upgrade has changed.

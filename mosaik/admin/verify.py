@@ -21,8 +21,6 @@ from mosaik.storage.store.store import EngineStore
 from mosaik.storage.store.verify import Finding
 from mosaik.storage.url import StorageURL
 
-__all__ = ["LogFindings", "StoreFindings", "verify_store"]
-
 _QUARANTINED: Final = (
     "the log is quarantined: `mosaik log copy` or `restore` did not finish, or the disk was rolled back. "
     "A node on this log does not vote or replicate; keep the original store or backup"

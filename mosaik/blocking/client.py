@@ -22,8 +22,6 @@ from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.validator import TicketValidator
 from mosaik.transport.contract import Transport
 
-__all__ = ["Client"]
-
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")

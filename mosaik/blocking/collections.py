@@ -23,23 +23,6 @@ from mosaik.blocking.network import Network
 from mosaik.collections import OpenOptions, QueueEntry
 from mosaik.collections.replica.elements import TypeOf
 
-__all__ = [
-    "Cell",
-    "CellReader",
-    "Collection",
-    "CollectionWhen",
-    "Map",
-    "MapReader",
-    "Once",
-    "OnceReader",
-    "PriorityQueue",
-    "PriorityQueueReader",
-    "Set",
-    "SetReader",
-    "Vec",
-    "VecReader",
-]
-
 A = TypeVar("A")
 A_co = TypeVar("A_co", bound=aio.Collection[Any], covariant=True)
 T = TypeVar("T")

@@ -15,8 +15,6 @@ from mosaik.blocking.watching import Target, Watch, unwrap_target
 from mosaik.coordination.watching import DEFAULT_TIMEOUT
 from mosaik.errors import LeaseLost
 
-__all__ = ["KV", "Election", "Lease", "Lock", "LockLease"]
-
 A = TypeVar("A")
 L = TypeVar("L", bound=aio.Lease)
 

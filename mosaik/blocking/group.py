@@ -16,8 +16,6 @@ from mosaik.machines.map import MapItems, MapQuery
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index
 
-__all__ = ["CommittedWatcher", "Group", "LogWatcher", "Session", "When"]
-
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")

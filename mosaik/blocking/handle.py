@@ -16,8 +16,6 @@ from typing import Any, Concatenate, Final, Generic, Never, ParamSpec, Protocol,
 from mosaik.blocking.loop import current
 from mosaik.errors import ConfigError, WrongProcess
 
-__all__ = ["Attribute", "Closing", "Handle", "call", "iterate", "read", "reads", "unwrap", "waits"]
-
 A = TypeVar("A")
 A_co = TypeVar("A_co", covariant=True)
 T = TypeVar("T")

@@ -36,8 +36,6 @@ from mosaik._util.loops import new_event_loop
 from mosaik._util.threads import LastingExecutor
 from mosaik.errors import GroupTerminated, WrongEventLoop
 
-__all__ = ["LoopThread", "current"]
-
 T = TypeVar("T")
 
 #: Seconds that an interrupted caller waits for the cleanup, which then continues in the background.

@@ -22,8 +22,6 @@ from mosaik.storage.protocol import Storage
 from mosaik.tickets.validator import TicketValidator
 from mosaik.transport import Identity
 
-__all__ = ["Groups", "KeyStage", "MachineStage", "Network", "StorageStage"]
-
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")

@@ -13,8 +13,6 @@ from mosaik.blocking.loop import current
 from mosaik.coordination.watching import DEFAULT_TIMEOUT
 from mosaik.machines.events import Event
 
-__all__ = ["Target", "Watch", "unwrap_target", "watch"]
-
 V = TypeVar("V")
 
 #: A blocking connection to a group.

@@ -23,8 +23,6 @@ from mosaik.cli.lazy import LazyCommand, LazyGroup
 from mosaik.cli.local_classes import allow_local_stores
 from mosaik.errors import MosaikError
 
-__all__ = ["FAILED", "INTERRUPTED", "cli", "main"]
-
 #: Exit statuses for a failure and for Ctrl-C or SIGTERM. Click exits with 2 on a usage error.
 FAILED: Final = 1
 INTERRUPTED: Final = 130

@@ -13,8 +13,6 @@ from mosaik.groups import GroupKey
 from mosaik.machine_factory import create_machine
 from mosaik.machines import StateMachine
 
-__all__ = ["DEFAULT_FILE", "load_config", "load_key_and_machine"]
-
 #: Read if neither ``--config`` nor the environment names a file.
 DEFAULT_FILE: Final = "mosaik.toml"
 

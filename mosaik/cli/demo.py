@@ -20,8 +20,6 @@ from mosaik.cli.output import ProgressBar, progress_bar
 from mosaik.demo import DemoOptions, DemoRecord, library_records, line_records, run_demo
 from mosaik.errors import ConfigError
 
-__all__ = ["demo"]
-
 
 @click.command()
 @click.option("--backend", default="sqlite", show_default=True, help="Backend name or storage URL.")

@@ -28,8 +28,6 @@ from mosaik.tickets import (
 )
 from mosaik.transport.identity import write_key_file
 
-__all__ = ["key"]
-
 _GROUP: Final = "group"
 _IDENTITY: Final = "identity"
 #: Generators of ticket signing keys, by the value of ``--kind``.

@@ -11,8 +11,6 @@ from click.shell_completion import CompletionItem
 
 from mosaik._util.validation import did_you_mean
 
-__all__ = ["LazyCommand", "LazyGroup"]
-
 
 class LazyCommand(NamedTuple):
     """A command that has not been imported yet.

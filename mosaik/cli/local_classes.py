@@ -8,8 +8,6 @@ import sys
 from collections.abc import Iterable
 from typing import Final
 
-__all__ = ["allow_local_stores", "search_working_directory"]
-
 _CLASS_URL: Final = re.compile(r"\bpython:.*[?&]class=")
 
 

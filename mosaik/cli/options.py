@@ -9,18 +9,6 @@ import click
 
 from mosaik.cli.config import DEFAULT_FILE, load_config
 
-__all__ = [
-    "GROUP_ACCESS_HELP",
-    "config_option",
-    "data_dir_option",
-    "group_access_option",
-    "group_option",
-    "json_option",
-    "snapshot_search_option",
-    "snapshots_option",
-    "yes_option",
-]
-
 GROUP_ACCESS_HELP: Final = "Accept key files that their Unix group can access."
 
 

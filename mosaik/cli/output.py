@@ -23,26 +23,6 @@ if TYPE_CHECKING:
 
     from mosaik.groups.status import GroupReport
 
-__all__ = [
-    "QUARANTINED",
-    "ProgressBar",
-    "confirm",
-    "format_components",
-    "format_count",
-    "format_error",
-    "format_fields",
-    "format_members",
-    "format_problems",
-    "format_size",
-    "format_suspect",
-    "format_table",
-    "print_json",
-    "print_lines",
-    "print_result",
-    "print_warning",
-    "printable",
-    "progress_bar",
-]
 
 #: The value of a quarantined replica's ``quarantined`` field in a report.
 QUARANTINED: Final = "yes (this replica does not vote or replicate)"

@@ -34,8 +34,6 @@ from mosaik.errors import ConfigError
 from mosaik.primitives.ids import short
 from mosaik.storage.url import StorageURL
 
-__all__ = ["recover"]
-
 _NO_LOSS: Final = (
     "No acknowledged write is lost: every quorum included a surviving voter.",
     "This assumes that no store is an old copy, and that none of these nodes was",

@@ -22,8 +22,6 @@ from mosaik.tickets import Jwt, JwtTicketBuilder, load_signing_key, load_verifyi
 from mosaik.tickets.keys.encoding import decode_base64url
 from mosaik.tickets.token import MAX_TOKEN, JwtClaims, JwtHeader
 
-__all__ = ["ticket"]
-
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _file = click.Path(exists=True, dir_okay=False, path_type=Path)
 

@@ -10,8 +10,6 @@ from mosaik.errors import Offline, OutcomeUnknown, Rejected, ResultUnavailable
 from mosaik.groups.results import AppliedRange, Pending, resolve_batch
 from mosaik.primitives.position import Applied
 
-__all__ = ["combine"]
-
 
 def combine(commands: Sequence[Any], parts: Sequence[Pending[Any]]) -> Pending[AppliedRange[Any]]:
     """Return the future of a batch, which is done when the futures of all its commands are."""

@@ -14,8 +14,6 @@ from mosaik.groups.results import Pending
 from mosaik.groups.runtime.session_table import MAX_RESULTS
 from mosaik.primitives.session_header import SessionHeader, SessionOp, command_header, wrap
 
-__all__ = ["Call", "ClientSession"]
-
 
 class Call(msgspec.Struct, eq=False):
     """One call of a client, from its start until the caller has its outcome.

@@ -41,7 +41,6 @@ from mosaik.transport.tls import TlsTransport
 if TYPE_CHECKING:
     from mosaik.tickets.validator import TicketValidator
 
-__all__ = ["Client"]
 
 C = TypeVar("C")
 Q = TypeVar("Q")

@@ -49,8 +49,6 @@ from mosaik.transport.contract import CloseReason, Link, Transport
 if TYPE_CHECKING:
     from mosaik.tickets.validator import TicketValidator
 
-__all__ = ["Connection", "Credentials", "MemberUnavailable", "authenticate", "connect"]
-
 
 class _Acceptance(Protocol):
     """The fields that every answer to an accepted `Hello` has."""

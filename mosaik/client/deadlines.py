@@ -17,8 +17,6 @@ from math import inf
 
 from mosaik.client.calls import Call
 
-__all__ = ["Deadlines"]
-
 
 class Deadlines:
     """The timer that expires unfinished calls.

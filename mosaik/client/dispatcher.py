@@ -70,8 +70,6 @@ from mosaik.groups.results import Pending, Watch
 from mosaik.primitives.position import Applied
 from mosaik.primitives.session_header import SessionOp
 
-__all__ = ["Dispatcher"]
-
 #: Limits on a client's unfinished calls. Further calls are refused.
 MAX_CALLS: Final = 256 * 1024
 MAX_CALL_BYTES: Final = 256 * 1024 * 1024

@@ -32,8 +32,6 @@ from mosaik.errors import DialCause, DialError, MosaikError
 from mosaik.groups.clients.wire import ALL_ANSWERED, Member, Replies
 from mosaik.transport.contract import CloseReason, Transport
 
-__all__ = ["Router"]
-
 log = logging.getLogger("mosaik.client")
 
 #: Seconds after which the next address is dialled although the previous one has not answered.

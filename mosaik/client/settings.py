@@ -18,8 +18,6 @@ from mosaik.transport.identity import Identity
 if TYPE_CHECKING:
     from mosaik.tickets.validator import TicketValidator
 
-__all__ = ["Settings", "check_addresses", "load_secret", "read_settings", "require_instance"]
-
 
 class Settings(TypedDict):
     """The arguments of `Client` and `Operator` that a configuration provides."""

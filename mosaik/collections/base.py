@@ -17,8 +17,6 @@ from mosaik.storage.contract import Store
 from mosaik.storage.protocol import Storage
 from mosaik.tickets.validator import TicketValidator
 
-__all__ = ["Collection", "CollectionWhen", "OpenOptions"]
-
 S = TypeVar("S", bound=Contents)
 R = TypeVar("R")
 

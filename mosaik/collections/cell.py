@@ -9,8 +9,6 @@ from mosaik.collections.replica.elements import Elements, TypeOf
 from mosaik.collections.replica.table import Exchange, Put, Table
 from mosaik.network import Network
 
-__all__ = ["Cell", "CellReader", "Once", "OnceReader"]
-
 T = TypeVar("T")
 U = TypeVar("U")
 

@@ -10,8 +10,6 @@ from mosaik.collections.replica.elements import Elements, Keys, TypeOf
 from mosaik.collections.replica.table import Clear, Exchange, Put, PutMany, RemoveMany, Table
 from mosaik.network import Network
 
-__all__ = ["Map", "MapReader"]
-
 K = TypeVar("K")
 V = TypeVar("V")
 K2 = TypeVar("K2")

@@ -12,8 +12,6 @@ from mosaik.collections.replica.elements import Elements, Keys, Priorities, Type
 from mosaik.errors import ConfigError, OutOfRange
 from mosaik.network import Network
 
-__all__ = ["PriorityQueue", "PriorityQueueReader", "QueueEntry"]
-
 P = TypeVar("P")
 K = TypeVar("K")
 V = TypeVar("V")

@@ -11,8 +11,6 @@ from mosaik.collections.replica.elements import Keys, TypeOf
 from mosaik.collections.replica.table import Clear, Put, PutMany, RemoveMany, Table
 from mosaik.network import Network
 
-__all__ = ["Set", "SetReader"]
-
 T = TypeVar("T")
 U = TypeVar("U")
 

@@ -20,8 +20,6 @@ from mosaik.collections.replica.vector import (
 from mosaik.errors import InvalidArgument, OutOfRange
 from mosaik.network import Network
 
-__all__ = ["Vec", "VecReader"]
-
 T = TypeVar("T")
 U = TypeVar("U")
 

@@ -11,24 +11,6 @@ from mosaik.consensus.messages import Envelope
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.membership import Configuration, Replica, Timeouts
 
-__all__ = [
-    "LAST_VOTER",
-    "Accepted",
-    "BootstrapProgress",
-    "Done",
-    "DownloadSnapshot",
-    "Effects",
-    "Event",
-    "EventKind",
-    "Fetch",
-    "Outgoing",
-    "Persist",
-    "ReadReady",
-    "Refused",
-    "View",
-]
-
-
 #: The reason with which a `Leave` is refused if it would end the cluster by accident.
 LAST_VOTER: Final = "it is the last voter"
 

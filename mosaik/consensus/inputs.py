@@ -16,28 +16,6 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.membership import Configuration, GroupSettings
 
-__all__ = [
-    "Bonded",
-    "BootstrapGate",
-    "ChangeSettings",
-    "Compact",
-    "Fetched",
-    "InTransit",
-    "Input",
-    "Leave",
-    "OccasionalInput",
-    "Persisted",
-    "ReadRequest",
-    "Received",
-    "RecoveredState",
-    "Resumed",
-    "SnapshotReceived",
-    "Submit",
-    "TransferLeadership",
-    "Unbonded",
-    "WriteRefused",
-]
-
 
 class RecoveredState(msgspec.Struct, frozen=True, kw_only=True):
     """The contents of a replica's store when it was opened.

@@ -21,37 +21,6 @@ from mosaik.primitives.membership import BootstrapProposal, GroupSettings, Membe
 from mosaik.primitives.position import Count, Cursor
 from mosaik.primitives.run import Entries, decode_runs
 
-__all__ = [
-    "NOT_A_MEMBER",
-    "AbandonedNotice",
-    "AppendEntries",
-    "AppendEntriesReply",
-    "Body",
-    "BootstrapReply",
-    "BootstrapRequest",
-    "BootstrapVerdict",
-    "ClusterInfo",
-    "CommandStatus",
-    "Envelope",
-    "InstallSnapshot",
-    "JoinReply",
-    "JoinRequest",
-    "LeaveReply",
-    "LeaveRequest",
-    "Phase",
-    "ReadIndex",
-    "ReadIndexReply",
-    "RequestVote",
-    "RequestVoteReply",
-    "RolledBack",
-    "SettingsRequest",
-    "Status",
-    "TimeoutNow",
-    "Vote",
-    "envelope_codec",
-]
-
-
 #: A cluster id that must not be empty. An empty one would sort below all others and win every
 #: tie-break.
 ClusterId = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]

@@ -8,8 +8,6 @@ import msgspec
 
 from mosaik.primitives.membership import Timeouts
 
-__all__ = ["Parameters", "dead_voter_timeout"]
-
 
 def dead_voter_timeout(own: float, timeouts: Timeouts) -> float:
     """Return a replica's dead-voter timeout. It is a local setting, so another may have outgrown it."""

@@ -26,8 +26,6 @@ from mosaik.consensus.state.progress import Progress
 from mosaik.consensus.state.quorum import has_majority
 from mosaik.primitives.membership import Replica
 
-__all__ = ["idle_until", "on_resumed"]
-
 
 def idle_until(core: Core) -> float | None:
     """Return until when the replica has nothing to do but heartbeats, or None if it has other work."""

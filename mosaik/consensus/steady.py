@@ -21,8 +21,6 @@ from __future__ import annotations
 from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.state.core import Core
 
-__all__ = ["is_steady", "next_deadline"]
-
 
 def is_steady(core: Core) -> bool:
     """Return True if housekeeping has nothing to do before `next_deadline`, whatever is committed."""

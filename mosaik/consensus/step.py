@@ -78,8 +78,6 @@ from mosaik.consensus.state.core import ANY_STATUS, Core
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.run import Entries
 
-__all__ = ["Consensus"]
-
 #: The messages that are meaningful only within one cluster.
 _CLUSTER_MESSAGES: Final = (
     messages.RequestVote,

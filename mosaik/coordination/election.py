@@ -13,8 +13,6 @@ from mosaik.errors import Compacted
 from mosaik.machines.key_value import Holder
 from mosaik.machines.key_value.leases import lock_prefix
 
-__all__ = ["Election"]
-
 
 class Election:
     """An election in a `KeyValue` group: a `Lock` whose holder publishes a value.

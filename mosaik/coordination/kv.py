@@ -26,8 +26,6 @@ from mosaik.machines.key_value import (
 )
 from mosaik.machines.key_value.limits import MAX_KEYS_PER_COMMAND, MAX_PAGE_ITEMS, check_prefix
 
-__all__ = ["KV"]
-
 
 class KV:
     """The keys and values of a group whose machine is `KeyValue`.

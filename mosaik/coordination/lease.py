@@ -23,8 +23,6 @@ from mosaik.coordination.target import RETRY_DELAY, Target, cluster_of, execute
 from mosaik.errors import LeaseLost, MosaikError, Offline, OutcomeUnknown
 from mosaik.machines.key_value import Renew, Revoke
 
-__all__ = ["Lease", "clean_up"]
-
 #: The part of the TTL for which the holder trusts a grant or renewal.
 TRUSTED_FRACTION: Final = 0.9
 #: The part of the TTL after which the holder renews.

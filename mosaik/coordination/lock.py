@@ -19,8 +19,6 @@ from mosaik.machines.events import MAX_WAIT, EventRequest
 from mosaik.machines.key_value import Acquire, Claim, GetClaim, GetLock, LockState, Revoke
 from mosaik.machines.key_value.leases import grant_key
 
-__all__ = ["Lock", "LockLease"]
-
 
 class LockLease(Lease):
     """A lease that holds a lock. Releasing it releases the lock.

@@ -12,16 +12,6 @@ from mosaik.machines.events import EventPage, EventRequest
 from mosaik.primitives.ids import short
 from mosaik.primitives.position import Applied
 
-__all__ = [
-    "RETRY_DELAY",
-    "Target",
-    "check_target",
-    "cluster_of",
-    "execute",
-    "query",
-    "require_cluster",
-]
-
 R = TypeVar("R")
 
 #: Seconds between two attempts of a request, while the group is unavailable.

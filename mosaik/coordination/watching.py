@@ -15,8 +15,6 @@ from mosaik.errors import ConfigError, QueryOffline
 from mosaik.machines.events import MAX_WAIT, Event, EventPage, EventRequest, StoredEvent
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = ["DEFAULT_TIMEOUT", "Watch", "watch"]
-
 V = TypeVar("V")
 
 #: Seconds without contact with a quorum after which a watch raises. It outlasts an election.

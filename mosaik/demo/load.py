@@ -14,8 +14,6 @@ from mosaik.groups import Group
 from mosaik.machines import Map
 from mosaik.primitives.position import Applied
 
-__all__ = ["CommandLedger", "LoadGenerator"]
-
 #: Maximum seconds to wait before retrying a rejected command.
 _RETRY_DELAY: Final = 0.1
 

@@ -10,8 +10,6 @@ from typing import Final, NamedTuple
 
 from mosaik.errors import ConfigError
 
-__all__ = ["DemoRecord", "generations", "library_records", "line_records"]
-
 #: Maximum characters per input line, and maximum number of lines.
 _MAX_LINE: Final = 1024 * 1024
 _MAX_LINES: Final = 1_000_000

@@ -6,8 +6,6 @@ from statistics import median
 
 import msgspec
 
-__all__ = ["DemoReport"]
-
 
 class DemoReport(msgspec.Struct, kw_only=True):
     """The result of one run.

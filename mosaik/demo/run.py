@@ -26,8 +26,6 @@ from mosaik.storage.url import StorageURL, is_memory_url
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.node import ClusterNode
 
-__all__ = ["DemoStalled", "DemoOptions", "DemoProgress", "run_demo", "per_node_url"]
-
 #: Commands that must be acknowledged between two kills.
 ACKS_PER_KILL: Final = 500
 #: Commands that must be in flight at a kill.

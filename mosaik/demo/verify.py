@@ -16,15 +16,6 @@ from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.node import ClusterNode
 
-__all__ = [
-    "DemoFindings",
-    "check_results",
-    "check_log",
-    "check_logs_equal",
-    "check_state",
-    "verify",
-]
-
 #: Seconds to wait for a node to replay its log.
 REPLAY_TIMEOUT: Final = 120.0
 #: Keys listed per finding. The rest are only counted.

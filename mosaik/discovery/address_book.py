@@ -22,8 +22,6 @@ import msgspec
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry
 
-__all__ = ["MAX_ENTRIES", "AddressBook"]
-
 log = logging.getLogger("mosaik.discovery")
 
 #: Maximum number of peers. The least recently seen is evicted, unverified peers first.

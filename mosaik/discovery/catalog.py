@@ -23,8 +23,6 @@ from mosaik.discovery.config import DiscoveryConfig
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SignedPeerEntry
 
-__all__ = ["Catalog", "PeerTable", "Tombstone", "UpsertResult"]
-
 
 class UpsertResult(Enum):
     """The outcome of offering an entry to the table."""

@@ -6,8 +6,6 @@ import msgspec
 
 from mosaik.errors import ConfigError
 
-__all__ = ["DiscoveryConfig"]
-
 
 class DiscoveryConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The timing and limits of discovery. All durations are in seconds.

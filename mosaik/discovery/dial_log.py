@@ -8,8 +8,6 @@ from typing import Final, NamedTuple
 
 from mosaik.errors import DialCause, DialError
 
-__all__ = ["DialLog"]
-
 #: Seconds between warnings about a persistent failure. The interval doubles up to the maximum.
 _INITIAL_INTERVAL: Final = 10.0
 _MAX_INTERVAL: Final = 3600.0

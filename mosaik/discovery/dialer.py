@@ -31,8 +31,6 @@ from mosaik.errors import ConfigError, DialCause, DialError
 from mosaik.primitives.ids import PeerId
 from mosaik.transport.address import HostPort
 
-__all__ = ["BootstrapStatus", "NeighbourDialer"]
-
 #: A link that lasted this many seconds resets the peer's backoff.
 _STABLE_LINK_AGE: Final = 10.0
 #: After a scan for targets, the dialler sleeps this many times as long as the scan took. Unverified

@@ -37,8 +37,6 @@ from mosaik.tickets.refresh import OwnTickets
 from mosaik.tickets.validator import TicketValidator
 from mosaik.transport.contract import CloseReason, Link, Transport
 
-__all__ = ["Discovery"]
-
 #: Attempts of `sync_with` when its link keeps being replaced by a simultaneous dial.
 _MAX_SYNC_ATTEMPTS: Final = 3
 #: Seconds between checks of the wall clock, which can be stepped at any time or jump after a

@@ -14,8 +14,6 @@ import msgspec
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry
 
-__all__ = ["Event", "Events", "PeerDeparted", "PeerDiscovered", "PeerUpdated", "Subscribers"]
-
 log = logging.getLogger("mosaik.discovery")
 
 

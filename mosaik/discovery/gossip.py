@@ -47,8 +47,6 @@ from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["Gossip", "GossipHandler"]
-
 #: Seconds spent on queued updates before yielding to the event loop.
 _TIME_SLICE: Final = 0.001
 #: Two links with one peer that are created within this many seconds count as a simultaneous dial.

@@ -14,8 +14,6 @@ from mosaik.errors import LinkClosed, ProtocolViolation
 from mosaik.primitives.ids import PeerId
 from mosaik.transport.contract import Link
 
-__all__ = ["WORK_OVERHEAD", "GossipPeer", "Work"]
-
 #: A received entry, departure or end of a catalog that waits to be processed.
 Work = Update | CatalogEnd
 

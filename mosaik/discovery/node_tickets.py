@@ -19,8 +19,6 @@ from mosaik.tickets import Jwt, Ticket, load_verifying_key
 from mosaik.tickets.keys.base import VerifyingKey
 from mosaik.tickets.token import MAX_TOKEN, JwtHeader
 
-__all__ = ["NodeTickets", "build_validator"]
-
 _logger = logging.getLogger("mosaik.node")
 
 #: The name of the key set. It enters the group id instead of the keys, so that they can be rotated.

@@ -14,8 +14,6 @@ from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.wire import DepartureMessage
 from mosaik.primitives.ids import PeerId
 
-__all__ = ["SENDER_SHARE", "TokenBucket", "Update", "UpdateQueue", "update_size"]
-
 #: An update about one peer: its encoded signed entry, or its departure.
 Update = bytes | DepartureMessage
 

@@ -19,18 +19,6 @@ from mosaik.primitives.peer import (
     verify,
 )
 
-__all__ = [
-    "PROTOCOL",
-    "CatalogEnd",
-    "SignedDeparture",
-    "DepartureMessage",
-    "Entries",
-    "Message",
-    "Pull",
-    "codec",
-    "encode_batches",
-]
-
 PROTOCOL: Final = "mosaik/discovery/1"
 
 #: Maximum bytes of entries in one message.

@@ -11,8 +11,6 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import Link
 
-__all__ = ["HostNode"]
-
 
 class HostNode(Protocol):
     """The services that groups need from their node. `Network` provides them; tests use a fake."""

@@ -33,8 +33,6 @@ from mosaik.storage.contract import GroupLog, Store
 from mosaik.storage.protocol import Storage
 from mosaik.tickets.validator import TicketValidator, class_of, signature_of
 
-__all__ = ["Joiner", "KeyStage", "MachineStage", "StorageStage"]
-
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")

@@ -18,18 +18,6 @@ from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.validator import TicketValidator, signature_of, valid_until
 
-__all__ = [
-    "FAMILY_SIZE",
-    "ConsensusConfig",
-    "ConsensusConfigBuilder",
-    "GroupConfig",
-    "LeadershipPreference",
-    "Normal",
-    "Observer",
-    "Reluctant",
-    "Seconds",
-]
-
 _GROUP_ID: Final = b"mosaik group id 2"
 _FAMILY: Final = b"mosaik group family 1"
 #: The bytes at the end of a group id that are its family; see `GroupConfig`.

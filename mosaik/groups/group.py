@@ -13,10 +13,11 @@ from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik._util.loops import require_loop
+from mosaik._util.validation import Seconds
 from mosaik.admin.backup import write_backup
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, NoCommands
 from mosaik.groups.bonds.bond import Bonds
-from mosaik.groups.config import ConsensusConfig, GroupConfig, Seconds
+from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.reconfigure import reconfigure
 from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch
 from mosaik.groups.runtime.backup import stream_group
@@ -30,8 +31,6 @@ from mosaik.machines.events import EventPage, EventRequest
 from mosaik.machines.map import MapItems, MapQuery
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
-
-__all__ = ["Group"]
 
 C = TypeVar("C")
 Q = TypeVar("Q")

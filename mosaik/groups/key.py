@@ -14,8 +14,6 @@ from mosaik._util.secret_file import read_secret_file, write_new_file
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 
-__all__ = ["GroupKey", "HasSignature"]
-
 _FINGERPRINT: Final = b"mosaik group key fingerprint 1"
 _PROOF: Final = b"mosaik group key proof 1"
 _SALT: Final = b"mosaik group key passphrase 1\0"

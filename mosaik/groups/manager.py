@@ -30,8 +30,6 @@ from mosaik.primitives.ids import Digest
 from mosaik.tickets.validator import TicketValidator, has_same_keys
 from mosaik.transport.contract import CloseReason
 
-__all__ = ["Groups"]
-
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")

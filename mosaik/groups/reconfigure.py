@@ -18,8 +18,6 @@ from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.primitives.membership import Configuration
 
-__all__ = ["reconfigure"]
-
 #: Seconds. A shorter timeout may never outlast a round trip and a sync. Nothing could then be committed,
 #: not even the entry that would undo the change.
 _MIN_TIMEOUT: Final = 0.1

@@ -11,8 +11,6 @@ from typing import Any, Generic, TypeVar
 from mosaik.errors import BatchRejected, GroupTerminated, Rejected
 from mosaik.primitives.position import IndexRange
 
-__all__ = ["AppliedRange", "Consistency", "Pending", "Watch", "resolve_batch"]
-
 R = TypeVar("R")
 T = TypeVar("T")
 

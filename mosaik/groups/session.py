@@ -31,15 +31,13 @@ from mosaik.groups.runtime.session_table import (
     CachedResult,
     ResultDiscarded,
     SequenceReused,
-    UnavailableResult,
     UnknownSession,
 )
 from mosaik.groups.when import When
 from mosaik.machines.calls import Returning
+from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.primitives.position import MAX_COUNT, Applied
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
-
-__all__ = ["Proposer", "Session", "SharedSession", "open_session", "skip_ahead"]
 
 C = TypeVar("C")
 Q = TypeVar("Q")

@@ -10,9 +10,6 @@ from mosaik.groups.runtime.state import GroupState
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Cursor, Index, IndexRange
 
-__all__ = ["CommittedWatcher", "LogWatcher", "When"]
-
-
 P = TypeVar("P", Index, Cursor)
 
 

@@ -14,8 +14,6 @@ from mosaik.machines.subclasses import has_complete_snapshots
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
 
-__all__ = ["Counter"]
-
 _SIGNATURE: Final = Digest("mosaik.machines.Counter")
 _value_codec: Final[Codec[int]] = Codec(int)
 

@@ -24,19 +24,6 @@ from mosaik.errors import CodecError, Compacted, ConfigError
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = [
-    "INTERNAL",
-    "MAX_PAGE_BYTES",
-    "MAX_PAGE_EVENTS",
-    "MAX_SCANNED",
-    "MAX_WAIT",
-    "Event",
-    "EventHistory",
-    "EventPage",
-    "EventRequest",
-    "StoredEvent",
-]
-
 V_co = TypeVar("V_co", covariant=True)
 
 #: The first character of the keys that `KeyValue` itself uses. The empty prefix does not match them.

@@ -18,8 +18,6 @@ from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.shapes import ATOMS
 from mosaik.primitives.ids import Digest
 
-__all__ = ["Machine"]
-
 _SIGNATURE: Final = Digest("mosaik.Machine")
 
 

@@ -22,8 +22,6 @@ from mosaik.primitives.encoding.fingerprint import describe_shape
 from mosaik.primitives.encoding.type_info import find_unhashable
 from mosaik.primitives.ids import Digest
 
-__all__ = ["Map", "MapCommand", "MapItems", "MapQuery", "string_map"]
-
 K = TypeVar("K")
 V = TypeVar("V")
 _Key = TypeVar("_Key")

@@ -19,8 +19,6 @@ from mosaik.errors import CodecError
 from mosaik.machines.segmented_dict import SegmentedDict
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = ["decode_items", "decode_rows", "encode_items", "encode_rows"]
-
 #: A chunk ends at this many items, or with the item that takes it to this many bytes.
 _CHUNK_ITEMS: Final = 2000
 _CHUNK_BYTES: Final = 256 << 10

@@ -9,8 +9,6 @@ from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.machines.subclasses import has_complete_snapshots
 from mosaik.primitives.ids import Digest
 
-__all__ = ["NoOp"]
-
 _SIGNATURE: Final = Digest("mosaik.machines.NoOp")
 
 

@@ -19,8 +19,6 @@ from collections.abc import Iterator, MutableMapping
 from itertools import chain
 from typing import Any, Final, TypeVar, overload
 
-__all__ = ["SegmentedDict"]
-
 K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")

@@ -16,8 +16,6 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 
-__all__ = ["ApplyContext", "Hasher", "StateMachine"]
-
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-__all__ = ["has_complete_snapshots"]
-
 #: A class that defines one of these may keep state that an inherited `snapshot` omits.
 _STATE_CHANGERS: Final = ("apply", "apply_batch", "reset")
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-__all__ = ["Timers"]
-
 
 class Timers:
     """The running timers of a state machine. See `StateMachine.leader_timers`.

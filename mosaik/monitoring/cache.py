@@ -10,8 +10,6 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Final, Generic, TypeVar
 
-__all__ = ["Cache"]
-
 T = TypeVar("T")
 
 #: Seconds for which an exception is reused.

@@ -33,8 +33,6 @@ from mosaik.groups.status import ActivityReport, GroupReport, Histogram, Problem
 from mosaik.groups.status.problems import problem
 from mosaik.groups.status.roster import Roster, Totals
 
-__all__ = ["Monitor", "NodeStatus"]
-
 #: Seconds between two measurements of the event loop's delay.
 _PROBE_INTERVAL: Final = 0.1
 

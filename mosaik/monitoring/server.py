@@ -44,8 +44,6 @@ from mosaik._util.threads import run_to_completion
 from mosaik.transport.address import HostPort
 from mosaik.transport.listener import Listener, listening_socket
 
-__all__ = ["AdminServer"]
-
 log = logging.getLogger("mosaik.monitoring")
 #: Replaces uvicorn's logger, which belongs to the application. uvicorn warns about each malformed request,
 #: which would let any host fill the node's log.

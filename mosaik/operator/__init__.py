@@ -7,5 +7,3 @@ The other modules are the control socket, through which a local user inspects or
 `server` is the node's side and `client` the operator's. `protocol` defines the messages, and `socket`
 creates and authenticates the Unix socket in the data directory.
 """
-
-__all__: list[str] = []

@@ -22,8 +22,6 @@ from mosaik.operator.protocol import (
 )
 from mosaik.operator.socket import connect_socket
 
-__all__ = ["back_up_node", "inspect_node"]
-
 T = TypeVar("T")
 _Frames = AsyncIterator[tuple[ControlFrame, bytes]]
 

@@ -14,16 +14,6 @@ import msgspec
 
 from mosaik.groups.status import GroupReport
 
-__all__ = [
-    "FRAME_HEADER",
-    "MAX_FRAME",
-    "MAX_REQUEST",
-    "ControlFrame",
-    "ControlRequest",
-    "NodeReport",
-    "encode_frame",
-]
-
 #: Maximum size of a request and of a frame's body, in bytes.
 MAX_REQUEST: Final = 4096
 MAX_FRAME: Final = 1 << 20

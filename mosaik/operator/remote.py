@@ -50,7 +50,6 @@ from mosaik.transport.tls import TlsTransport
 if TYPE_CHECKING:
     from mosaik.tickets.validator import TicketValidator
 
-__all__ = ["Operator"]
 
 T = TypeVar("T")
 

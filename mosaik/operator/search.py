@@ -27,8 +27,6 @@ from mosaik.groups.clients.operator_wire import (
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.transport.contract import Link, Transport
 
-__all__ = ["UNREACHABLE_REMEDY", "Contact", "MemberSearch"]
-
 UNREACHABLE_REMEDY: Final = (
     "Check that the nodes are running, and the addresses and the network name"
 )

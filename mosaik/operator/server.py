@@ -32,8 +32,6 @@ from mosaik.operator.protocol import (
 from mosaik.operator.socket import create_listener, peer_uid, remove_socket
 from mosaik.transport.listener import Listener
 
-__all__ = ["InspectableGroup", "serve_control_socket"]
-
 _logger = logging.getLogger("mosaik.node")
 _quiet: Final = RateLimitedLog(_logger)
 

@@ -19,8 +19,6 @@ from typing import Final
 from mosaik._util.descriptors import new_socket
 from mosaik.errors import DialError, IdentityError
 
-__all__ = ["SOCKET_NAME", "connect_socket", "create_listener", "peer_uid", "remove_socket"]
-
 SOCKET_NAME: Final = "node.sock"
 #: Seconds to wait for a connection.
 _TIMEOUT: Final = 10.0

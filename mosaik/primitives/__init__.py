@@ -4,5 +4,3 @@ Import from the individual modules. This package imports nothing, which keeps st
 """
 
 from __future__ import annotations
-
-__all__: list[str] = []

@@ -43,19 +43,6 @@ from mosaik.errors import CodecError
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap
 
-__all__ = [
-    "HEADER_SIZE",
-    "MAX_ENTRY_SIZE",
-    "SEAL_VERSION",
-    "Corruption",
-    "Entry",
-    "EntryKind",
-    "join_sealed",
-    "seal",
-    "split_sealed",
-    "unseal",
-]
-
 C = TypeVar("C")
 
 SEAL_VERSION: Final = 1

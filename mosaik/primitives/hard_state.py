@@ -17,16 +17,6 @@ from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.membership import BootstrapProposal, Configuration, Replica
 from mosaik.primitives.position import Count, Cursor
 
-__all__ = [
-    "ABANDONED_KEPT",
-    "HardState",
-    "LogId",
-    "SnapshotMetadata",
-    "SnapshotRef",
-    "WriteBatch",
-    "hard_state_codec",
-]
-
 C = TypeVar("C")
 
 #: The number of abandoned clusters that a store remembers, so that it can redirect their slow

@@ -11,17 +11,6 @@ from msgspec import Meta
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 
-__all__ = [
-    "MAX_MACHINE_VERSION",
-    "MachineRecord",
-    "MachineVersion",
-    "Schema",
-    "describe_changed_default",
-    "describe_difference",
-    "machine_record_codec",
-    "machine_record_of",
-]
-
 MAX_MACHINE_VERSION: Final = 1000
 _MAX_RECORD_BYTES: Final = 256 * 1024
 _MAX_LISTED: Final = 5

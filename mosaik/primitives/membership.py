@@ -16,19 +16,6 @@ import msgspec
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
 
-__all__ = [
-    "BootstrapProposal",
-    "Configuration",
-    "GroupSettings",
-    "Member",
-    "Replica",
-    "Role",
-    "Timeouts",
-    "configuration_codec",
-    "is_successor",
-    "next_store_id",
-]
-
 
 def next_store_id(previous: bytes, random: bytes) -> bytes:
     """Return the store id of a replica that deliberately replaces another, as in a reset or a restore.

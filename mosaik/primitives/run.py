@@ -54,20 +54,6 @@ from mosaik.primitives.entry import (
     EntryKind,
 )
 
-__all__ = [
-    "MAX_RUN_ENTRIES",
-    "RECORD_HEADER",
-    "RUN_BYTES",
-    "RUN_VERSION",
-    "Entries",
-    "Run",
-    "decode_run",
-    "decode_runs",
-    "join_runs",
-    "runs_of",
-    "seal_runs",
-]
-
 C = TypeVar("C")
 
 RUN_VERSION: Final = 2

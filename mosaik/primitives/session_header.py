@@ -29,22 +29,6 @@ from typing import Final, NamedTuple
 
 from mosaik.errors import CodecError
 
-__all__ = [
-    "SESSION_MARK",
-    "SESSION_OVERHEAD",
-    "SessionCommands",
-    "SessionHeader",
-    "SessionOp",
-    "command_header",
-    "command_of",
-    "commands_of",
-    "group_by_session",
-    "has_session",
-    "unwrap",
-    "unwrap_commands",
-    "wrap",
-]
-
 #: The first byte of a session's payload.
 SESSION_MARK: Final = 0xC1
 _VERSION: Final = 1

@@ -9,8 +9,6 @@ import msgspec
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import Digest
 
-__all__ = ["MAX_TICKET_SIZE", "Ticket"]
-
 #: The maximum size of a ticket's data in bytes. Peer entries are gossiped to every node, so it is
 #: small.
 MAX_TICKET_SIZE: Final = 16 * 1024

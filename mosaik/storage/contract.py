@@ -37,16 +37,6 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.position import Cursor, IndexRange
 
-__all__ = [
-    "Capability",
-    "Description",
-    "GroupLog",
-    "LogIdentity",
-    "Repairable",
-    "Store",
-    "SyncMode",
-]
-
 C = TypeVar("C")
 T = TypeVar("T")
 

@@ -29,18 +29,6 @@ import msgspec
 from mosaik.storage.contract import Description
 from mosaik.storage.url import StorageURL
 
-__all__ = [
-    "SEGMENT_SIZE",
-    "Change",
-    "Engine",
-    "Fenced",
-    "Layout",
-    "Location",
-    "Probe",
-    "SavesCopy",
-    "Schema",
-]
-
 #: The maximum size of a segment in bytes, unless it holds a single larger entry.
 SEGMENT_SIZE: Final = 64 * 1024
 

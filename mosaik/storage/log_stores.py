@@ -21,13 +21,6 @@ from mosaik.storage.contract import SyncMode
 from mosaik.storage.engine import Engine
 from mosaik.storage.url import Size, StorageURL
 
-__all__ = [
-    "InMemoryLogStore",
-    "LmdbLogStore",
-    "RocksDbLogStore",
-    "SqliteLogStore",
-]
-
 
 class InMemoryLogStore(LogStore):
     """A volatile store, the same as ``"memory"``. It is the default if no storage is configured."""

@@ -20,8 +20,6 @@ from mosaik.storage.store.pool import SharedStore
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
-__all__ = ["as_engine_store", "open_offline", "require_file_owner"]
-
 
 @contextmanager
 def open_offline(

@@ -39,15 +39,6 @@ from mosaik.storage.store.open import (
 )
 from mosaik.storage.url import StorageURL
 
-__all__ = [
-    "AnyPlugin",
-    "API_VERSION",
-    "ENTRY_POINTS",
-    "EnginePlugin",
-    "Plugin",
-    "WrapperPlugin",
-]
-
 #: The version of the plugin interface. A plugin states the version that it was written for.
 API_VERSION: Final = 1
 #: The entry-point group in which backends are registered.

@@ -18,8 +18,6 @@ import msgspec
 from mosaik.errors import ConfigError
 from mosaik.storage.contract import Capability
 
-__all__ = ["METHODS", "Batch", "Storage", "capabilities_of", "path_of", "require_storage"]
-
 C_co = TypeVar("C_co", covariant=True)
 
 #: The required methods of a `Storage`, with their parameters.

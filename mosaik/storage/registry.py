@@ -33,18 +33,6 @@ from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, AnyPlugin
 from mosaik.storage.protocol import Storage
 from mosaik.storage.url import StorageURL, check_option_names, option_names, read_options
 
-__all__ = [
-    "Backend",
-    "examine_storage",
-    "list_backends",
-    "load_plugin",
-    "open_existing",
-    "open_storage",
-    "probe_storage",
-    "storage_format",
-    "storage_size",
-]
-
 #: The install command of each built-in backend, for error messages. An installation whose entry
 #: points are older than its code may not know one of these schemes.
 _INSTALL_COMMANDS: Final[Mapping[str, str]] = {

@@ -20,16 +20,6 @@ import msgspec
 from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError
 
-__all__ = [
-    "Seconds",
-    "Size",
-    "StorageURL",
-    "check_option_names",
-    "is_memory_url",
-    "option_names",
-    "read_options",
-]
-
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 
 _SCHEME: Final = re.compile(r"[a-z][a-z0-9+.-]*")

@@ -52,8 +52,6 @@ from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.store.format.watermark import MAX_LAG
 from mosaik.storage.store.pool import SharedStore
 
-__all__ = ["IDLE_DELAY", "MAX_TRANSACTION", "Job", "Stop", "Worker", "WriteRequest", "Writer"]
-
 T = TypeVar("T")
 _logger = logging.getLogger(__name__)
 

@@ -15,8 +15,6 @@ from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.digest import digest_of, parts_of
 from mosaik.testing.checks.snapshots import SnapshotDiffers
 
-__all__ = ["MachineHarness", "StateChanged"]
-
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")

@@ -15,8 +15,6 @@ from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.storage import open_storage
 from mosaik.transport.identity import Identity
 
-__all__ = ["StoredLog", "read_log"]
-
 #: The number of entries read per call.
 _PAGE_SIZE: Final = 4096
 

@@ -15,8 +15,6 @@ from mosaik.testing.linearizability import History
 from mosaik.testing.processes.node import ClusterNode
 from mosaik.testing.processes.process import NotRunning, RequestFailed
 
-__all__ = ["AcknowledgedCommand", "Recorder"]
-
 _Target = ClusterNode | Group[Any, Any, Any] | Client[Any, Any, Any]
 
 

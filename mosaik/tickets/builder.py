@@ -20,8 +20,6 @@ from mosaik.tickets.pyjwt import require_pyjwt, sign_token
 from mosaik.tickets.strict_json import canonical_json
 from mosaik.tickets.token import MAX_HEADER, MAX_TOKEN, quote
 
-__all__ = ["JwtTicketBuilder"]
-
 _TYPE: Final = "JWT"
 
 

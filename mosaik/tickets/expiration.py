@@ -11,8 +11,6 @@ import msgspec
 from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import ConfigError
 
-__all__ = ["MAX_DURATION", "MAX_TIME", "Expiration", "to_timestamp"]
-
 #: Maximum duration of a ticket or of a validator's limit, in seconds: about 300 years.
 MAX_DURATION = 10.0**10
 #: Maximum timestamp, in seconds since 1970. Beyond it a float cannot represent every second.

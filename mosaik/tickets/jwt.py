@@ -44,8 +44,6 @@ from mosaik.tickets.strict_json import canonical_json
 from mosaik.tickets.tlv import encode_tlv
 from mosaik.tickets.token import REGISTERED, JwtClaims, JwtHeader, quote
 
-__all__ = ["JWT_CLASS", "Jwt", "check_text"]
-
 #: The ticket class of JSON Web Tokens.
 JWT_CLASS: Final = Digest("mosaik.tickets.jwt.v1")
 

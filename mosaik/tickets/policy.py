@@ -16,8 +16,6 @@ from mosaik.tickets.expiration import MAX_TIME, Expiration
 from mosaik.tickets.strict_json import canonical_json
 from mosaik.tickets.token import JwtClaims, JwtHeader, quote
 
-__all__ = ["ClaimsPolicy"]
-
 
 class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """The configuration of a `Jwt` validator, apart from its keys. See `Jwt` for details.

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from jwt import PyJWS
     from jwt.types import SigOptions
 
-__all__ = ["decode_jwk", "encode_jwk", "require_pyjwt", "sign_token", "verify_token"]
 
 #: Older versions accept a JWK as an HMAC secret and do not limit unencoded payloads.
 _MIN_VERSION: Final = (2, 13)

@@ -23,8 +23,6 @@ from mosaik.tickets.keys.encoding import decode_base64url
 from mosaik.tickets.token import JwtClaims, JwtHeader
 from mosaik.tickets.validator import TicketValidator, class_of, validate_ticket
 
-__all__ = ["OwnTickets"]
-
 
 class OwnTickets:
     """The tickets in a node's entry, evaluated at the time when another one is added.

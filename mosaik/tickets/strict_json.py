@@ -11,8 +11,6 @@ import math
 import re
 from typing import Any, Final, NoReturn
 
-__all__ = ["MAX_DEPTH", "canonical_json", "parse_strict_object"]
-
 #: Maximum nesting of objects and lists. It is fixed because the available stack depth is not.
 MAX_DEPTH: Final = 32
 #: Maximum digits of an integer. Converting longer ones takes quadratic time.

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import Any
 
-__all__ = ["encode_tlv"]
-
 
 def encode_tlv(value: Any) -> bytes:
     """Encode nested tuples of strings, bytes, integers, booleans and None.

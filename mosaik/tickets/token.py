@@ -16,8 +16,6 @@ from mosaik.tickets.keys.base import MAX_KID
 from mosaik.tickets.keys.encoding import decode_base64url
 from mosaik.tickets.strict_json import parse_strict_object
 
-__all__ = ["MAX_HEADER", "MAX_TOKEN", "REGISTERED", "JwtClaims", "JwtHeader", "quote"]
-
 #: Maximum encoded sizes of a token and of its header, in bytes.
 MAX_TOKEN: Final = 8 * 1024
 MAX_HEADER: Final = 1024

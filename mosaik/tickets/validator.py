@@ -18,18 +18,6 @@ from mosaik.primitives.ids import Digest, short
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.expiration import MAX_TIME, Expiration
 
-__all__ = [
-    "ChangingValidator",
-    "TicketValidator",
-    "class_of",
-    "validate_ticket",
-    "has_same_keys",
-    "signature_of",
-    "ticket_expiration",
-    "valid_until",
-    "watch",
-]
-
 log = logging.getLogger("mosaik.tickets")
 _quiet: Final = RateLimitedLog(log)
 

@@ -8,8 +8,6 @@ from typing import Final, NamedTuple, Self
 
 from mosaik.errors import BindError, ConfigError
 
-__all__ = ["HostPort", "check_local_address", "source_key"]
-
 #: Maximum length of a DNS name, in characters.
 _MAX_NAME: Final = 253
 

@@ -30,8 +30,6 @@ from typing import Final
 
 from mosaik.transport.address import HostPort
 
-__all__ = ["AnnouncedAddresses"]
-
 _Ip = IPv4Address | IPv6Address
 
 #: Maximum number of announced addresses. A peer entry can hold 16.

@@ -31,8 +31,6 @@ from mosaik.errors import IdentityError, ProtocolViolation
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SecretKey
 
-__all__ = ["client_context", "read_peer_id", "server_context"]
-
 #: The authority's private key, which is public on purpose. See the theory of operation.
 _AUTHORITY_SECRET: Final = b"mosaik: everyone knows this key."
 

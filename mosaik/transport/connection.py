@@ -32,8 +32,6 @@ from mosaik.transport.frames import (
     parse_close,
 )
 
-__all__ = ["CHUNK", "LINGER", "MAX_BACKLOG", "Connection", "Receiver"]
-
 #: Maximum bytes encrypted and written in one iteration of the event loop.
 CHUNK: Final = 256 * 1024
 

@@ -8,14 +8,6 @@ from typing import Final, Protocol
 
 from mosaik.primitives.ids import PeerId
 
-__all__ = [
-    "MAX_FIRST_FRAME",
-    "MAX_FRAME",
-    "CloseReason",
-    "Link",
-    "Transport",
-]
-
 #: Maximum frame size on any link, in bytes.
 MAX_FRAME: Final = 20 * 1024 * 1024
 #: Maximum frame size on an accepted link until `on_frame` is set, in bytes. It bounds the memory

@@ -12,8 +12,6 @@ from typing import Final
 from mosaik.errors import DialCause, DialError, LinkClosed, ProtocolViolation
 from mosaik.transport.contract import CloseReason
 
-__all__ = ["combine_errors", "connect_error", "handshake_error", "lookup_error"]
-
 _UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EHOSTDOWN)
 
 

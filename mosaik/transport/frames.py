@@ -14,20 +14,6 @@ from typing import Final, NamedTuple
 from mosaik.errors import ConfigError, ProtocolViolation
 from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 
-__all__ = [
-    "CLOSE",
-    "DATA",
-    "HEADER",
-    "HELLO",
-    "HELLO_LIMIT",
-    "NONCE_SIZE",
-    "Hello",
-    "close_body",
-    "close_frame",
-    "compute_binding",
-    "parse_close",
-]
-
 HEADER: Final = struct.Struct(">IB")
 
 DATA: Final = 0

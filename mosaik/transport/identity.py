@@ -21,8 +21,6 @@ from mosaik.errors import IdentityError
 from mosaik.primitives.ids import DIGEST_SIZE, PeerId
 from mosaik.primitives.peer import SecretKey
 
-__all__ = ["DirectoryLock", "Identity", "read_key_file", "write_key_file"]
-
 KEY_NAME: Final = "key"
 LOCK_NAME: Final = "lock"
 

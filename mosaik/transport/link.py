@@ -20,8 +20,6 @@ from mosaik.errors import CodecError, FrameTooLarge, LinkClosed, ProtocolViolati
 from mosaik.primitives.ids import PeerId
 from mosaik.transport.contract import MAX_FRAME, CloseReason
 
-__all__ = ["BaseLink"]
-
 log = logging.getLogger("mosaik.transport")
 _quiet: Final = RateLimitedLog(log)
 

@@ -18,8 +18,6 @@ from mosaik._util.threads import run_in_thread
 from mosaik.errors import BindError
 from mosaik.transport.address import HostPort
 
-__all__ = ["Listener", "listening_socket"]
-
 #: Seconds to wait after a failed accept, for example when out of file descriptors. No event signals
 #: that one is available again.
 _RETRY_DELAY: Final = 0.1

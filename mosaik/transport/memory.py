@@ -19,8 +19,6 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.transport.contract import CloseReason, Link
 from mosaik.transport.link import BaseLink
 
-__all__ = ["MemoryHub", "MemoryLink", "MemoryTransport"]
-
 
 class _Close(NamedTuple):
     code: int

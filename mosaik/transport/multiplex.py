@@ -34,8 +34,6 @@ from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, L
 from mosaik.transport.frames import close_body, parse_close
 from mosaik.transport.link import BaseLink
 
-__all__ = ["HEADER", "WHOLE", "Multiplexer", "Stream", "StreamOwner"]
-
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.transport"))
 
 #: The kind of a frame, and the id of its stream.

@@ -19,8 +19,6 @@ from typing import Final
 from mosaik._util.threads import LastingExecutor
 from mosaik.transport.address import HostPort
 
-__all__ = ["Resolver"]
-
 #: Number of lookup threads. Further lookups wait.
 _MAX_CONCURRENT_LOOKUPS: Final = 16
 #: Maximum addresses of one name that are tried in one dial.

@@ -58,8 +58,6 @@ from mosaik.transport.link import BaseLink
 from mosaik.transport.listener import Listener, listening_socket
 from mosaik.transport.resolver import Resolver
 
-__all__ = ["TlsLink", "TlsTransport"]
-
 #: Maximum accepted connections that have not yet sent their hello.
 MAX_HALF_OPEN: Final = 256
 #: Seconds allowed for the TLS handshake and the hello together.

@@ -3,5 +3,3 @@
 `survey` reads the surviving stores, `plan` chooses the log that continues, and `apply` changes the
 stores.
 """
-
-__all__: list[str] = []

@@ -41,8 +41,6 @@ from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.store.maintenance import inspect_log, reset_log, start_new_cluster, survey_logs
 from mosaik.storage.store.store import EngineStore
 
-__all__ = ["apply_plan", "identify_store"]
-
 
 def identify_store(plan: RecoveryPlan, url: str) -> SurvivingStore:
     """Return the plan's record of the store at ``url``, even if the plan saw it at another URL.

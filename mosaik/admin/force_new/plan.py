@@ -47,14 +47,6 @@ from mosaik.primitives.membership import Role, next_store_id
 from mosaik.primitives.position import Cursor
 from mosaik.storage.store.batch import STORE_ID_SIZE
 
-__all__ = [
-    "RecoveryPlan",
-    "SurvivingStore",
-    "make_plan",
-    "plan_from_bytes",
-    "plan_to_bytes",
-]
-
 _VERSION: Final = 2
 #: The maximum size of a plan file, in bytes.
 MAX_PLAN: Final = 1024 * 1024

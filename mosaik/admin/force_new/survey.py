@@ -27,20 +27,6 @@ from mosaik.storage.store.maintenance import (
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
-__all__ = [
-    "Hex",
-    "ReplicaId",
-    "SurveyedLog",
-    "SurvivingStore",
-    "Text",
-    "find_corruption",
-    "find_problem",
-    "find_snapshot",
-    "mark_stale",
-    "replica_ids",
-    "survey_store",
-]
-
 Text = Annotated[str, msgspec.Meta(max_length=8192)]
 Hex = Annotated[str, msgspec.Meta(max_length=128, pattern="^([0-9a-f][0-9a-f])*$")]
 #: A replica id as a plan has it: peer id in hex, store id in hex, and incarnation.

@@ -1,3 +1,1 @@
 """The commands for a running cluster. They connect over the network, with the options of `connection`."""
-
-__all__: list[str] = []

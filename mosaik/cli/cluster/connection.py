@@ -32,8 +32,6 @@ from mosaik.machines import KeyValue
 from mosaik.operator.remote import Operator
 from mosaik.operator.search import UNREACHABLE_REMEDY
 
-__all__ = ["Exit", "with_client", "with_operator"]
-
 #: A command's body. It takes the connection and its own options, and may return an exit status.
 _Body = Callable[..., Awaitable[int | None]]
 

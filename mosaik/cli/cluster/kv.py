@@ -18,8 +18,6 @@ from mosaik.coordination import KV
 from mosaik.errors import QueryOffline
 from mosaik.machines.key_value.limits import MAX_VALUE_BYTES
 
-__all__ = ["kv"]
-
 _prefix_option: Final = click.option(
     "--prefix", is_flag=True, help="Match all keys that start with KEY."
 )

@@ -36,8 +36,6 @@ from mosaik.coordination import Lock, LockLease
 from mosaik.coordination.lease import TRUSTED_FRACTION
 from mosaik.errors import LeaseLost, LockUnavailable
 
-__all__ = ["lock"]
-
 _FORWARDED: Final = (
     signal.SIGHUP,
     signal.SIGINT,

@@ -21,8 +21,6 @@ from mosaik.groups.clients.operations import SETTINGS
 from mosaik.groups.status import SnapshotReport
 from mosaik.operator.remote import Operator
 
-__all__ = ["reconfigure", "snapshot", "upgrade"]
-
 
 @click.command()
 @with_operator

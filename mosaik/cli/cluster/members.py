@@ -9,8 +9,6 @@ from mosaik.cli.options import json_option
 from mosaik.cli.output import format_members, print_json, print_lines, print_result
 from mosaik.operator.remote import Operator
 
-__all__ = ["leader", "member"]
-
 
 @click.group()
 def member() -> None:

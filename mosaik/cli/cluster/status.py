@@ -25,8 +25,6 @@ from mosaik.errors import DialError
 from mosaik.groups.status import GroupReport
 from mosaik.operator.remote import Operator
 
-__all__ = ["status"]
-
 #: Seconds between two reports of ``--watch``.
 _WATCH_INTERVAL: Final = 1.0
 #: Seconds between two checks of ``--wait``.

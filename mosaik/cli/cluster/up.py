@@ -25,8 +25,6 @@ from mosaik.groups.status import GroupReport
 from mosaik.operator.remote import Operator
 from mosaik.testing.processes.ports import free_ports
 
-__all__ = ["cluster"]
-
 #: Seconds that the nodes have to form a group, and between two checks of that.
 _START_TIMEOUT: Final = 60.0
 _POLL_INTERVAL: Final = 0.25

@@ -11,8 +11,6 @@ import signal
 import sys
 from contextlib import suppress
 
-__all__ = ["signal_session"]
-
 
 def signal_session(session: int, signum: int) -> None:
     """Send a signal to every process group of a session. Without ``/proc``, only the first is found."""

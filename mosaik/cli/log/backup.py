@@ -10,8 +10,6 @@ from mosaik.admin.backup import back_up_store
 from mosaik.cli.options import data_dir_option, json_option, snapshots_option
 from mosaik.cli.output import format_count, format_size, print_json, print_warning, progress_bar
 
-__all__ = ["backup"]
-
 
 @click.command()
 @click.argument("url")

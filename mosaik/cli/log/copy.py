@@ -10,8 +10,6 @@ from mosaik.admin.copy import copy_store
 from mosaik.cli.options import data_dir_option, json_option, snapshots_option
 from mosaik.cli.output import format_count, print_json, print_warning, progress_bar
 
-__all__ = ["copy"]
-
 
 @click.command()
 @click.argument("source")

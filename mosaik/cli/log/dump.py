@@ -16,8 +16,6 @@ from mosaik.primitives.ids import short
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.verify import Finding
 
-__all__ = ["dump"]
-
 
 @click.command()
 @click.argument("url")

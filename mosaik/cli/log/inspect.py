@@ -18,8 +18,6 @@ from mosaik.cli.output import (
     print_lines,
 )
 
-__all__ = ["inspect"]
-
 _Fields = list[tuple[str, object]]
 
 

@@ -18,8 +18,6 @@ from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.storage.store.verify import Finding
 
-__all__ = ["decode_payload", "entry_fields", "format_entry", "format_payload"]
-
 
 def entry_fields(item: Entry[Any] | Finding | PrunedRange) -> dict[str, Any]:
     """Return the JSON fields of an entry, or of a range of corrupt or pruned entries."""

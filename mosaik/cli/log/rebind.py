@@ -19,8 +19,6 @@ from mosaik.primitives.ids import short
 from mosaik.storage import LogIdentity
 from mosaik.transport.identity import KEY_NAME, Identity
 
-__all__ = ["rebind"]
-
 
 @click.command()
 @click.argument("url", required=False)

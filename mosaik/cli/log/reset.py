@@ -18,8 +18,6 @@ from mosaik.cli.options import (
 )
 from mosaik.cli.output import confirm, print_json, print_warning
 
-__all__ = ["reset"]
-
 
 @click.command()
 @click.argument("url", required=False)

@@ -25,8 +25,6 @@ from mosaik.primitives.ids import short
 from mosaik.storage.offline import require_file_owner
 from mosaik.transport.identity import KEY_NAME
 
-__all__ = ["restore"]
-
 _NEW_CLUSTER_WARNING: Final = (
     "This node will be the only voter. Do this only after permanent quorum loss:",
     "acknowledged writes that are not in this backup will be lost. Surviving members",

@@ -10,8 +10,6 @@ from mosaik.admin.verify import StoreFindings, verify_store
 from mosaik.cli.options import data_dir_option, json_option, snapshots_option
 from mosaik.cli.output import print_json, print_lines, progress_bar
 
-__all__ = ["verify"]
-
 
 @click.command()
 @click.argument("url")

@@ -10,8 +10,6 @@ from typing import Final
 
 from mosaik.config import LoggingSection
 
-__all__ = ["JsonFormatter", "configure_logging"]
-
 _TEXT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 #: The attributes of every record. Any others were passed as ``extra``.
 _STANDARD: Final = frozenset({*vars(logging.makeLogRecord({})), "asctime", "message"})

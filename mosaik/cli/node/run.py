@@ -28,8 +28,6 @@ from mosaik.groups.runtime.lifecycle import ENDED
 from mosaik.network import Network
 from mosaik.operator.server import serve_control_socket
 
-__all__ = ["exit_with_parent", "run_async", "run_node"]
-
 T = TypeVar("T")
 
 _PR_SET_PDEATHSIG: Final = 1

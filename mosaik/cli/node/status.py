@@ -27,8 +27,6 @@ from mosaik.groups.status import GroupReport
 from mosaik.operator.client import back_up_node, inspect_node
 from mosaik.operator.protocol import NodeReport
 
-__all__ = ["backup", "inspect"]
-
 _data_dir_option: Final = click.option(
     "--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="The node's data directory."
 )

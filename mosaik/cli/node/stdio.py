@@ -28,9 +28,6 @@ from mosaik.groups import Consistency, Group
 from mosaik.machines import StateMachine
 from mosaik.primitives.encoding.codec import decode_json, to_json, to_plain
 
-__all__ = ["EventWriter", "ReportEvent", "StdioRequest", "serve_requests"]
-
-
 #: Seconds that a stopping node waits for its last events to be written.
 _CLOSE_TIMEOUT: Final = 2.0
 #: Seconds between write attempts while the disk is full.

@@ -8,8 +8,6 @@ from mosaik.cli.options import json_option
 from mosaik.cli.output import format_table, print_json, print_lines
 from mosaik.storage import list_backends
 
-__all__ = ["list_"]
-
 
 @click.command("list")
 @json_option

@@ -12,8 +12,6 @@ from mosaik.cli.options import json_option
 from mosaik.cli.output import format_table, print_json, print_lines, progress_bar
 from mosaik.testing.storage.bench import BASELINE, AppendLatency, measure_appends, recommend
 
-__all__ = ["bench"]
-
 #: Maximum length of a store's name in the table.
 _NAME_WIDTH: Final = 24
 

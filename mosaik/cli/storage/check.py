@@ -25,7 +25,6 @@ from mosaik.storage.url import StorageURL
 if TYPE_CHECKING:
     from mosaik.testing.storage import ReportCard, Rule
 
-__all__ = ["check", "url_template"]
 
 _WIDTH: Final = 96
 _CLASS: Final = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")

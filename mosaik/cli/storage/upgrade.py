@@ -12,8 +12,6 @@ from mosaik.cli.options import config_option, data_dir_option, json_option
 from mosaik.cli.output import print_json, print_warning, progress_bar
 from mosaik.errors import ConfigError
 
-__all__ = ["upgrade"]
-
 
 @click.command()
 @click.argument("url", required=False)

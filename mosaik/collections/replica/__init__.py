@@ -1,3 +1,1 @@
 """The replicated side of the collections: their contents, their commands and the state machine."""
-
-__all__: list[str] = []

@@ -17,8 +17,6 @@ from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.primitives.encoding.fingerprint import describe_shape
 from mosaik.primitives.encoding.type_info import find_unhashable, walk_type
 
-__all__ = ["Elements", "Keys", "Priorities", "TypeOf"]
-
 T = TypeVar("T")
 
 #: A class, a generic alias such as ``list[int]``, or a union.

@@ -29,8 +29,6 @@ from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
 
-__all__ = ["CollectionMachine", "Contents", "Result", "Write"]
-
 #: The result of any command. Sessions store results in snapshots, so the type must be complete.
 Result = bool | int | bytes | tuple[bytes, bytes, bytes] | None
 

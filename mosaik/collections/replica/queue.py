@@ -16,21 +16,6 @@ from mosaik.collections.replica.elements import Priorities
 from mosaik.collections.replica.machine import Contents, Write
 from mosaik.machines.segmented_dict import SegmentedDict
 
-__all__ = [
-    "Clear",
-    "Exchange",
-    "Insert",
-    "Item",
-    "Pop",
-    "Queue",
-    "Remove",
-    "RemoveMany",
-    "RemoveRange",
-    "Row",
-    "SetPriority",
-    "SetValue",
-]
-
 #: An encoded priority, key and value.
 Item = tuple[bytes, bytes, bytes]
 #: A decoded priority, a unique arrival number that breaks ties, and the item. It is a plain tuple

@@ -8,8 +8,6 @@ from typing import Any
 from mosaik.collections.replica.machine import Contents, Write
 from mosaik.machines.segmented_dict import SegmentedDict
 
-__all__ = ["Clear", "Exchange", "Put", "PutMany", "RemoveMany", "Table"]
-
 
 class Put(Write[bytes | None], frozen=True, tag=1):
     """Store a value, or remove the key if the value is None. The result is the previous value."""

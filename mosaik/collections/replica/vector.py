@@ -8,8 +8,6 @@ from typing import Any
 
 from mosaik.collections.replica.machine import Contents, Write
 
-__all__ = ["Extend", "Insert", "Remove", "Replace", "Swap", "Truncate", "Vector"]
-
 
 class Extend(Write[int], frozen=True, tag=1):
     """Append values. The result is the index of the first one."""

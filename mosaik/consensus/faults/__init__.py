@@ -5,5 +5,3 @@
 * `rollback`: a store was replaced by an older copy of itself.
 * `volatile`: a majority of the in-memory voters restarted and lost the log.
 """
-
-__all__: list[str] = []

@@ -13,8 +13,6 @@ from mosaik.errors import ClusterLost
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica
 
-__all__ = ["on_start", "on_status", "require_holder", "require_unchanged"]
-
 
 def on_start(core: Core, recovered: RecoveredState) -> None:
     """Remember the last applied entry. Raise `ClusterLost` if it is lost already."""

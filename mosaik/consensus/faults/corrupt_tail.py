@@ -25,8 +25,6 @@ from mosaik.consensus.state.quorum import committed_index, has_majority
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 
-__all__ = ["check_repaired", "is_log_acceptable", "on_request_vote", "on_start"]
-
 
 def on_start(core: Core, recovered: RecoveredState) -> None:
     """Report a suspect tail at startup. Discard it if this replica is the only member."""

@@ -26,16 +26,6 @@ from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 
-__all__ = [
-    "challenge",
-    "is_below_acked",
-    "is_suspected",
-    "latest_incarnation",
-    "on_rolled_back",
-    "on_safety_violation",
-    "on_status",
-]
-
 
 def on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) -> None:
     """Compare a replica's status with what it once acknowledged."""

@@ -26,8 +26,6 @@ from mosaik.consensus.state.peers import PeerState
 from mosaik.primitives.membership import Member, Replica, Role, next_store_id
 from mosaik.primitives.position import Cursor
 
-__all__ = ["cancel_check", "on_leader_contact", "on_status", "tick"]
-
 
 def on_status(core: Core) -> None:
     """Start, restart or cancel the loss check after a peer has identified itself."""

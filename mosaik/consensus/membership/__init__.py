@@ -8,5 +8,3 @@
 * `durability`: which replicas may vote in a durable or a volatile group.
 * `incarnation`: a replica erases its state and starts again.
 """
-
-__all__: list[str] = []

@@ -58,23 +58,6 @@ from mosaik.primitives.membership import (
 )
 from mosaik.primitives.position import Cursor
 
-__all__ = [
-    "NO_SUCCESSOR",
-    "accept",
-    "decide",
-    "is_undecided",
-    "is_well_formed",
-    "next_deadline",
-    "on_bootstrap_reply",
-    "on_bootstrap_request",
-    "on_elected",
-    "on_gate",
-    "on_new_replica",
-    "on_status",
-    "progress",
-    "tick",
-]
-
 #: The payload of an ``ABANDON`` entry that cancels a proposal instead of naming another cluster.
 NO_SUCCESSOR: Final = b""
 

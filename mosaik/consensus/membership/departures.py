@@ -12,8 +12,6 @@ from mosaik.consensus.messages import NOT_A_MEMBER, JoinReply, Status
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica
 
-__all__ = ["on_bonded", "on_goodbye", "on_return", "on_status"]
-
 
 def on_goodbye(core: Core, peer: bytes) -> None:
     """Record that a peer closed the group gracefully."""

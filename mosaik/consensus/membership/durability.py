@@ -23,8 +23,6 @@ from mosaik.consensus.effects import EventKind
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Configuration, Member, Replica, Role
 
-__all__ = ["can_vote", "initial_voters", "misplaced_voters", "report_mismatch"]
-
 
 def initial_voters(core: Core, candidates: list[Member]) -> list[Member]:
     """Return the uninitialized ``candidates`` with which this replica may bootstrap a group.

@@ -12,8 +12,6 @@ from __future__ import annotations
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica
 
-__all__ = ["end_incarnation"]
-
 
 def end_incarnation(core: Core, successor: bytes | None = None) -> None:
     """Erase this store and start its next incarnation, uninitialized.

@@ -15,8 +15,6 @@ from mosaik.consensus.messages import NOT_A_MEMBER, JoinReply, JoinRequest
 from mosaik.consensus.state.core import ANY_STATUS, Core
 from mosaik.primitives.membership import Replica, Role
 
-__all__ = ["find_leader", "on_join_reply", "on_leader_contact", "tick"]
-
 
 def tick(core: Core) -> None:
     """Choose a cluster, ask its leader to be added, or give up on an unreachable one."""

@@ -25,8 +25,6 @@ from mosaik.consensus.raft import transfer
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Member, Replica, Role
 
-__all__ = ["forward_pending_removals", "on_leave", "on_leave_reply", "tick"]
-
 _NO_CLUSTER: Final = "this replica no longer belongs to a cluster"
 
 

@@ -23,17 +23,6 @@ from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Replica
 
-__all__ = [
-    "apply_abandon",
-    "notify_if_abandoned",
-    "on_abandoned_notice",
-    "on_cluster_info",
-    "on_fetched",
-    "on_heartbeat",
-    "report_unjoinable",
-    "should_abandon",
-]
-
 
 def on_heartbeat(core: Core) -> None:
     """At the leader, describe this cluster to all peers that belong to another one."""

@@ -42,27 +42,6 @@ from mosaik.primitives.membership import (
     configuration_codec,
 )
 
-__all__ = [
-    "can_change",
-    "can_promote",
-    "cancel_removals",
-    "cancel_replacement",
-    "has_pending_change",
-    "needs_heartbeat",
-    "has_quorum_without",
-    "is_caught_up",
-    "next_change",
-    "next_voter",
-    "on_commit",
-    "on_elected",
-    "on_heartbeat",
-    "on_join_request",
-    "on_leave_request",
-    "promote",
-    "propose",
-    "request_removal",
-]
-
 #: The number of consecutive heartbeats at which a learner must be caught up before it is promoted.
 CAUGHT_UP_HEARTBEATS: Final = 10
 #: The same for the successor of a voter that said goodbye. The cluster is one voter short until then.

@@ -24,8 +24,6 @@ from mosaik.consensus.raft import leader
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica
 
-__all__ = ["on_change", "on_settings_request", "update_timeouts"]
-
 
 def on_change(core: Core, change: ChangeSettings) -> None:
     """Pass a local caller's change to the leader, which may be this replica."""

@@ -10,5 +10,3 @@
 
 These modules never call `membership` or `faults`. They return what happened, and `step` passes it on.
 """
-
-__all__: list[str] = []

@@ -28,26 +28,6 @@ from mosaik.consensus.state.roles import RaftRole
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 
-__all__ = [
-    "become_candidate",
-    "campaign_in_first_term",
-    "can_campaign",
-    "can_grant",
-    "count_vote",
-    "has_won",
-    "is_in_lease",
-    "is_up_to_date",
-    "on_leader_died",
-    "on_leader_known",
-    "on_request_vote",
-    "on_request_vote_reply",
-    "on_timeout_now",
-    "reject_in_lease",
-    "renew_term",
-    "start_pre_vote",
-    "tick",
-]
-
 #: Seconds per rank that a voter waits before it campaigns, after the leader's process died.
 RANK_DELAY: Final = 0.015
 #: The range, in seconds, of the random delay after which such a voter retries.

@@ -30,23 +30,6 @@ from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import Entries, Run, decode_runs, runs_of
 
-__all__ = [
-    "AppendResult",
-    "acknowledge",
-    "acknowledge_persisted",
-    "advance_commit",
-    "append_entries",
-    "durable_match_index",
-    "follow",
-    "on_append_entries",
-    "on_in_transit",
-    "on_leader_lost",
-    "on_offer",
-    "on_resumed",
-    "on_snapshot",
-    "reject_stale_leader",
-]
-
 
 class AppendResult(msgspec.Struct, frozen=True, gc=False):
     """The outcome of a message with entries, a heartbeat, or the offer of a snapshot.

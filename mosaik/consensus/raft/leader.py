@@ -45,28 +45,6 @@ from mosaik.primitives.membership import Replica, Timeouts
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import Run, join_runs, runs_of
 
-__all__ = [
-    "advance_commit",
-    "append_noop",
-    "become_leader",
-    "broadcast",
-    "has_committed_in_term",
-    "has_quorum",
-    "heartbeat",
-    "match_indices",
-    "on_append_entries_reply",
-    "on_bonded",
-    "on_fetched",
-    "on_in_transit",
-    "on_proposal",
-    "on_resumed",
-    "on_timeouts_changed",
-    "retain_index",
-    "start_quorum_round",
-    "start_round",
-    "track_members",
-]
-
 
 def become_leader(core: Core) -> None:
     """Take office. The caller then appends the term's first entry and starts a round."""

@@ -8,8 +8,6 @@ from mosaik.consensus.raft import leader
 from mosaik.consensus.state.core import Core
 from mosaik.errors import CodecError
 
-__all__ = ["on_submit", "retry_deferred"]
-
 
 def on_submit(core: Core, submit: Submit) -> None:
     """Append a caller's commands, if this replica is a leader that may do so now."""

@@ -20,17 +20,6 @@ from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.requests import ForwardedRead, PendingRead, QueuedRead
 from mosaik.primitives.membership import Replica
 
-__all__ = [
-    "MAX_WAITING_READS",
-    "on_read",
-    "on_read_index",
-    "on_read_index_reply",
-    "refuse_all",
-    "refuse_stale_forwarded",
-    "release_confirmed",
-    "start_queued",
-]
-
 #: The limit on forwarded reads, and on reads that are queued at the leader. A full disk can block them for
 #: hours, so the oldest are refused to make room.
 MAX_WAITING_READS: Final = 4096

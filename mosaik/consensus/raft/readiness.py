@@ -16,8 +16,6 @@ from __future__ import annotations
 
 from mosaik.consensus.state.core import Core
 
-__all__ = ["is_committed_voter", "update_catch_up_index"]
-
 
 def update_catch_up_index(core: Core) -> None:
     """Set the catch-up index as soon as it is known."""

@@ -29,8 +29,6 @@ from mosaik.errors import CodecError
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.membership import Replica, configuration_codec
 
-__all__ = ["on_compact", "on_fetched", "on_install_snapshot", "on_received", "on_start"]
-
 _MAX_NAME: Final = 1024
 _MAX_DIGEST: Final = 64
 _MAX_CHECKSUM: Final = 0xFFFF_FFFF

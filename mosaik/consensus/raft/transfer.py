@@ -15,16 +15,6 @@ from mosaik.consensus.messages import TimeoutNow
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica, Role
 
-__all__ = [
-    "choose_target",
-    "has_failed_recently",
-    "on_bonded",
-    "on_elected",
-    "on_transfer",
-    "start",
-    "tick",
-]
-
 #: The number of election timeouts before a leaving leader retries a target that failed. It accepts no
 #: commands during a transfer, so it must not retry continuously.
 _BACKOFF_TIMEOUTS: Final = 10

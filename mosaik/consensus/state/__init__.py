@@ -4,5 +4,3 @@
 defined in `roles`, `requests`, `membership` and `faults`. Any module may read a part, but only its owner
 changes it. Each part's docstring names the owner, and ``tests/consensus/test_ownership.py`` enforces it.
 """
-
-__all__: list[str] = []

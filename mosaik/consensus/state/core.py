@@ -86,8 +86,6 @@ from mosaik.primitives.membership import (
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import Entries, Run, decode_run, seal_runs
 
-__all__ = ["ANY_STATUS", "Core"]
-
 #: The nonce of a status request whose reply need not be newer than the request.
 ANY_STATUS: Final = 1
 

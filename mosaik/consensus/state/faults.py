@@ -8,8 +8,6 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 
-__all__ = ["LossCheck", "RecoveryState", "StateLossState"]
-
 
 @dataclass(slots=True)
 class RecoveryState:

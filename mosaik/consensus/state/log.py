@@ -38,8 +38,6 @@ from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import Entries, Run, runs_of
 
-__all__ = ["Log"]
-
 
 class Log:
     """The in-memory view of a durable log. Owned by `Core`."""

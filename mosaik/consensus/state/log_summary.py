@@ -18,8 +18,6 @@ from mosaik.primitives.hard_state import HardState, SnapshotMetadata
 from mosaik.primitives.machine_record import machine_record_of
 from mosaik.primitives.membership import Configuration, configuration_codec
 
-__all__ = ["LogSummary", "SummaryIndices", "advance_metadata", "starts_cluster"]
-
 
 class SummaryIndices(NamedTuple):
     """The fields of a `HardState` that refer to entries."""

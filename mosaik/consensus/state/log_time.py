@@ -27,8 +27,6 @@ from typing import Final
 from mosaik.consensus.state.quorum import committed_index
 from mosaik.primitives.membership import Replica
 
-__all__ = ["SLEW_LIMIT_MS", "STEP_AFTER", "TOLERANCE_MS", "LogClock"]
-
 #: A wall clock that differs from log time by more than this has jumped, or is wrong.
 TOLERANCE_MS: Final = 1000
 #: Seconds for which a majority's wall clocks must be ahead before log time steps forward to them.

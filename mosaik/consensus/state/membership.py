@@ -12,17 +12,6 @@ from math import inf
 from mosaik.consensus.inputs import BootstrapGate
 from mosaik.primitives.membership import Member, Replica
 
-__all__ = [
-    "BootstrapState",
-    "DepartureState",
-    "DurabilityState",
-    "JoinState",
-    "LeaveState",
-    "MergeState",
-    "ReconfigureState",
-    "Removal",
-]
-
 
 @dataclass(slots=True)
 class BootstrapState:

@@ -20,8 +20,6 @@ import msgspec
 from mosaik.consensus.effects import Outgoing
 from mosaik.errors import InternalError
 
-__all__ = ["Outbox", "SendContext"]
-
 #: The maximum number of held messages. A full disk can block them for hours, so the oldest are
 #: dropped. That is safe: the network may lose messages too, and all important ones are resent.
 _MAX_HELD: Final = 4096

@@ -7,8 +7,6 @@ from dataclasses import dataclass, field
 from mosaik.consensus.messages import Status
 from mosaik.primitives.membership import Replica
 
-__all__ = ["PeerState", "RollbackSuspicion"]
-
 
 @dataclass(slots=True)
 class RollbackSuspicion:

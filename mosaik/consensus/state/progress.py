@@ -13,8 +13,6 @@ from math import inf
 
 from mosaik.primitives.hard_state import LogId
 
-__all__ = ["CatchUp", "Progress"]
-
 
 @dataclass(slots=True)
 class CatchUp:

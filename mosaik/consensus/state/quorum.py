@@ -7,8 +7,6 @@ from enum import Enum
 
 from mosaik.primitives.membership import Replica
 
-__all__ = ["VoteResult", "committed_index", "has_majority", "vote_result"]
-
 
 class VoteResult(Enum):
     """The state of an election."""

@@ -9,17 +9,6 @@ from typing import NamedTuple
 from mosaik.consensus.inputs import Submit
 from mosaik.primitives.membership import Replica
 
-__all__ = [
-    "CompactionState",
-    "ForwardedRead",
-    "PendingRead",
-    "ProposalState",
-    "QueuedRead",
-    "ReadState",
-    "ReadinessState",
-    "TransferState",
-]
-
 
 @dataclass(slots=True)
 class ProposalState:

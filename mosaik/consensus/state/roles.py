@@ -13,8 +13,6 @@ from math import inf
 from mosaik.consensus.state.progress import Progress
 from mosaik.primitives.membership import Replica, Timeouts
 
-__all__ = ["CandidateState", "FollowerState", "LeaderState", "RaftRole"]
-
 
 class RaftRole(StrEnum):
     """A replica's role in the current term (thesis §3.3; §9.6 for the pre-candidate)."""

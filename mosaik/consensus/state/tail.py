@@ -14,8 +14,6 @@ from typing import Final
 from mosaik.primitives.entry import HEADER_SIZE
 from mosaik.primitives.run import Run
 
-__all__ = ["Tail"]
-
 #: About the most entries that are evicted at once. Freeing them takes time too.
 _MAX_EVICTED: Final = 4096
 

@@ -15,5 +15,3 @@ group requires tickets, hold valid ones. Each pair of members has one bond per g
 * `bootstrap_guard` keeps a new node from bootstrapping a second cluster.
 * `bond` is an established bond with its heartbeat, and `wire` defines the messages.
 """
-
-__all__: list[str] = []

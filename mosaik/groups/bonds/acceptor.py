@@ -16,8 +16,6 @@ from mosaik.primitives.ids import Digest
 from mosaik.transport.contract import CloseReason, Link
 from mosaik.transport.multiplex import Stream
 
-__all__ = ["Acceptor"]
-
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 
 #: Limits on links whose handshake has not finished, in total and per peer. At a limit, the oldest link is

@@ -26,8 +26,6 @@ from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.tickets import watch
 
-__all__ = ["NO_TICKET", "Admission"]
-
 log = logging.getLogger("mosaik.groups")
 
 #: The only reason that a refused peer receives.

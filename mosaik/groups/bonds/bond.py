@@ -30,16 +30,6 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = [
-    "Bond",
-    "BondEvent",
-    "BondTable",
-    "BondTermination",
-    "Bonds",
-    "Heartbeat",
-    "PartialMessage",
-]
-
 
 class Heartbeat:
     """The failure detector of a bond with a link of its own, to a peer of an earlier release.

@@ -48,8 +48,6 @@ from mosaik.primitives.membership import GroupSettings
 from mosaik.storage import LogIdentity
 from mosaik.storage.data_dir.manifest import without_secrets
 
-__all__ = ["CLAIM_TIMEOUT", "JOIN_TIMEOUT", "BootstrapGuard", "format_some"]
-
 log = logging.getLogger("mosaik.groups")
 
 #: Seconds for which unverified peers can delay a bootstrap: one dial and one handshake.

@@ -35,8 +35,6 @@ from mosaik.primitives.peer import PeerVersion, SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 from mosaik.transport.multiplex import Multiplexer, Stream
 
-__all__ = ["MAX_HANDSHAKES", "ConnectionHost", "MonitoredBond", "SharedConnection"]
-
 #: The most concurrent outgoing handshakes on one connection.
 MAX_HANDSHAKES: Final = 32
 #: The most groups whose new bond, dialled by this side of a connection, is still causing work.

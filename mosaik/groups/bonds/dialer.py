@@ -40,17 +40,6 @@ from mosaik.groups.config import ConsensusConfig
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 
-__all__ = [
-    "FAILURE_DELAY",
-    "IDLE_FACTOR",
-    "MAX_ATTEMPTS",
-    "BondPacer",
-    "DialLimit",
-    "DialLimits",
-    "PeerSearch",
-]
-
-
 #: Seconds for which the failure of a dial also counts for the groups that would repeat it.
 _FAILURE_MEMORY: Final = 0.02
 

@@ -35,8 +35,6 @@ from mosaik.primitives.machine_record import Schema
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["Handshake", "HandshakeFailed", "read_start"]
-
 _NO_MACHINE: Final = MachineInfo()
 
 

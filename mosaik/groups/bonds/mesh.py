@@ -78,8 +78,6 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["HANDSHAKE_TIMEOUT", "BondListener", "Mesh"]
-
 log = logging.getLogger("mosaik.groups")
 _limited_log: Final = RateLimitedLog(log)
 

@@ -35,8 +35,6 @@ from mosaik.primitives.peer import MAX_ENTRY_SIZE, MAX_GROUPS, PeerEntry, Signed
 from mosaik.transport.contract import Link
 from mosaik.transport.multiplex import Multiplexer, Stream
 
-__all__ = ["PeeredGroup", "Peering"]
-
 #: Seconds, per listed group, between two changes of the groups in this node's entry.
 _PAUSE_PER_GROUP: Final = 0.001
 #: The bytes that one group adds to an entry.

@@ -41,8 +41,6 @@ from mosaik.groups.bonds.wire import Quiesce, Wake
 from mosaik.groups.config import ConsensusConfig
 from mosaik.primitives.ids import PeerId
 
-__all__ = ["Quiescence"]
-
 #: The heartbeat intervals for which a leader stays awake after it has woken or appended.
 _IDLE_HEARTBEATS: Final = 2.0
 

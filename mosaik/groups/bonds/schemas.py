@@ -30,8 +30,6 @@ from mosaik.groups.bonds.wire import MachineInfo
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.machine_record import Schema, describe_difference
 
-__all__ = ["SchemaCheck"]
-
 _DIGEST_SIZE: Final = 8
 _MAX_MISMATCHES: Final = 256
 

@@ -16,8 +16,6 @@ from mosaik.groups.bonds.bond import Bond, Bonds
 from mosaik.groups.bonds.versions import STATUS_SINCE
 from mosaik.groups.bonds.wire import StatusReply, StatusRequest
 
-__all__ = ["REPLY_TIMEOUT", "PeerStatuses"]
-
 #: Seconds for which callers wait for the reply to a request.
 REPLY_TIMEOUT: Final = 0.5
 #: Seconds after which a reply is out of date, and after which a peer without one counts as silent.

@@ -18,18 +18,6 @@ from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta
 
-__all__ = [
-    "DIGESTS_SINCE",
-    "FIRST",
-    "RUNS_SINCE",
-    "SETTINGS_SINCE",
-    "SHARING_SINCE",
-    "STATUS_SINCE",
-    "SUPPORTED",
-    "UPGRADES_SINCE",
-    "VersionRange",
-]
-
 _Version = Annotated[int, Meta(ge=1, le=65535)]
 
 

@@ -14,51 +14,6 @@ from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.machine_record import MAX_MACHINE_VERSION, MachineVersion, Schema
 from mosaik.primitives.position import MAX_COUNT, Count
 
-__all__ = [
-    "MAX_HANDSHAKE",
-    "MAX_SNAPSHOT_CHUNK",
-    "MAX_SNAPSHOT_WINDOW",
-    "MAX_STATUS_MEMBERS",
-    "PROTOCOL",
-    "BondFormed",
-    "BondMessage",
-    "Comparison",
-    "EntryUpdate",
-    "Forward",
-    "ForwardAccepted",
-    "ForwardRefused",
-    "Goodbye",
-    "HandshakeEnd",
-    "HandshakeStart",
-    "MachineInfo",
-    "PeerBonded",
-    "Ping",
-    "Pong",
-    "Quiesce",
-    "Raft",
-    "Receiving",
-    "RepairRequest",
-    "RepairResponse",
-    "SnapshotAvailable",
-    "SnapshotChunk",
-    "SnapshotCredit",
-    "SnapshotEnd",
-    "SnapshotMessage",
-    "SnapshotPoint",
-    "SnapshotQuery",
-    "SnapshotRefused",
-    "SnapshotRequest",
-    "StateDigest",
-    "StatusReply",
-    "StatusRequest",
-    "UpgradeRequest",
-    "Wake",
-    "bond_codec",
-    "comparison_codec",
-    "end_codec",
-    "start_codec",
-]
-
 #: The protocol name with which bonds are dialled. It stays the same across `versions`.
 PROTOCOL: Final = "mosaik/groups/1"
 

@@ -7,5 +7,3 @@
 `mosaik.Operator` passes the same handshake. `operator_wire` defines its requests, `operator_service`
 serves them, and `operations` carries them out.
 """
-
-__all__: list[str] = []

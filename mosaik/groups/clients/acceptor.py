@@ -20,8 +20,6 @@ from mosaik.groups.clients.wire import Hello, Refusal, RefusalCause, hello_codec
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["ClientAcceptor"]
-
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 
 #: Seconds that a new link has to send its `Hello`.

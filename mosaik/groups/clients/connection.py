@@ -76,8 +76,6 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.peer import PeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["ClientConnection", "ServedGroup"]
-
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 
 #: No step runs while the link holds this many unsent bytes.

@@ -30,8 +30,6 @@ from mosaik.groups.status.problems import is_disabled
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Member, Role, Timeouts
 
-__all__ = ["SETTINGS", "perform"]
-
 log = logging.getLogger("mosaik.groups")
 
 #: The names that `Reconfigure` accepts.

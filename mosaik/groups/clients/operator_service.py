@@ -34,8 +34,6 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["OperatorService"]
-
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 
 #: The most operators that a node serves at once. They do not count as clients, so that a node that

@@ -24,25 +24,6 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME
 
-__all__ = [
-    "KEEP_ALIVE_INTERVAL",
-    "OPERATOR_PROTOCOL",
-    "OperatorReply",
-    "GetStatus",
-    "Greeting",
-    "HostedGroup",
-    "Operation",
-    "OperatorRequest",
-    "Reconfigure",
-    "RemoveMember",
-    "TakeSnapshot",
-    "TransferLeader",
-    "Upgrade",
-    "greeting_codec",
-    "reply_codec",
-    "request_codec",
-]
-
 OPERATOR_PROTOCOL: Final = "mosaik/operator/1"
 #: Seconds between the empty frames of a member that is working on a request.
 KEEP_ALIVE_INTERVAL: Final = 0.5

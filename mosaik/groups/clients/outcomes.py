@@ -14,8 +14,6 @@ from mosaik.machines.state_machine import StateMachine
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = ["OutcomeCodec"]
-
 _MAX_MESSAGE: Final = 4096
 _SMALL: Final = frozenset((type(None), bool, int, float))
 _REMEDY: Final = "declare its classes in the machine's result_type"

@@ -33,8 +33,6 @@ from mosaik.primitives.peer import PeerEntry, SignedPeerEntry
 from mosaik.tickets.validator import watch
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["ClientService", "read_entry", "refuse"]
-
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 
 #: Seconds between checks for stalled clients, expired tickets and changed addresses.

@@ -31,34 +31,6 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import MAX_COUNT
 from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
 
-__all__ = [
-    "ALL_ANSWERED",
-    "BATCH_BYTES",
-    "IDLE_TIMEOUT",
-    "MAX_BATCH",
-    "MAX_PAYLOAD",
-    "PROTOCOL",
-    "Hello",
-    "Kind",
-    "Member",
-    "Outcome",
-    "Refusal",
-    "RefusalCause",
-    "Replies",
-    "Reply",
-    "Request",
-    "Requests",
-    "Status",
-    "Welcome",
-    "answer_codec",
-    "event_page_codec",
-    "event_request_codec",
-    "hello_codec",
-    "prove",
-    "replies_codec",
-    "requests_codec",
-]
-
 PROTOCOL: Final = "mosaik/clients/1"
 #: A frame ends with the request or reply that takes it to this many bytes, or this many items. Small
 #: results of commands that were applied together stay together, so a `Replies` may have more.

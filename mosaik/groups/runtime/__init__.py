@@ -33,5 +33,3 @@ The rest
 
 Everything here runs on the event loop. Only the store's blocking calls run on another thread.
 """
-
-__all__: list[str] = []

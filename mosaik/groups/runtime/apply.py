@@ -68,8 +68,6 @@ from mosaik.primitives.session_header import (
     unwrap_commands,
 )
 
-__all__ = ["READ_BYTES", "Applier", "EntrySource", "apply_session_entry"]
-
 log = logging.getLogger("mosaik.groups")
 
 AnyMachine = StateMachine[Any, Any, Any]

@@ -25,8 +25,6 @@ from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 
-__all__ = ["stream_group"]
-
 
 async def _wait_for_catch_up(running: RunningGroup) -> None:
     try:

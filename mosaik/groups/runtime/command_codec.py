@@ -16,8 +16,6 @@ from mosaik.primitives.encoding.type_info import has_bounded_depth
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
 from mosaik.primitives.session_header import SESSION_OVERHEAD, command_of, commands_of
 
-__all__ = ["CommandCodec", "preview"]
-
 _MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
 _TOO_DEEP: Final = f"it is nested more than {MAX_NESTING} levels deep"
 

@@ -123,8 +123,6 @@ from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import GroupSettings, Timeouts
 
-__all__ = ["Driver"]
-
 log = logging.getLogger("mosaik.groups")
 
 _Reply = Accepted | Refused | ReadReady | Done

@@ -13,8 +13,6 @@ from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
 from mosaik.groups.runtime.log.io import LogIO
 from mosaik.groups.runtime.proposals import LeaderTerm
 
-__all__ = ["ForwardQueue", "can_admit"]
-
 #: Commands to append in one turn of the event loop, so that encoding the entries does not stall it.
 _COMMANDS_PER_TURN: Final = 512
 #: The same limit in bytes.

@@ -6,8 +6,6 @@ from typing import Final
 
 from mosaik.groups.runtime.request import Request
 
-__all__ = ["MAX_HELD", "MAX_HELD_BYTES", "Backoff", "Hold"]
-
 #: Limits on what may be submitted while earlier commands are held. Further requests fail at once.
 MAX_HELD: Final = 128 * 1024
 MAX_HELD_BYTES: Final = 128 * 1024 * 1024

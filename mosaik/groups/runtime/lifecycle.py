@@ -84,8 +84,6 @@ from mosaik.primitives.membership import Role
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots import SnapshotArchive
 
-__all__ = ["ENDED", "MAX_FAILURES", "RunningGroup"]
-
 log = logging.getLogger("mosaik.groups")
 
 #: The log format for a group that ends with an error. Its handles raise that error too.

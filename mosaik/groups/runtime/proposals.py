@@ -71,16 +71,6 @@ from mosaik.groups.runtime.request import (
 )
 from mosaik.groups.services.activity import Activity
 
-__all__ = [
-    "BUSY_COMMANDS",
-    "FILLED_COMMANDS",
-    "MAX_DEFERRAL",
-    "MAX_FILL_DELAY",
-    "Dispatcher",
-    "LeaderTerm",
-    "ProposalPipeline",
-]
-
 #: Limits on one node's commands in flight. The excess waits in this node's memory, not the leader's.
 MAX_INFLIGHT_COMMANDS: Final = 16 * 1024
 MAX_INFLIGHT_BYTES: Final = 16 * 1024 * 1024

@@ -21,8 +21,6 @@ from mosaik.groups.results import Pending
 from mosaik.groups.runtime.apply import SLICE
 from mosaik.groups.runtime.hold import Backoff
 
-__all__ = ["ReadQueue", "run_query"]
-
 #: The most queries that may wait. Further calls are refused.
 MAX_WAITING: Final = 256 * 1024
 

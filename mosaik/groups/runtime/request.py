@@ -29,18 +29,6 @@ from mosaik.errors import (
 from mosaik.groups.results import Pending, resolve_batch
 from mosaik.primitives.position import Applied, Index, IndexRange
 
-__all__ = [
-    "MAX_BATCH_BYTES",
-    "MAX_BATCH_COMMANDS",
-    "VALIDATED_PER_TURN",
-    "CommandRequest",
-    "ExecuteCalls",
-    "IndependentCommands",
-    "Outcomes",
-    "Request",
-    "count_fitting",
-]
-
 #: The most commands in a batch. A leader can append this many in one turn without stalling its loop.
 MAX_BATCH_COMMANDS: Final = 512
 #: The most bytes in a batch, unless a single command is larger.

@@ -39,27 +39,7 @@ from blake3 import blake3
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.primitives.session_header import SESSION_OVERHEAD, SessionCommands, SessionHeader
-
-__all__ = [
-    "IMMUTABLE",
-    "MAX_RESULTS",
-    "MAX_SESSIONS",
-    "SEQUENCE_REUSED",
-    "SESSION_MS",
-    "UNKNOWN_SESSION",
-    "CachedResult",
-    "ResultDiscarded",
-    "SequenceReused",
-    "SessionState",
-    "SessionTable",
-    "UnavailableResult",
-    "UnknownSession",
-    "copy_result",
-    "fingerprint",
-    "identify",
-]
 
 #: How long an unused session is kept, in milliseconds of log time: one day.
 SESSION_MS: Final = 24 * 60 * 60 * 1000

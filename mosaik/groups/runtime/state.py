@@ -21,8 +21,6 @@ from mosaik.primitives.ids import PeerId, short
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor, Index
 
-__all__ = ["LAG_SECONDS", "CommitHistory", "GroupState", "StatePublisher"]
-
 #: A member is lagging if it lacks an entry that was committed this many seconds ago.
 LAG_SECONDS: Final = 5
 

@@ -3,5 +3,3 @@
 `activity` records what the group does, for its status. `turns` schedules the driver, and `campaigns`
 its elections.
 """
-
-__all__: list[str] = []

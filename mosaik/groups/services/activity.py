@@ -18,19 +18,6 @@ from msgspec.structs import astuple, replace
 
 from mosaik.primitives.ids import Digest
 
-__all__ = [
-    "LATENCY_BOUNDS",
-    "MAX_EVENTS",
-    "Activity",
-    "ActivityReport",
-    "Counters",
-    "EventReport",
-    "Histogram",
-    "IndexTimer",
-    "Latencies",
-    "total_activity",
-]
-
 log = logging.getLogger("mosaik.groups")
 
 #: The upper bounds of the buckets in seconds: from a sync of a fast disk to a stalled one.

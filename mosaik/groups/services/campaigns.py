@@ -20,8 +20,6 @@ from mosaik._util.turn_queue import TurnQueue
 from mosaik.consensus import View
 from mosaik.primitives.ids import PeerId
 
-__all__ = ["Campaigns"]
-
 
 class Campaigns:
     """One replica's place in its node's queue of elections.

@@ -22,8 +22,6 @@ from mosaik.primitives.machine_record import (
     machine_record_codec,
 )
 
-__all__ = ["MachineCode"]
-
 
 class MachineCode:
     """The versions of one state machine, as this node's code implements them.

@@ -11,8 +11,6 @@ from sortedcontainers import SortedList
 from mosaik.errors import Offline
 from mosaik.machines.timers import Timers
 
-__all__ = ["LeaderClock"]
-
 #: The most timers to start in one turn of the event loop, after this node has become the leader.
 _STARTS_PER_TURN: Final = 500
 #: The most timer commands in flight. It keeps a mass expiry from delaying other commands.

@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Callable
 from math import inf
 
-__all__ = ["Turns"]
-
 
 class Turns:
     """The scheduler of one function. Any number of requests lead to one call.

@@ -28,8 +28,6 @@ from mosaik.errors import Compacted, ConfigError, GroupTerminated
 from mosaik.machines.events import MAX_SCANNED, EventHistory, EventPage, EventRequest
 from mosaik.machines.state_machine import StateMachine
 
-__all__ = ["Watchers"]
-
 #: A waiting request. Its result is the revision up to which no event matched.
 _Waiter = asyncio.Future[int]
 #: Waiters by the length of their prefix (None for a whole key), and then by prefix or key.

@@ -26,8 +26,6 @@ from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Timeouts
 
-__all__ = ["build_report", "describe_to_peer", "inspect_group", "is_connected", "snapshot_report"]
-
 #: The view of a node that has not opened its store yet.
 _NO_VIEW: Final = View(
     term=0,

@@ -18,8 +18,6 @@ from mosaik.groups.runtime.state import LAG_SECONDS
 from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
 from mosaik.primitives.ids import short
 
-__all__ = ["CATALOG", "find_problems", "is_disabled", "own_problems", "problem"]
-
 _RECONNECT: Final = "Start it or repair the network."
 _RESET: Final = "Stop the node, run `mosaik log reset`, and start it again as a new member."
 

@@ -9,15 +9,6 @@ import msgspec
 
 from mosaik.groups.services.activity import ActivityReport, EventReport
 
-__all__ = [
-    "GroupReport",
-    "LogReport",
-    "MemberReport",
-    "Problem",
-    "SnapshotReport",
-    "TransferReport",
-]
-
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
     """Something that is wrong, and what to do about it.

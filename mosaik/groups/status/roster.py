@@ -12,8 +12,6 @@ from mosaik.groups.services.activity import ActivityReport, total_activity
 from mosaik.groups.status.build import describe_to_peer
 from mosaik.primitives.ids import Digest
 
-__all__ = ["Roster", "Totals"]
-
 
 @dataclass(slots=True)
 class Totals:

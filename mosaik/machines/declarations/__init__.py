@@ -1,3 +1,1 @@
 """The parts of a `Machine` that are derived from its class body: calls, state and their types."""
-
-__all__: list[str] = []

@@ -12,17 +12,6 @@ from weakref import WeakKeyDictionary
 from mosaik.errors import CodecError, ConfigError
 from mosaik.primitives.encoding.declared_types import require_round_trip
 
-__all__ = [
-    "Bindings",
-    "bare",
-    "bind_variables",
-    "evaluate",
-    "remember_scope",
-    "require_supported",
-    "substitute",
-    "variables_of",
-]
-
 #: The types that a generic machine's type variables stand for.
 Bindings = Mapping[Any, Any]
 

@@ -35,8 +35,6 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.records import is_record
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 
-__all__ = ["Definition", "Handler", "declare_methods", "is_mutable"]
-
 _CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
 
 

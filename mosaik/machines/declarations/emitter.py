@@ -14,8 +14,6 @@ from typing import Any, Final
 from mosaik.machines.events import EventHistory
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = ["Emitter"]
-
 #: An event that repeats the largest command still fits in a frame to a client.
 _MAX_EVENT_BYTES: Final = 18 << 20
 _MARK: Final = b"\0events"

@@ -29,8 +29,6 @@ from mosaik.machines.declarations.annotations import evaluate, require_supported
 from mosaik.machines.values.classes import require_storable
 from mosaik.primitives.encoding.records import since_of
 
-__all__ = ["NAME_FIELD", "Method", "TypedMethod", "command", "query"]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 Build_co = TypeVar("Build_co", covariant=True)

@@ -38,8 +38,6 @@ from mosaik.machines.values.sets import stable_set_type
 from mosaik.machines.values.stream import Reader, Writer, pack, unpack
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = ["Attribute", "DeclaredState"]
-
 #: A dict with at most this many mutable values is not guarded.
 _SMALL_DICT: Final = 256
 _CONTAINERS: Final = (dict, OrderedDict, defaultdict, Counter, list, deque, set, frozenset, tuple)

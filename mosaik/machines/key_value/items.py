@@ -14,8 +14,6 @@ from typing import Final
 from mosaik.machines.key_value.results import Item
 from mosaik.primitives.encoding.chunks import drain
 
-__all__ = ["SortedItems"]
-
 #: A larger segment is split in half.
 _MAX_SEGMENT: Final = 256
 

@@ -39,8 +39,6 @@ from mosaik.machines.timers import Timers
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 
-__all__ = ["LeaseRecord", "LeaseTable", "grant_key", "lock_prefix"]
-
 
 def lock_prefix(name: str) -> str:
     """Return the prefix of a lock's events. An event's value is the holder's, or None for no holder."""

@@ -6,22 +6,6 @@ from typing import Final
 
 from mosaik.errors import ConfigError, FrameTooLarge
 
-__all__ = [
-    "MAX_KEYS_PER_COMMAND",
-    "MAX_KEY_BYTES",
-    "MAX_OPERATIONS",
-    "MAX_PAGE_ITEMS",
-    "MAX_TRANSACTION_BYTES",
-    "MAX_TTL",
-    "MAX_VALUE_BYTES",
-    "MIN_TTL",
-    "check_key",
-    "check_prefix",
-    "check_size",
-    "check_ttl",
-    "check_value",
-]
-
 #: The longest key or lock name, in UTF-8.
 MAX_KEY_BYTES: Final = 4096
 _MAX_SHORT_KEY: Final = MAX_KEY_BYTES // 4

@@ -39,8 +39,6 @@ from mosaik.machines.timers import Timers
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 
-__all__ = ["KeyValue", "KeyValueResult"]
-
 KeyValueResult = int | bool | Item | Page | Claim | LockState | None
 
 

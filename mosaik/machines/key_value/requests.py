@@ -18,29 +18,6 @@ from mosaik.machines.key_value.limits import (
 )
 from mosaik.machines.key_value.results import Claim, Item, LockState, Page
 
-__all__ = [
-    "Acquire",
-    "Condition",
-    "Delete",
-    "DeletePrefix",
-    "Expire",
-    "Get",
-    "GetClaim",
-    "GetLock",
-    "GetPage",
-    "GetRevision",
-    "Grant",
-    "KeyValueCommand",
-    "KeyValueQuery",
-    "LeaseIsAlive",
-    "Put",
-    "Renew",
-    "RevisionIs",
-    "Revoke",
-    "Transaction",
-    "ValueIs",
-]
-
 
 class _Request(
     msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=True, omit_defaults=True

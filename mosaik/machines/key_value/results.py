@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["Claim", "Holder", "Item", "LockState", "Page"]
-
 
 class Item(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
     """A key with its value.

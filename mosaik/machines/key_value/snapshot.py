@@ -19,8 +19,6 @@ from mosaik.machines.key_value.store import Store
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = ["decode_store", "encode_store"]
-
 _header_codec: Final[Codec[tuple[int, int, int, int]]] = Codec(tuple[int, int, int, int])
 
 

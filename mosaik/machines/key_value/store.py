@@ -11,8 +11,6 @@ from mosaik.machines.key_value.items import SortedItems
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.results import Item, Page
 
-__all__ = ["Store"]
-
 
 class Store:
     """Items in the order of their keys. Every change is an event in the history.

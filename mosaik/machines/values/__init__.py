@@ -5,5 +5,3 @@ replica decodes the same bytes. State is different: one replica keeps its object
 restores them, so nothing that a command can observe may change. This package therefore follows the
 values themselves, and runs no constructor or validator of the application.
 """
-
-__all__: list[str] = []

@@ -25,8 +25,6 @@ from mosaik.machines.values.classes import is_immutable_class
 from mosaik.machines.values.guarded import observe
 from mosaik.machines.values.shapes import ATOMS, Shape, Split, UnsupportedValue, shape_of
 
-__all__ = ["Capture", "release"]
-
 #: A thread holds the interpreter lock while it frees this many objects.
 _RELEASE_STEP: Final = 2000
 

@@ -24,8 +24,6 @@ from mosaik.primitives.encoding.annotations import annotations_within, class_in,
 from mosaik.primitives.encoding.records import RecordField, fields_of, is_model, is_record
 from mosaik.primitives.encoding.wire_type import validated_class
 
-__all__ = ["Classes", "Header", "Layout", "is_immutable", "is_immutable_class", "require_storable"]
-
 _STANDARD_NAMES: Final = {shape.cls: name for name, shape in STANDARD.items()}
 _CONTAINERS: Final[tuple[Any, ...]] = (tuple, frozenset)
 #: The most layouts that one `Classes` remembers. Each takes about as many bytes as its names.

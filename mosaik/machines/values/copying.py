@@ -19,8 +19,6 @@ from mosaik.machines.values.shapes import (
     shape_of,
 )
 
-__all__ = ["copy_value"]
-
 #: The classes that only state has, and the ordinary ones that take their place in a copy.
 _ORDINARY: Final[dict[type, Shape]] = {
     StableSet: STANDARD["set"],

@@ -7,8 +7,6 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, Protocol
 from weakref import ref
 
-__all__ = ["GUARDED", "Observer", "guard", "observe"]
-
 
 class Observer(Protocol):
     """A snapshot in progress."""

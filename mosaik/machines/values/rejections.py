@@ -15,8 +15,6 @@ from mosaik.errors import CodecError, Rejected
 from mosaik.machines.values.classes import require_storable
 from mosaik.machines.values.copying import copy_value
 
-__all__ = ["declared_types", "detach", "find_rejection", "lineage", "rebuild"]
-
 
 def detach(rejection: Rejected) -> Rejected:
     """Return a copy that shares nothing with the machine: neither its state nor its stack frames."""

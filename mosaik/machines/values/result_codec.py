@@ -34,8 +34,6 @@ from mosaik.machines.values.shapes import ATOMS
 from mosaik.machines.values.stream import Reader, Writer, pack, unpack
 from mosaik.primitives.encoding.records import fields_of
 
-__all__ = ["ResultCodec", "UnavailableResult"]
-
 #: A larger result is unavailable after a restore. It could exceed the size limit of a chunk.
 _MAX_RESULT: Final = 64 * 1024 * 1024
 

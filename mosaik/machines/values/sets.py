@@ -12,8 +12,6 @@ from typing import Any, Final
 from mosaik.primitives.encoding.annotations import class_in
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = ["StableFrozenSet", "StableSet", "stable_set_type"]
-
 _encode: Final = Codec[Any](Any).encode_canonical
 
 

@@ -40,8 +40,6 @@ from mosaik.primitives.encoding.records import is_model, is_object_class
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index, Term
 
-__all__ = ["ATOMS", "STANDARD", "Names", "Shape", "Split", "UnsupportedValue", "shape_of"]
-
 ATOMS: Final = frozenset((type(None), bool, int, float, str, bytes))
 
 #: The names of the parts of a record. Other values have none.

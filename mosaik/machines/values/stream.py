@@ -40,8 +40,6 @@ from mosaik.machines.values.shapes import ATOMS, Names, Shape, UnsupportedValue,
 from mosaik.primitives.encoding.chunks import drain
 from mosaik.primitives.encoding.records import fields_of, is_record
 
-__all__ = ["Reader", "Writer", "pack", "unpack"]
-
 _CHUNK_TOKENS: Final = 1000
 _CHUNK_BYTES: Final = 256 << 10
 #: A value that is nested deeper is taken for a cycle of immutable objects.

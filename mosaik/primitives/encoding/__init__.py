@@ -1,3 +1,1 @@
 """MessagePack encoding of typed values, and checks that values survive it unchanged."""
-
-__all__: list[str] = []

@@ -17,16 +17,6 @@ import msgspec
 
 from mosaik.primitives.encoding.records import RecordField, fields_of, is_model, is_record, since_of
 
-__all__ = [
-    "annotations_within",
-    "bound_fields",
-    "check_since",
-    "class_in",
-    "is_union",
-    "unaliased",
-    "union_members",
-]
-
 #: The type arguments of a generic class or alias, by type variable.
 _Bindings = Mapping[Any, Any]
 #: Annotations nest no deeper, unless a generic class contains itself with ever larger arguments.

@@ -18,8 +18,6 @@ from msgspec import inspect
 from mosaik.primitives.encoding.records import is_model
 from mosaik.primitives.encoding.type_info import walk_type
 
-__all__ = ["container_header", "encode_canonical", "has_fixed_order", "may_hold_set"]
-
 #: Scalar types, which have only one encoding.
 _PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
 _UNORDERED: Final = (

@@ -10,8 +10,6 @@ from typing import Any, Final, TypeVar
 from mosaik.errors import CodecError
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = ["decode_records", "drain", "encode_records"]
-
 T = TypeVar("T")
 
 #: A chunk ends at this many records, or with the record that takes it to this many bytes.

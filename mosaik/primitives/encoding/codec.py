@@ -21,8 +21,6 @@ from mosaik.primitives.encoding.unknown_fields import UnknownFields
 from mosaik.primitives.encoding.wire_type import union_member, wire_type
 from mosaik.primitives.ids import Digest
 
-__all__ = ["Codec", "convert_json", "decode_json", "to_json", "to_plain"]
-
 T = TypeVar("T")
 
 

@@ -41,8 +41,6 @@ from mosaik.primitives.encoding.type_info import (
 )
 from mosaik.primitives.encoding.wire_type import UNSET_FIELDS
 
-__all__ = ["Convert", "from_wire", "to_wire"]
-
 Convert = Callable[[Any], Any]
 _ARRAYS: Final = (list, tuple, set, frozenset)
 

@@ -21,8 +21,6 @@ from mosaik.primitives.encoding.type_info import cached_by_type, type_info
 from mosaik.primitives.encoding.wire_type import wire_type
 from mosaik.primitives.ids import Digest
 
-__all__ = ["require_encodable", "require_round_trip"]
-
 #: What `Any` decodes into. In a union with `Any`, every other type arrives as one of these.
 _PLAIN: Final = (Any, NoneType, bool, int, float, str, bytes, list, dict, msgspec.UnsetType)
 #: The remedy for a class that msgspec does not know, by its base class.

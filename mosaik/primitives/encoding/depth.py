@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["MAX_NESTING", "is_too_deep"]
-
 #: The maximum depth of nested containers. It is far below any interpreter's recursion limit.
 MAX_NESTING: Final = 128
 #: The number of tokens in the first, short scan. It covers a command that consists of a few large

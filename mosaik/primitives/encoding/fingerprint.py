@@ -31,8 +31,6 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.type_info import Record, class_of, members_of, type_info
 from mosaik.primitives.ids import Digest
 
-__all__ = ["describe_node", "describe_shape", "encoded_default"]
-
 _KINDS: Final[dict[type[inspect.Type], str]] = {
     inspect.AnyType: "any",
     inspect.NoneType: "null",

@@ -20,18 +20,6 @@ from msgspec import NODEFAULT
 
 from mosaik.primitives.encoding.since import Since
 
-__all__ = [
-    "RecordField",
-    "build_model",
-    "build_object",
-    "fields_of",
-    "is_default",
-    "is_model",
-    "is_object_class",
-    "is_record",
-    "since_of",
-]
-
 _OBJECT_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
 _MARKS: Final = ("__struct_fields__", "__total__", "_fields", *_OBJECT_MARKS)
 

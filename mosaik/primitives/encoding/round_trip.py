@@ -20,8 +20,6 @@ from msgspec import inspect
 from mosaik.primitives.encoding.records import is_object_class
 from mosaik.primitives.encoding.type_info import class_of
 
-__all__ = ["equal", "describe_loss"]
-
 _ANY: Final = inspect.AnyType()
 _ARRAYS: Final = (list, tuple, set, frozenset)
 _RECORDS: Final = (inspect.StructType, inspect.DataclassType, inspect.NamedTupleType)

@@ -28,8 +28,6 @@ from mosaik.primitives.encoding.type_info import (
 )
 from mosaik.primitives.encoding.wire_type import UNSET_FIELDS
 
-__all__ = ["describe_schema", "required_version_of"]
-
 #: The path of the described type itself.
 _ROOT: Final = "(root)"
 _CONSTANTS: Final = (inspect.LiteralType, inspect.EnumType)

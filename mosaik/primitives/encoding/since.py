@@ -6,8 +6,6 @@ from dataclasses import dataclass
 
 from mosaik.errors import ConfigError
 
-__all__ = ["Since"]
-
 
 @dataclass(frozen=True, slots=True)
 class Since:

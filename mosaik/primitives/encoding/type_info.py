@@ -12,22 +12,6 @@ from mosaik.primitives.encoding.records import fields_of, is_model
 from mosaik.primitives.encoding.wire_type import original_of, wire_type
 from mosaik.primitives.ids import Digest
 
-__all__ = [
-    "Record",
-    "added_fields",
-    "cached_by_type",
-    "children_of",
-    "class_of",
-    "find_unhashable",
-    "has_bounded_depth",
-    "has_stand_in",
-    "is_positional",
-    "members_of",
-    "parts_leading_to",
-    "type_info",
-    "walk_type",
-]
-
 T = TypeVar("T")
 
 Record = inspect.StructType | inspect.DataclassType | inspect.NamedTupleType | inspect.TypedDictType

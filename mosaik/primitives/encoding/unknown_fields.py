@@ -23,8 +23,6 @@ from mosaik.primitives.encoding.type_info import (
     parts_leading_to,
 )
 
-__all__ = ["UnknownFields"]
-
 _decode_any: Final = msgspec.msgpack.Decoder().decode
 _decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
 #: The size of a map's header by its first byte.

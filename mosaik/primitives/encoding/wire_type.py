@@ -34,8 +34,6 @@ from mosaik.primitives.encoding.annotations import (
 )
 from mosaik.primitives.encoding.records import RecordField, is_model, is_object_class, is_record
 
-__all__ = ["UNSET_FIELDS", "original_of", "union_member", "validated_class", "wire_type"]
-
 #: The keys of the tag, and of the names of a model's unset fields. Pydantic allows no such field names.
 _TAG_FIELD: Final = "_type"
 UNSET_FIELDS: Final = "_unset"

@@ -4,5 +4,3 @@ classes.
 Each backend implements `Engine` and is registered under the ``mosaik.storage`` entry point group,
 like a third-party backend. Drivers are imported only when a store is opened.
 """
-
-__all__: list[str] = []

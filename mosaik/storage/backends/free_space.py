@@ -13,8 +13,6 @@ from typing import Final
 
 from mosaik.storage.engine import Change
 
-__all__ = ["FreeSpace", "segment_bytes"]
-
 #: The default reserve in bytes. On a very small disk it is an eighth of the disk instead.
 _RESERVE: Final = 8 << 20
 #: Bytes written between two checks of the free disk space.

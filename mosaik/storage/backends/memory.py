@@ -16,8 +16,6 @@ from mosaik.storage.contract import Description, SyncMode
 from mosaik.storage.engine import Change, Layout, Location
 from mosaik.storage.plugin import EnginePlugin
 
-__all__ = ["MemoryEngine", "MemoryOptions", "plugin"]
-
 
 class MemoryOptions(msgspec.Struct, frozen=True):
     """Options of the ``memory`` backend, which has none."""

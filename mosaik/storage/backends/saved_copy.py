@@ -29,8 +29,6 @@ from pathlib import Path
 
 from mosaik._util.fs import sync_directory
 
-__all__ = ["SavedCopy", "SavedDirectory", "SavedFile", "copy_synced", "file_size"]
-
 
 class SavedCopy(ABC):
     """A saved copy, which may or may not exist at the moment.

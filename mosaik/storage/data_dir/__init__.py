@@ -2,5 +2,3 @@
 
 They keep a node from starting with an empty log because of a wrong URL or an unmounted volume.
 """
-
-__all__: list[str] = []

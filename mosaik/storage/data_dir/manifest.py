@@ -30,8 +30,6 @@ from mosaik.storage.contract import LogIdentity
 from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.url import StorageURL
 
-__all__ = ["Manifest", "ManifestEntry", "same_location", "without_secrets"]
-
 _DIRECTORY: Final = "manifest"
 #: In bytes. An entry is a URL of at most 8,192 characters and a few ids.
 _MAX_SIZE: Final = 64 * 1024

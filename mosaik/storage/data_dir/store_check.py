@@ -56,8 +56,6 @@ from mosaik.storage.store.pool import SharedStore
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL, is_memory_url
 
-__all__ = ["StoreCheck", "open_unrecorded"]
-
 _logger = logging.getLogger(__name__)
 
 _locks: Final[WeakValueDictionary[tuple[Path, str], ForkSafeLock]] = WeakValueDictionary()

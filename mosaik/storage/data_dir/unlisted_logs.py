@@ -20,8 +20,6 @@ from mosaik.storage.offline import open_offline
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.url import StorageURL
 
-__all__ = ["check_unlisted_logs"]
-
 
 def check_unlisted_logs(
     manifest: Manifest, identity: LogIdentity, url: str, probe: Probe | None, *, durable: bool

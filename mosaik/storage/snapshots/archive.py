@@ -16,8 +16,6 @@ from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.storage.snapshots.contract import SnapshotStore
 from mosaik.storage.snapshots.format import Decoder, Encoder, Header
 
-__all__ = ["SnapshotArchive"]
-
 log = logging.getLogger("mosaik.storage")
 
 

@@ -8,8 +8,6 @@ from typing import Final, Protocol, runtime_checkable
 
 from mosaik.errors import SnapshotUnavailable
 
-__all__ = ["READ_SIZE", "SnapshotStore", "is_valid_name", "require_valid_name"]
-
 #: The maximum size in bytes of a block that a built-in store yields.
 READ_SIZE: Final = 1 << 20
 

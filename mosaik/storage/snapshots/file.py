@@ -20,7 +20,6 @@ from mosaik.storage.url import StorageURL
 if TYPE_CHECKING:
     from aiofiles.threadpool.binary import AsyncBufferedReader
 
-__all__ = ["FileSnapshotStore", "open_file_store"]
 
 #: Separates a partial file's name from its unique ending. No valid name contains `~`.
 _PARTIAL: Final = "~partial-"

@@ -33,8 +33,6 @@ from mosaik.errors import CodecError, FrameTooLarge, InvalidSnapshot
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 
-__all__ = ["BLOCK_SIZE", "MAGIC", "MAX_CHUNK_SIZE", "VERSION", "Decoder", "Encoder", "Header"]
-
 MAGIC: Final = b"MOSAIKSN"
 VERSION: Final = 1
 #: The maximum number of uncompressed bytes in a block.

@@ -9,8 +9,6 @@ from mosaik.errors import ConfigError, SnapshotUnavailable
 from mosaik.storage.snapshots.contract import READ_SIZE, require_valid_name
 from mosaik.storage.url import StorageURL
 
-__all__ = ["MemorySnapshotStore", "open_memory_store"]
-
 
 class MemorySnapshotStore:
     """A `SnapshotStore` whose contents last as long as the instance. It suits only in-memory logs."""

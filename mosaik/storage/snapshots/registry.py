@@ -15,8 +15,6 @@ from mosaik.storage.snapshots.memory import open_memory_store
 from mosaik.storage.snapshots.s3 import open_s3_store
 from mosaik.storage.url import StorageURL
 
-__all__ = ["ENTRY_POINTS", "open_snapshot_store"]
-
 ENTRY_POINTS: Final = "mosaik.snapshots"
 
 #: These need no scan of the installed packages, and no package can take over their schemes.

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from obstore import GetResult
     from obstore.store import S3Config, S3Store
 
-__all__ = ["S3SnapshotStore", "open_s3_store"]
 
 #: The bytes per part of an upload. S3 allows 10,000 parts, so an object can have up to 78 GiB.
 _PART_SIZE: Final = 8 << 20

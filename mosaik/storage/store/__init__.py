@@ -9,5 +9,3 @@
 - `maintenance` has the operations of offline tools, `fork_safety` protects engines from forked children,
   and `format` defines the stored bytes.
 """
-
-__all__: list[str] = []

@@ -50,8 +50,6 @@ from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.repair import overwrite_entries, uncovered_segments
 from mosaik.storage.store.state import LogState, starts_before, starts_from, term_at
 
-__all__ = ["STORE_ID_SIZE", "BatchPlan", "plan_batch"]
-
 STORE_ID_SIZE: Final = 16
 _MAX_CHECKSUM: Final = (1 << 32) - 1
 

@@ -33,8 +33,6 @@ from mosaik.storage.store.ownership import check_components, is_former_identity,
 from mosaik.storage.store.repair import has_hidden_start, pruned_record, splice, uncovered_segments
 from mosaik.storage.store.state import LogSlot, LogState, term_at
 
-__all__ = ["LogCatalog", "record_suspect_range", "rolled_back_error"]
-
 
 class LogCatalog:
     """The logs of one store.

@@ -33,19 +33,6 @@ from mosaik.storage.store.format.segments import ReadSegments, find, read, read_
 from mosaik.storage.store.format.watermark import Mark, Watermark
 from mosaik.storage.store.state import LogState, TermStarts, starts_before
 
-__all__ = [
-    "is_readable_after_fault",
-    "describe_stale_record",
-    "is_corrupt",
-    "is_complete",
-    "has_other_voters",
-    "last_stored_index",
-    "last_term",
-    "recover",
-    "rebuild_term_starts",
-    "state_from_record",
-]
-
 _REMEDY: Final = (
     "or, if the group still works without this node, rejoin as a new member with `mosaik "
     "log reset`. If it does not, reset nothing: `mosaik recover plan` finds what is left"

@@ -28,8 +28,6 @@ from typing import Final
 
 from mosaik.storage.engine import Engine
 
-__all__ = ["ForkSafeLock", "close_engine", "register_engine", "store_file_matcher"]
-
 #: The suffixes that engines append to a store's file name for the files that they keep open.
 _SIDECARS: Final = ("", "-wal", "-shm", "-journal", ".wal", ".db")
 

@@ -16,8 +16,6 @@ from mosaik.storage.contract import LogIdentity, Store
 from mosaik.storage.store.format import segments
 from mosaik.storage.store.state import LogSlot, term_at
 
-__all__ = ["EngineLog", "LogHost"]
-
 C = TypeVar("C")
 
 

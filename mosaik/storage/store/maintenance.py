@@ -41,20 +41,6 @@ from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.store.verify import Finding, scan_entries, suspect_finding
 
-__all__ = [
-    "InspectedLog",
-    "Repacked",
-    "clear_faulty",
-    "inspect_log",
-    "raise_format",
-    "record_snapshot",
-    "repack_log",
-    "reset_log",
-    "scan_inspected_log",
-    "start_new_cluster",
-    "survey_logs",
-]
-
 
 class InspectedLog(NamedTuple):
     """A log as it is stored, read without the checks that opening it would apply.

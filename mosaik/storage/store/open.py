@@ -56,22 +56,6 @@ from mosaik.storage.store.rollback import claim_remote_store
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
-__all__ = [
-    "EngineSpec",
-    "SidecarFiles",
-    "StoreLock",
-    "probe_missing_path",
-    "require_driver",
-    "open_engine_store",
-    "read_store_format",
-    "read_store_owner",
-    "measure_store",
-    "examine_store",
-    "open_store",
-    "probe_store",
-]
-
-
 O_contra = TypeVar("O_contra", bound=msgspec.Struct, contravariant=True)
 
 _logger = logging.getLogger(__name__)

@@ -48,24 +48,6 @@ from mosaik.storage.store.format.metadata import (
 )
 from mosaik.storage.store.format.watermark import Header, Watermark
 
-__all__ = [
-    "RECREATED_WARNING",
-    "boot_id",
-    "check_components",
-    "check_identity",
-    "check_supplied_log",
-    "claim",
-    "is_former_identity",
-    "is_invalidated_by_reboot",
-    "is_unused",
-    "new_log_record",
-    "plain_identity",
-    "read_owner",
-    "require_not_invalidated",
-    "reset_log_record",
-]
-
-
 _SOURCE: Final = Path("/proc/sys/kernel/random/boot_id")
 
 

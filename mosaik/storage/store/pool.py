@@ -23,8 +23,6 @@ from mosaik.storage.contract import (
 )
 from mosaik.storage.store.fork_safety import ForkSafeLock
 
-__all__ = ["SharedStore", "is_open", "share"]
-
 C = TypeVar("C")
 
 

@@ -36,15 +36,6 @@ from mosaik.storage.store.format.segments import (
 )
 from mosaik.storage.store.state import LogState, starts_from
 
-__all__ = [
-    "has_hidden_start",
-    "overwrite_entries",
-    "pruned_record",
-    "pruned_state",
-    "splice",
-    "uncovered_segments",
-]
-
 _MAX_INDEX: Final = (1 << 63) - 1
 
 

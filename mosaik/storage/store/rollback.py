@@ -58,8 +58,6 @@ from mosaik.storage.store.format.metadata import STORE_KEY, StoreRecord, log_rec
 from mosaik.storage.store.format.watermark import Header, Watermark
 from mosaik.storage.store.ownership import claim
 
-__all__ = ["claim_remote_store", "successor_store"]
-
 
 def claim_remote_store(
     engine: Engine, fenced: Fenced, peer: bytes, url: str, path: Path

@@ -13,8 +13,6 @@ from mosaik.storage.contract import LogIdentity
 from mosaik.storage.store.format.metadata import LogRecord
 from mosaik.storage.store.format.watermark import Mark
 
-__all__ = ["LogSlot", "LogState", "TermStarts", "starts_before", "starts_from", "term_at"]
-
 TermStarts = tuple[tuple[int, int], ...]
 _MAX: Final = 1 << 63
 

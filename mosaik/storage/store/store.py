@@ -66,8 +66,6 @@ from mosaik.storage.store.repair import pruned_state
 from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.verify import verify
 
-__all__ = ["EngineStore"]
-
 C = TypeVar("C")
 
 _logger = logging.getLogger(__name__)

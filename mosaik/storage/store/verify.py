@@ -17,15 +17,6 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.run import runs_of
 from mosaik.storage.contract import GroupLog
 
-__all__ = [
-    "Finding",
-    "find_corruption",
-    "read_past_corruption",
-    "scan_entries",
-    "suspect_finding",
-    "verify",
-]
-
 #: Bytes to read at a time.
 _CHUNK_SIZE: Final = 1 << 20
 _MISSING: Final = "it is missing"

@@ -2,5 +2,3 @@
 
 The public names are exported by `mosaik.testing`.
 """
-
-__all__: list[str] = []

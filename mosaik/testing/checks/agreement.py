@@ -18,8 +18,6 @@ from mosaik.testing.checks.apply_trace import (
 )
 from mosaik.testing.processes.node import ClusterNode
 
-__all__ = ["ReplicasDiffer", "assert_replicas_agree", "first_difference", "note_difference"]
-
 #: Seconds that the nodes get to apply committed entries after a test has already failed.
 _CATCH_UP_TIMEOUT: Final = 2.0
 #: The maximum number of characters shown of a part of the state.

@@ -24,19 +24,6 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of
 
-__all__ = [
-    "MUTATIONS_FILE",
-    "RESTORED",
-    "TRACE_FILE_PREFIX",
-    "PartSnapshot",
-    "QueryMutation",
-    "TraceRecord",
-    "TracingMachine",
-    "read_query_mutations",
-    "read_traces",
-    "trace_machine",
-]
-
 #: The name of a trace file in the node's data directory, without the number of the run.
 TRACE_FILE_PREFIX: Final = "mosaik.trail."
 #: The file in the same directory that lists the queries that modified the state.

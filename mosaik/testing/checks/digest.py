@@ -30,8 +30,6 @@ import msgspec
 
 from mosaik.machines.state_machine import StateMachine
 
-__all__ = ["digest_of", "digest_with_opaque", "parts_of"]
-
 _SIZE: Final = 8
 _PROTOCOL: Final = 4
 _ATOMS: Final = frozenset({type(None), bool, float, complex, str, bytes, type(...)})

@@ -12,8 +12,6 @@ from mosaik.primitives.session_header import SessionOp
 from mosaik.testing.offline import StoredLog
 from mosaik.testing.recorder import AcknowledgedCommand
 
-__all__ = ["AcknowledgedCommandLost", "assert_nothing_lost"]
-
 #: The maximum number of missing commands listed per replica.
 _MAX_SHOWN: Final = 3
 _CODEC: Final = Codec[Any](Any)

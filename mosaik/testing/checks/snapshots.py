@@ -12,8 +12,6 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of
 
-__all__ = ["SnapshotDiffers", "assert_snapshot_equivalent"]
-
 _Machine: TypeAlias = StateMachine[Any, Any, Any]
 #: The digest and the text of each result or part of the state, by its description.
 _Observations: TypeAlias = dict[str, tuple[str, str]]

@@ -22,18 +22,6 @@ from mosaik.storage import Store
 from mosaik.storage.url import Seconds, Size
 from mosaik.testing.faults.wrapper import Batches, WrappedStore, Wrapper
 
-__all__ = [
-    "FaultyOptions",
-    "FaultyStore",
-    "FullOptions",
-    "FullStore",
-    "SlowOptions",
-    "SlowStore",
-    "faulty",
-    "full",
-    "slow",
-]
-
 #: A commit number, counted from 1. 0 disables the fault.
 _CommitNumber = Annotated[int, msgspec.Meta(ge=0)]
 

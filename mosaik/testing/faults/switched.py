@@ -21,19 +21,6 @@ from mosaik.errors import ConfigError, StorageFull
 from mosaik.storage import Store
 from mosaik.testing.faults.wrapper import Batches, WrappedStore, Wrapper
 
-__all__ = [
-    "FAILED_SYNCS_FILE",
-    "FAULTS_FILE",
-    "MAX_DELAY",
-    "DiskFaults",
-    "SwitchedOptions",
-    "SwitchedStore",
-    "read_failed_syncs",
-    "read_faults",
-    "switched",
-    "write_faults",
-]
-
 #: File names in the node's data directory.
 FAULTS_FILE: Final = "mosaik.faults"
 FAILED_SYNCS_FILE: Final = "mosaik.failed"

@@ -39,8 +39,6 @@ from mosaik.storage import (
 from mosaik.storage.registry import open_storage
 from mosaik.testing.faults.wrapper import Batches, WrappedLog, WrappedStore, Wrapper
 
-__all__ = ["StoresDiffer", "TeeOptions", "TeeStore", "tee"]
-
 C = TypeVar("C")
 T = TypeVar("T")
 _repr: Final = Repr()

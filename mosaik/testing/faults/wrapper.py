@@ -31,8 +31,6 @@ from mosaik.storage.registry import examine_storage, open_storage
 from mosaik.storage.store.pool import share
 from mosaik.storage.url import StorageURL
 
-__all__ = ["Batches", "WrappedLog", "WrappedStore", "Wrapper"]
-
 C = TypeVar("C")
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 

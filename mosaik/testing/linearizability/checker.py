@@ -49,14 +49,6 @@ from mosaik.testing.linearizability.map_model import MapModel
 from mosaik.testing.linearizability.model import ILLEGAL, Model
 from mosaik.testing.linearizability.vacuity import Vacuous
 
-__all__ = [
-    "Failure",
-    "NotLinearizable",
-    "Undecided",
-    "assert_linearizable",
-    "check_linearizable",
-]
-
 #: The maximum number of operations in each list of a failure message.
 _MAX_SHOWN = 5
 #: The maximum number of search steps for one key. That takes about half a minute.

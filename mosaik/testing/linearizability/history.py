@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator
 from typing import Any, Final, NamedTuple
 
-__all__ = ["UNKNOWN", "History", "Operation", "Unknown"]
-
 
 class Unknown:
     """The type of `UNKNOWN`, the output of an operation with an unknown outcome.

@@ -9,8 +9,6 @@ from mosaik.machines.key_value import Delete, Get, Item, Put, Transaction, Value
 from mosaik.testing.linearizability.history import UNKNOWN
 from mosaik.testing.linearizability.model import ILLEGAL
 
-__all__ = ["KeyValueModel"]
-
 
 class KeyValueModel:
     """A `Model` of one key of a `KeyValue` store. The state is the value, or None if it is absent.

@@ -9,8 +9,6 @@ from mosaik.machines import Map
 from mosaik.testing.linearizability.history import UNKNOWN
 from mosaik.testing.linearizability.model import ILLEGAL
 
-__all__ = ["MapModel"]
-
 
 class MapModel:
     """A `Model` of one key of a `Map`. The state is the value, or None if the key is absent.

@@ -7,8 +7,6 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from mosaik.testing.linearizability.history import UNKNOWN
 
-__all__ = ["ABSENT", "ILLEGAL", "Append", "CompareExchange", "Model", "Read", "Register", "Write"]
-
 S = TypeVar("S", bound=Hashable)
 
 

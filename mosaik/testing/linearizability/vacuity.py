@@ -9,8 +9,6 @@ from typing import Final
 
 from mosaik.testing.linearizability.history import Operation
 
-__all__ = ["Vacuous", "assert_not_vacuous", "with_stale_read"]
-
 #: The minimum fraction of completed operations that are reads, and that are exchanges.
 _MIN_KIND: Final = 0.05
 #: The minimum fraction that overlap the previous operation.

@@ -2,5 +2,3 @@
 
 `cluster` is the entry point. The public names are exported by `mosaik.testing`.
 """
-
-__all__: list[str] = []

@@ -41,8 +41,6 @@ from mosaik.testing.processes.process import NotRunning
 from mosaik.testing.processes.proxy import Proxy, ProxyThread
 from mosaik.transport.tls import TlsTransport
 
-__all__ = ["Cluster"]
-
 
 class Cluster:
     """The node processes of one group.

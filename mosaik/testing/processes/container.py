@@ -24,8 +24,6 @@ import mosaik
 from mosaik.errors import ConfigError
 from mosaik.testing.processes.namespaces import PORT, run_tool
 
-__all__ = ["Container", "containers"]
-
 _DOCKER_HINT: Final = "containers need the `docker` command and a Docker engine on this machine"
 #: The file inside the container to which a node writes its process id.
 _PID_FILE: Final = '"${TMPDIR:-/tmp}/mosaik.pid"'

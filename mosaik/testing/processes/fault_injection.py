@@ -16,8 +16,6 @@ from mosaik.testing.faults.switched import (
     write_faults,
 )
 
-__all__ = ["NodeDisk", "check_source_addresses", "source_address"]
-
 
 class NodeDisk:
     """A handle for injecting faults into one node's disk. Get it from `Cluster.disk`.

@@ -24,7 +24,6 @@ from mosaik.errors import ConfigError
 if TYPE_CHECKING:
     from mosaik.testing.processes.node import ClusterNode
 
-__all__ = ["PORT", "NetworkNamespace", "NetworkNamespaces", "run_tool"]
 
 #: The subnet exists only inside the namespaces, so it cannot conflict with a real network.
 _NETWORK: Final = "10.231.77"

@@ -15,8 +15,6 @@ from mosaik.primitives.encoding.codec import convert_json, to_json
 from mosaik.primitives.ids import PeerId
 from mosaik.testing.processes.process import Process, ProcessEvent, SignalSender
 
-__all__ = ["DEFAULT_TIMEOUT", "ClusterNode"]
-
 #: The default timeout for waits and requests, in seconds.
 DEFAULT_TIMEOUT: Final = 30.0
 #: The events that change whether a node is online, and the state after each.

@@ -6,8 +6,6 @@ import random
 import socket
 from typing import Final
 
-__all__ = ["free_ports"]
-
 #: Below Linux's ephemeral range (32768 and up), so that an outgoing connection cannot take the port
 #: of a process that is restarting.
 _RANGE: Final = range(20_000, 32_000)

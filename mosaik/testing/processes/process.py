@@ -14,8 +14,6 @@ from typing import Any, Final, TypeGuard
 
 from mosaik.errors import MosaikError
 
-__all__ = ["NotRunning", "Process", "ProcessEnded", "ProcessEvent", "RequestFailed", "SignalSender"]
-
 #: An event reported by a process: its name under the key `event`, plus its own fields.
 ProcessEvent = Mapping[str, Any]
 #: A function with the signature of `os.kill`.

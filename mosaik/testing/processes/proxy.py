@@ -22,8 +22,6 @@ from functools import partial
 from threading import Thread
 from typing import Any, Final
 
-__all__ = ["Proxy", "ProxyThread"]
-
 _CHUNK: Final = 64 * 1024
 
 

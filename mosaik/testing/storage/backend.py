@@ -12,8 +12,6 @@ from typing import Any, Final, Self
 from mosaik.storage import Description, Storage, Store, open_storage
 from mosaik.storage.backends.user.plugin import class_url
 
-__all__ = ["PEER", "BackendUnderTest", "data_dir"]
-
 #: The peer id with which the kit opens stores.
 PEER = b"k" * 32
 #: Matches the password in a URL.

@@ -23,17 +23,6 @@ from mosaik.storage.contract import Capability, GroupLog, LogIdentity
 from mosaik.storage.registry import list_backends, open_storage
 from mosaik.storage.url import StorageURL
 
-__all__ = [
-    "BASELINE",
-    "BATCH_SIZES",
-    "PAYLOAD",
-    "AppendLatency",
-    "BareFile",
-    "measure_appends",
-    "recommend",
-    "sealed_batches",
-]
-
 #: The payload of every entry: the size of a small command.
 PAYLOAD: Final = b"x" * 128
 #: Entries per batch: a single command, what accumulates during a sync, and a follower catching up.

@@ -11,8 +11,6 @@ from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.storage import GroupLog, LogIdentity
 from mosaik.testing.storage.backend import PEER
 
-__all__ = ["make_entries", "make_hard_state", "make_identity"]
-
 
 def make_identity(name: str = "group", *, peer: bytes = PEER, **components: str) -> LogIdentity:
     """Return a log identity whose group id and key are derived from a name.

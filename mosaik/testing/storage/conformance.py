@@ -12,8 +12,6 @@ from mosaik.testing.storage.rulebook import rules
 if TYPE_CHECKING:
     import pytest
 
-__all__ = ["StorageConformance"]
-
 
 class StorageConformance:
     """A pytest base class with one test per conformance rule.

@@ -16,8 +16,6 @@ from mosaik.testing.storage.backend import PEER, BackendUnderTest
 from mosaik.testing.storage.builders import make_entries, make_identity
 from mosaik.testing.storage.worker.client import WorkerProcess, start_worker
 
-__all__ = ["RuleContext"]
-
 #: A tmpfs mount, and the free space that it needs before the kit uses it.
 _TMPFS: Final = Path("/dev/shm")  # noqa: S108
 _MIN_FREE_BYTES: Final = 1 << 30

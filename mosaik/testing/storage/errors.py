@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["NotApplicable", "NotVerifiable", "RuleViolation"]
-
 
 class RuleViolation(AssertionError):
     """The backend violates a rule. The message says what was expected and what was observed."""

@@ -11,8 +11,6 @@ from collections.abc import Iterator
 from mosaik.testing.storage.rule import Guarantee
 from mosaik.testing.storage.rulebook import rules
 
-__all__ = ["page"]
-
 _HEAD = """\
 # Storage conformance rules
 

@@ -15,16 +15,6 @@ from mosaik.testing.storage.errors import NotApplicable, NotVerifiable
 from mosaik.testing.storage.rule import Guarantee, Rule
 from mosaik.testing.storage.rulebook import rules
 
-__all__ = [
-    "NOT_SELECTED",
-    "GuaranteeVerdict",
-    "ReportCard",
-    "RuleOutcome",
-    "RuleResult",
-    "check_backend",
-    "run_rule",
-]
-
 #: The `detail` of a rule that the caller did not select.
 NOT_SELECTED: Final = "the rule was not selected"
 

@@ -15,8 +15,6 @@ from typing import Final, NamedTuple
 from mosaik.storage.contract import Capability
 from mosaik.testing.storage.context import RuleContext
 
-__all__ = ["Guarantee", "Rule", "registered_rules", "rule"]
-
 _Check = Callable[[RuleContext], None]
 
 

@@ -14,8 +14,6 @@ from mosaik.errors import SnapshotUnavailable
 from mosaik.storage.snapshots import SnapshotStore
 from mosaik.testing.storage.errors import RuleViolation
 
-__all__ = ["SnapshotStoreConformance"]
-
 _Rule: TypeAlias = Callable[[SnapshotStore], Awaitable[None]]
 
 _MIB: Final = 1 << 20

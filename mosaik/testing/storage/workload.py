@@ -26,23 +26,6 @@ from mosaik.primitives.membership import Replica
 from mosaik.storage import GroupLog, Store
 from mosaik.testing.storage.builders import make_entries, make_identity
 
-__all__ = [
-    "GROWTH_STEPS",
-    "LOG_NAMES",
-    "BatchSpec",
-    "InconsistentLog",
-    "LogView",
-    "Observation",
-    "Step",
-    "Workload",
-    "WorkloadState",
-    "decode_spec",
-    "encode_spec",
-    "fingerprint",
-    "observe",
-    "read_view",
-]
-
 #: The names of the workload's logs.
 LOG_NAMES: Final = ("a", "b")
 #: The number of appending steps in the long workload.

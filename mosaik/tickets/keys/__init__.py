@@ -3,5 +3,3 @@
 `base` defines the interface, and `hmac`, `ecdsa` and `eddsa` define one thin class per algorithm.
 `cryptography` reads and writes PEM and SEC 1; PyJWT reads and writes JSON Web Keys.
 """
-
-__all__: list[str] = []

@@ -19,8 +19,6 @@ from mosaik.tickets.keys.encoding import (
 )
 from mosaik.tickets.pyjwt import decode_jwk
 
-__all__ = ["CURVES", "AsymmetricSigningKey", "AsymmetricVerifyingKey", "curve_name"]
-
 #: The supported ECDSA curves, by their names in a JWK.
 CURVES: Final[dict[str | None, ec.EllipticCurve]] = {
     "P-256": ec.SECP256R1(),

@@ -26,8 +26,6 @@ from mosaik.tickets.keys.encoding import MAX_KEY_TEXT, parse_jwk
 from mosaik.tickets.pyjwt import encode_jwk
 from mosaik.tickets.tlv import encode_tlv
 
-__all__ = ["FILE_KIND", "MAX_KID", "Key", "SigningKey", "VerifyingKey"]
-
 #: Maximum length of a key id, in characters.
 MAX_KID: Final = 128
 #: The name of a key file in error messages.

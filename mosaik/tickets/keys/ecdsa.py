@@ -10,8 +10,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from mosaik.errors import ConfigError
 from mosaik.tickets.keys.asymmetric import CURVES, AsymmetricSigningKey, AsymmetricVerifyingKey
 
-__all__ = ["Es256", "Es256SigningKey", "Es384", "Es384SigningKey", "Es512", "Es512SigningKey"]
-
 
 class _EsVerifyingKey(AsymmetricVerifyingKey):
     __slots__ = ()

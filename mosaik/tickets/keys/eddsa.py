@@ -9,8 +9,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from mosaik.errors import ConfigError
 from mosaik.tickets.keys.asymmetric import AsymmetricSigningKey, AsymmetricVerifyingKey
 
-__all__ = ["EdDsa", "EdDsaSigningKey"]
-
 #: The field prime and the curve constant (RFC 8032 §5.1).
 _P: Final = 2**255 - 19
 _D: Final = -121665 * pow(121666, -1, _P) % _P

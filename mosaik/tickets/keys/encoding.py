@@ -17,17 +17,6 @@ from cryptography.hazmat.primitives import serialization
 from mosaik.errors import ConfigError
 from mosaik.tickets.strict_json import parse_strict_object
 
-__all__ = [
-    "MAX_KEY_TEXT",
-    "decode_base64url",
-    "encode_base64url",
-    "encode_private_pem",
-    "encode_public_pem",
-    "is_private_pem",
-    "parse_jwk",
-    "parse_pem",
-]
-
 #: Maximum size of a PEM or JWK text, in bytes.
 MAX_KEY_TEXT: Final = 16 * 1024
 _PEM_KEY: Final = re.compile(rb"-----BEGIN [A-Z ]*KEY-----")

@@ -9,8 +9,6 @@ from mosaik.errors import ConfigError
 from mosaik.tickets.keys.base import SigningKey, VerifyingKey
 from mosaik.tickets.pyjwt import decode_jwk
 
-__all__ = ["Hs256", "Hs384", "Hs512", "HsKey"]
-
 
 class HsKey(VerifyingKey, SigningKey):
     """A shared secret. **Every node that can verify tickets with it can also issue them.**

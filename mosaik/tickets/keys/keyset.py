@@ -9,8 +9,6 @@ from typing import Any, Final, NoReturn, Self
 from mosaik.errors import ConfigError
 from mosaik.tickets.keys.base import SigningKey, VerifyingKey
 
-__all__ = ["MAX_KEYS", "KeySet", "check_verifying_key"]
-
 log = logging.getLogger("mosaik.tickets")
 
 #: Maximum keys in a set, and in a validator outside its sets. Each may be tried on every ticket.

@@ -12,8 +12,6 @@ from mosaik.tickets.keys.asymmetric import curve_name
 from mosaik.tickets.keys.base import FILE_KIND, Key, SigningKey, VerifyingKey
 from mosaik.tickets.keys.encoding import MAX_KEY_TEXT, is_private_pem, parse_jwk, parse_pem
 
-__all__ = ["load_signing_key", "load_verifying_key"]
-
 K = TypeVar("K", bound=Key)
 
 _HMAC: Final = (hmac.Hs256, hmac.Hs384, hmac.Hs512)

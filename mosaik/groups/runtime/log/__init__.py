@@ -6,5 +6,3 @@
 * `source` gives committed entries to the applier, from memory or from the store.
 * `repair` restores a corrupt entry, which `repair_fetch` obtains from the other members.
 """
-
-__all__: list[str] = []

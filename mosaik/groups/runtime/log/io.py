@@ -14,8 +14,6 @@ from mosaik.groups.services.activity import Activity
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 
-__all__ = ["WRITE_STALL_TIMEOUT", "AsyncLog", "LogIO", "WriteOutcome"]
-
 WriteOutcome = StorageError | None
 
 #: Seconds before a write to a full disk is retried. The delay doubles up to the maximum.

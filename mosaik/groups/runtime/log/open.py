@@ -43,14 +43,6 @@ from mosaik.storage.store.ownership import check_supplied_log
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import is_memory_url
 
-__all__ = [
-    "CorruptLog",
-    "OpenedLog",
-    "open_corrupt_log",
-    "open_log",
-    "recover",
-]
-
 T = TypeVar("T")
 
 

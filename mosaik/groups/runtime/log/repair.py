@@ -11,8 +11,6 @@ from mosaik.errors import StorageError
 from mosaik.groups.runtime.log.open import CorruptLog
 from mosaik.groups.runtime.log.repair_fetch import MAX_WAIT, RepairFetcher
 
-__all__ = ["discard_covered", "repair"]
-
 log = logging.getLogger("mosaik.groups")
 
 

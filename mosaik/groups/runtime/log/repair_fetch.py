@@ -30,8 +30,6 @@ from mosaik.groups.bonds.wire import RepairRequest, RepairResponse
 from mosaik.primitives.entry import Entry, join_sealed, split_sealed
 from mosaik.storage import SEGMENT_SIZE
 
-__all__ = ["MAX_WAIT", "PEER_WAIT", "EntriesCallback", "RepairFetcher"]
-
 #: Seconds to keep requesting while a participating peer is present, and in total.
 PEER_WAIT: Final = 3.0
 MAX_WAIT: Final = 60.0

@@ -11,8 +11,6 @@ from mosaik.groups.runtime.log.io import LogIO
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 
-__all__ = ["LogSource"]
-
 
 class LogSource:
     """The `EntrySource` of one core and its open log.

@@ -20,8 +20,6 @@ from mosaik.storage.backends.user.plugin import instance_url
 from mosaik.storage.protocol import require_storage
 from mosaik.storage.url import StorageURL, is_memory_url
 
-__all__ = ["StorageChoice", "require_durable_identity"]
-
 _logger = logging.getLogger("mosaik.groups")
 
 

@@ -7,5 +7,3 @@
 * `digests` aligns the members' snapshots, and compares their states there.
 * `transfer` decides when to get a snapshot from a peer. `download` and `upload` move its bytes.
 """
-
-__all__: list[str] = []

@@ -29,8 +29,6 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots import SnapshotArchive
 
-__all__ = ["Capture", "Restored", "read_sessions", "restore"]
-
 AnyMachine = StateMachine[Any, Any, Any]
 
 _VERSION: Final = 1

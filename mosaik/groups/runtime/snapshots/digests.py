@@ -34,8 +34,6 @@ from mosaik.machines.state_machine import Hasher, StateMachine
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest, PeerId
 
-__all__ = ["StateDigests"]
-
 log = logging.getLogger("mosaik.groups")
 
 #: Seconds for which a due snapshot waits for a snapshot point.

@@ -36,8 +36,6 @@ from mosaik.groups.bonds.wire import (
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import short
 
-__all__ = ["SILENCE_TIMEOUT", "STALL_TIMEOUT", "Download", "Window"]
-
 log = logging.getLogger("mosaik.groups")
 
 #: Seconds without a chunk after which the next peer is tried, and after which the download fails.

@@ -27,8 +27,6 @@ from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.storage.snapshots import SnapshotArchive
 
-__all__ = ["MIN_HELD_BYTES", "Inventory", "index_of"]
-
 #: The bytes of log that are retained for a member that is catching up. The limit is higher if
 #: `_HELD_INTERVALS` intervals between snapshots take more.
 MIN_HELD_BYTES: Final = 64 * 1024 * 1024

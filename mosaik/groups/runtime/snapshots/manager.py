@@ -53,8 +53,6 @@ from mosaik.machines.values.shapes import UnsupportedValue
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots import SnapshotArchive
 
-__all__ = ["SnapshotHost", "SnapshotManager"]
-
 log = logging.getLogger("mosaik.groups")
 
 #: Seconds before a failed job is retried. The delay doubles up to the maximum.

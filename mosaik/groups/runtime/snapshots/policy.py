@@ -9,8 +9,6 @@ from mosaik.errors import ConfigError
 from mosaik.storage.snapshots import SnapshotStore
 from mosaik.storage.url import StorageURL
 
-__all__ = ["SnapshotPolicy"]
-
 _MAX_KEEP: Final = 100
 _MAX_INT: Final = 2**63 - 1
 

@@ -45,8 +45,6 @@ from mosaik.primitives.session_header import SessionOp, has_session, unwrap
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots import SnapshotArchive
 
-__all__ = ["ResumePoint", "find_resume_point", "may_be_durable", "read_last_applied"]
-
 log = logging.getLogger("mosaik.groups")
 
 AnyMachine = StateMachine[Any, Any, Any]

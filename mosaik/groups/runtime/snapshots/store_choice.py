@@ -13,8 +13,6 @@ from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotStore, open_snapshot_store
 from mosaik.storage.url import is_memory_url
 
-__all__ = ["NO_STORE", "choose_store"]
-
 log = logging.getLogger("mosaik.groups")
 
 #: Why a node has no snapshot store, and the remedy.

@@ -47,8 +47,6 @@ from mosaik.groups.services.activity import Activity
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import short
 
-__all__ = ["SEARCH_TIMEOUT", "SnapshotTransfers", "TransferHost"]
-
 log = logging.getLogger("mosaik.groups")
 
 #: Seconds for which a node without a valid snapshot waits for a peer to start sending one.

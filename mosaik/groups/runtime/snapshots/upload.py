@@ -37,8 +37,6 @@ from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
 from mosaik.storage.snapshots import SnapshotArchive
 
-__all__ = ["IDLE_TIMEOUT", "MAX_UPLOADS", "LocalSnapshots", "Upload", "Uploader"]
-
 log = logging.getLogger("mosaik.groups")
 
 #: The number of peers that are served at once. Further ones are asked to retry.

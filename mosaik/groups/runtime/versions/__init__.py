@@ -15,5 +15,3 @@ checks that the local code implements it (`MachineCode`), and then migrates the 
 * `stored` checks the log against the code when the group starts.
 * `manager` connects these to the driver.
 """
-
-__all__: list[str] = []

@@ -24,8 +24,6 @@ from mosaik.groups.bonds.wire import MachineInfo
 from mosaik.groups.runtime.apply import Applier
 from mosaik.primitives.ids import PeerId
 
-__all__ = ["Activation"]
-
 
 class Activation:
     """The activation of machine versions, as one node sees it.

@@ -35,8 +35,6 @@ from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.session_header import SessionOp, unwrap
 
-__all__ = ["VersionGate"]
-
 
 class VersionGate:
     """The comparison of this node's requests with the version in force.

@@ -17,8 +17,6 @@ from mosaik.groups.runtime.versions.gate import VersionGate
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import PeerId
 
-__all__ = ["VersionHost", "VersionManager"]
-
 
 class VersionHost(Protocol):
     """The manager's access to the driver."""

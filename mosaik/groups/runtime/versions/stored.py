@@ -9,8 +9,6 @@ from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.groups.services.machine_code import MachineCode
 from mosaik.primitives.machine_record import machine_record_of
 
-__all__ = ["require_stored_record"]
-
 
 async def require_stored_record(code: MachineCode, opened: OpenedLog) -> None:
     """Check the record from which the replay starts: the snapshot's, or else the first in the log.

@@ -1,3 +1,1 @@
 """The LMDB backend: the engine, and the checks that run before LMDB opens its file."""
-
-__all__: list[str] = []

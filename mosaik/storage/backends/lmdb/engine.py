@@ -58,7 +58,6 @@ from mosaik.storage.url import Size
 if TYPE_CHECKING:
     import lmdb
 
-__all__ = ["LmdbEngine", "LmdbOptions", "plugin"]
 
 _CAPABILITIES: Final = frozenset(Capability)
 #: A key in ``meta`` that is not a log: older versions of mosaik counted opens under it.

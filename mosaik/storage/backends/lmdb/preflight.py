@@ -16,8 +16,6 @@ from typing import Final, NamedTuple
 
 from mosaik.errors import CorruptEntry
 
-__all__ = ["LMDB_REMEDY", "check_meta_pages"]
-
 #: The remedy in errors that report corruption.
 LMDB_REMEDY: Final = (
     "restore the store from a backup, or remove it and run `mosaik log reset --data-dir DIR`"

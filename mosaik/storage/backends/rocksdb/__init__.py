@@ -1,3 +1,1 @@
 """The RocksDB backend: the engine, the checks that run before RocksDB opens, and their log parser."""
-
-__all__: list[str] = []

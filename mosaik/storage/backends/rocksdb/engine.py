@@ -63,8 +63,6 @@ from mosaik.storage.engine import Change, Location
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.url import Size
 
-__all__ = ["RocksdbEngine", "RocksdbOptions", "classify", "plugin"]
-
 T = TypeVar("T")
 _CAPABILITIES: Final = frozenset(Capability)
 _CORRUPTION: Final = "Corruption: "

@@ -41,17 +41,6 @@ from mosaik.errors import CorruptEntry
 from mosaik.storage.backends.rocksdb import wal
 from mosaik.storage.backends.saved_copy import SavedDirectory
 
-__all__ = [
-    "ROCKSDB_REMEDY",
-    "SAVED_COPY_NAME",
-    "check_records",
-    "remove_options_files",
-    "require_current_file",
-    "save_files",
-    "saved_files",
-    "truncate_torn_batch",
-]
-
 _logger = logging.getLogger(__name__)
 
 #: The remedy in errors that report corruption.

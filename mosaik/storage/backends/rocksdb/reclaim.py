@@ -11,8 +11,6 @@ import logging
 from threading import Lock, Thread
 from typing import Any
 
-__all__ = ["Reclaimer"]
-
 _logger = logging.getLogger(__name__)
 
 

@@ -21,17 +21,6 @@ import struct
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-__all__ = [
-    "Break",
-    "find_break",
-    "find_torn_batch",
-    "has_batch_after",
-    "has_next_batch",
-    "masked_crc32c",
-    "oldest_live_log",
-    "sequence_number",
-]
-
 _BLOCK: Final = 32 * 1024
 #: Checksum, length, type.
 _HEADER: Final = struct.Struct("<IHB")

@@ -3,5 +3,3 @@
 All three share the tables in `schema`. The two server backends share one engine, in `server`, and
 differ only in their `Dialect`.
 """
-
-__all__: list[str] = []

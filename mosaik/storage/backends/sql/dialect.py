@@ -12,8 +12,6 @@ from mosaik.storage.url import Seconds, StorageURL
 if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine, Executable, Table
 
-__all__ = ["Dialect", "ServerOptions", "ServerSettings"]
-
 
 class ServerOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """URL options that all database server backends have.

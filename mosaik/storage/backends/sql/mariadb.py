@@ -17,7 +17,6 @@ from mosaik.storage.url import StorageURL
 if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine, Executable, Table
 
-__all__ = ["MariaDBDialect", "MariaDBOptions", "mariadb"]
 
 #: The settings that durability depends on; https://mariadb.com/kb/en/innodb-system-variables/
 _REPORTED: Final = (

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     import psycopg
     from sqlalchemy import Connection, Engine, Executable, Table
 
-__all__ = ["PostgresDialect", "PostgresOptions", "postgresql"]
 
 #: The settings that durability depends on;
 #: https://www.postgresql.org/docs/current/runtime-config-wal.html

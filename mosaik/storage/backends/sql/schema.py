@@ -27,20 +27,6 @@ from sqlalchemy.dialects.mysql import LONGBLOB, VARBINARY, VARCHAR
 
 from mosaik.errors import StorageFormatTooNew, StorageUnavailable
 
-__all__ = [
-    "MAX_STORE_NAME",
-    "REVISIONS",
-    "ensure",
-    "is_current",
-    "meta",
-    "metadata",
-    "migrations",
-    "revision",
-    "rows",
-    "stores",
-    "version_table",
-]
-
 #: The maximum length of a store's name on a server, in characters.
 MAX_STORE_NAME: Final = 128
 #: All schema revisions, oldest first.

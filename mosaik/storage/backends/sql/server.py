@@ -56,8 +56,6 @@ if TYPE_CHECKING:
     from sqlalchemy.exc import SQLAlchemyError
 
 
-__all__ = ["ServerEngine", "ServerPlugin"]
-
 _logger = logging.getLogger(__name__)
 #: The largest index that fits into a BIGINT column.
 _MAX_INDEX: Final = (1 << 63) - 1

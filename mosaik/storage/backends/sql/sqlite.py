@@ -56,7 +56,6 @@ if TYPE_CHECKING:
     from sqlalchemy import Connection
     from sqlalchemy.sql.expression import BindParameter, ClauseElement
 
-__all__ = ["SqliteEngine", "SqliteOptions", "sqlite"]
 
 _CAPABILITIES: Final = frozenset(Capability)
 #: In bytes. Large segments are about 10% cheaper to write than with SQLite's default of 4096.

@@ -36,8 +36,6 @@ from typing import BinaryIO, Final
 from mosaik.errors import CorruptEntry
 from mosaik.storage.backends.saved_copy import SavedFile, file_size
 
-__all__ = ["SavedWal", "require_database"]
-
 #: Magic, format, page size, checkpoint, two salts, two checksums.
 _HEADER: Final = struct.Struct(">8I")
 #: Page number, database size in pages (0 except in a commit frame), two salts, two checksums.

@@ -1,3 +1,1 @@
 """The backend for user-written `Storage` classes: an adapter to `Engine`, and the plugin that opens them."""
-
-__all__: list[str] = []

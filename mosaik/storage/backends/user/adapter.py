@@ -45,8 +45,6 @@ from mosaik.storage.protocol import Batch, Storage, capabilities_of
 from mosaik.storage.store.format.metadata import RecordCodec
 from mosaik.storage.store.format.segments import segment_of_entry, split_segment
 
-__all__ = ["MAX_GROUPS", "WINDOW", "RemoteStorageEngine", "StorageEngine"]
-
 #: The number of store indexes that one log owns.
 WINDOW: Final = 1 << 48
 #: The maximum number of logs in one store. Every batch rewrites a record that lists them all.

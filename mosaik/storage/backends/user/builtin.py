@@ -30,8 +30,6 @@ from mosaik.storage.store.format.metadata import STORE_KEY
 from mosaik.storage.store.open import SidecarFiles, StoreLock, require_driver
 from mosaik.storage.url import StorageURL, read_options
 
-__all__ = ["LogStore", "native_url"]
-
 _PREFIX: Final = b"mosaik.storage.Storage\0\0"
 _STATE_KEY: Final = _PREFIX + b"\xff" * 8
 _ALL: Final = 1 << 62

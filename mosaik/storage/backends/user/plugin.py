@@ -38,16 +38,6 @@ from mosaik.storage.store.ownership import read_owner
 from mosaik.storage.store.pool import share
 from mosaik.storage.url import StorageURL, read_options
 
-__all__ = [
-    "ClassPlugin",
-    "class_url",
-    "instance_url",
-    "open_instance",
-    "opens_by_url",
-    "probe_instance",
-    "python",
-]
-
 _PYTHON: Final = "python"
 
 

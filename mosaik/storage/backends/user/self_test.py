@@ -13,8 +13,6 @@ from mosaik.errors import StorageUnavailable
 from mosaik.storage.backends.user.thread import StoreThread
 from mosaik.storage.protocol import Batch
 
-__all__ = ["self_test"]
-
 #: The test uses the indexes that follow this one. They need 63 bits, and no log has them.
 _START: Final = (1 << 63) - 16
 _DATA: Final = bytes(range(256))

@@ -18,8 +18,6 @@ from typing import Any, Final, TypeVar
 from mosaik.errors import MosaikError, StorageUnavailable
 from mosaik.storage.protocol import Batch, Storage
 
-__all__ = ["StoreMethodError", "StoreThread"]
-
 T = TypeVar("T")
 #: The source files of the stack frames between a caller and the store's method.
 _OWN_FILES: Final = (__file__, getfile(Future))

@@ -32,8 +32,6 @@ from zlib import crc32
 from mosaik.primitives.entry import HEADER_SIZE, SEAL_VERSION, Corruption
 from mosaik.primitives.run import MAX_RUN_ENTRIES, RECORD_HEADER, RUN_BYTES, decode_run
 
-__all__ = ["expand"]
-
 #: The MessagePack markers of a byte string, and the size of the length that follows each.
 _LENGTH_SIZES: Final = {0xC4: 1, 0xC5: 2}
 #: A MessagePack array of fewer elements has a header of one byte, and otherwise of three.

@@ -26,16 +26,6 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.storage.contract import LogIdentity
 
-__all__ = [
-    "FORMAT",
-    "STORE_KEY",
-    "LogRecord",
-    "RecordCodec",
-    "StoreRecord",
-    "log_record",
-    "store_record",
-]
-
 #: The format of new stores, and the newest that this release reads.
 FORMAT: Final = 2
 #: The log key under which the store's own record is kept. No group has this id.

@@ -45,26 +45,6 @@ from mosaik.primitives.run import (
 from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.store.format.expansion import expand
 
-__all__ = [
-    "HEAD_SIZE",
-    "EntryLocation",
-    "ReadSegments",
-    "Segment",
-    "all_segments",
-    "expanded",
-    "find",
-    "valid_prefix",
-    "pack",
-    "read",
-    "read_runs",
-    "read_valid",
-    "repack",
-    "segment_after",
-    "segment_suffix",
-    "segment_of_entry",
-    "split_segment",
-]
-
 #: `Engine.segments` bound to one log. The arguments are ``first``, ``last`` and ``limit``.
 ReadSegments = Callable[[int, int, int], list[tuple[int, bytes]]]
 

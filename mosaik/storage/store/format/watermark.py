@@ -43,8 +43,6 @@ from mosaik.errors import (
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import SyncMode
 
-__all__ = ["MAX_LAG", "MAX_LOGS", "Header", "Mark", "Watermark"]
-
 #: The version of the watermark's own format.
 FORMAT: Final = 1
 #: The maximum number of seconds by which a mark lags behind the acknowledgements.

@@ -4,5 +4,3 @@
 `crash_states` chooses which post-crash file trees to check, and `reopen` opens the store on each.
 `corruption` modifies the files of a store and classifies the store's reaction.
 """
-
-__all__: list[str] = []

@@ -18,19 +18,6 @@ from mosaik.testing.storage.harness.reopen import Reopener, read_tree
 from mosaik.testing.storage.worker.client import WorkerDied, WorkerTimeout
 from mosaik.testing.storage.workload import GROWTH_STEPS, Observation
 
-__all__ = [
-    "HEADER_BYTES",
-    "LAST_STEP",
-    "SEED",
-    "CorruptionOutcome",
-    "FileCorruption",
-    "StoreImage",
-    "StoreImages",
-    "build_images",
-    "classify_corruption",
-    "random_corruptions",
-]
-
 #: The workload that is stored: about a thousand entries.
 SEED: Final = "long 0"
 #: Its last appending step.

@@ -11,15 +11,6 @@ from typing import Final, NamedTuple
 
 from mosaik.testing.storage.harness.disk import CrashPoint, DiskChange, FileTree
 
-__all__ = [
-    "CrashState",
-    "crash_states",
-    "extreme_states",
-    "prefix_states",
-    "sample_states",
-    "write_tree",
-]
-
 #: With up to this many unsynced changes, every subset is generated.
 _MAX_EXHAUSTIVE: Final = 6
 #: With more, this many random subsets are generated.

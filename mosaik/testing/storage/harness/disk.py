@@ -35,8 +35,6 @@ from itertools import pairwise
 from pathlib import PurePosixPath
 from typing import Final, NamedTuple
 
-__all__ = ["SECTOR", "CrashPoint", "DiskChange", "DiskModel", "FileTree", "Inode", "SyncState"]
-
 SECTOR: Final = 512
 #: File contents by path relative to the root. A directory has the value None.
 FileTree = Mapping[str, bytes | None]

@@ -12,8 +12,6 @@ from mosaik.testing.storage.harness.disk import FileTree
 from mosaik.testing.storage.worker.client import WorkerDied, WorkerProcess, WorkerTimeout
 from mosaik.testing.storage.workload import Observation
 
-__all__ = ["Reopener", "read_tree"]
-
 #: Seconds for opening and reading a small store before the worker is considered hung.
 _READ_TIMEOUT: Final = 10.0
 #: The maximum size of a store whose files the kit copies repeatedly.

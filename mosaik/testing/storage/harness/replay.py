@@ -16,8 +16,6 @@ from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.harness.disk import DiskModel, Inode, SyncState
 from mosaik.testing.storage.harness.strace import SYNCS, Descriptor, Syscall
 
-__all__ = ["SyscallReplay"]
-
 #: Calls that submit writes which strace cannot see.
 _INVISIBLE_WRITES: Final = frozenset({"io_uring_enter", "io_submit"})
 _UNSUPPORTED: Final = frozenset({"sendfile", "copy_file_range", "splice", "openat2"})

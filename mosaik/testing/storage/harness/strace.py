@@ -16,19 +16,6 @@ from typing import Final, NamedTuple
 from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.worker.client import WorkerProcess
 
-__all__ = [
-    "ALLOCATING_CALLS",
-    "FAILING_SYNCS",
-    "SYNCS",
-    "WRITES",
-    "Descriptor",
-    "Syscall",
-    "call_numbers",
-    "require_strace",
-    "synchronous_descriptors",
-    "trace_syscalls",
-]
-
 WRITES: Final = ("write", "writev", "pwrite64", "pwritev", "pwritev2")
 #: The sync calls that can report a failure. `sync` cannot.
 FAILING_SYNCS: Final = ("fsync", "fdatasync", "msync", "syncfs")

@@ -13,15 +13,6 @@ from mosaik.storage import GroupLog
 from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.workload import InconsistentLog, LogView, read_view
 
-__all__ = [
-    "assert_entries",
-    "assert_raises",
-    "assert_rejected",
-    "last_id_of",
-    "term_starts_of",
-    "view_of",
-]
-
 ORIGIN = LogId()
 
 

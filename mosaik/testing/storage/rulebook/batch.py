@@ -19,8 +19,6 @@ from mosaik.testing.storage.rulebook.assertions import (
     view_of,
 )
 
-__all__: list[str] = []
-
 #: The number of commits over which syncs are counted.
 _COUNTED_COMMITS: Final = 6
 

@@ -29,8 +29,6 @@ from mosaik.testing.storage.harness.reopen import Reopener, read_tree
 from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.worker.client import WorkerDied, WorkerTimeout
 
-__all__ = ["check_corruption"]
-
 #: The number of trials per store image.
 _TRIALS: Final = 50
 _TAIL_TRIALS: Final = 40

@@ -30,15 +30,6 @@ from mosaik.testing.storage.rulebook.kill import expect_step, last_step
 from mosaik.testing.storage.worker.client import WorkerProcess
 from mosaik.testing.storage.workload import Observation
 
-__all__ = [
-    "STEP",
-    "FaultedCommit",
-    "check_power_loss",
-    "crash_after_failed_sync",
-    "inject_faults",
-    "observe_store",
-]
-
 #: The workload step that gets the fault. It appends to one log and truncates the other.
 STEP: Final = 9
 #: The number of crash states checked after each fault.

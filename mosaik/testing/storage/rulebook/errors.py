@@ -28,8 +28,6 @@ from mosaik.testing.storage.rulebook.error_injection import (
 )
 from mosaik.testing.storage.rulebook.kill import expect_step, last_step, require_poisoned
 
-__all__: list[str] = []
-
 #: The limit on open files is raised one at a time, up to this, until the store opens.
 _MAX_DESCRIPTORS: Final = 64
 

@@ -7,8 +7,6 @@ from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.kill import expect_step
 
-__all__: list[str] = []
-
 #: The number of steps written in each phase: before the fork, while the child runs, and after it
 #: exits.
 _STEPS = 8

@@ -10,8 +10,6 @@ from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_raises
 
-__all__: list[str] = []
-
 
 @rule(
     "GROUP-01",

@@ -14,8 +14,6 @@ from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_rejected
 
-__all__: list[str] = []
-
 
 def _replica(name: str) -> Replica:
     return Replica(name.encode() * 32, b"s" * 16, 0)

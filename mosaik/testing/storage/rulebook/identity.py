@@ -29,8 +29,6 @@ from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_raises, view_of
 from mosaik.testing.storage.workload import LOG_NAMES
 
-__all__: list[str] = []
-
 #: A peer id other than the kit's.
 _OTHER_PEER: Final = b"x" * 32
 

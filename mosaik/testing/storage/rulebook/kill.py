@@ -29,8 +29,6 @@ from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.worker.client import WorkerProcess
 from mosaik.testing.storage.workload import Observation, Workload
 
-__all__ = ["expect_step", "last_step", "require_poisoned"]
-
 #: The number of steps in one cycle of the workload.
 _CYCLE_LENGTH: Final = 12
 #: A step that appends to one log and truncates the other.

@@ -18,8 +18,6 @@ from mosaik.testing.storage.rulebook.assertions import (
     view_of,
 )
 
-__all__: list[str] = []
-
 #: An index that does not fit in 32 bits.
 _LARGE_INDEX: Final = 1 << 40
 _ALL: Final = 1 << 62

@@ -20,7 +20,6 @@ from mosaik.testing.storage.workload import LOG_NAMES, BatchSpec, LogView, encod
 if TYPE_CHECKING:
     from hypothesis.stateful import RuleBasedStateMachine
 
-__all__ = ["EXAMPLES", "STEPS", "check_sequences"]
 
 #: The number of sequences, and the maximum number of steps in each.
 EXAMPLES: Final = 15

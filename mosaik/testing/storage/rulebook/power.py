@@ -36,8 +36,6 @@ from mosaik.testing.storage.harness.strace import (
 )
 from mosaik.testing.storage.rule import Guarantee, rule
 
-__all__ = ["Recording", "check_crash_states", "power_loss", "power_loss_with_holes", "record"]
-
 #: The number of steps before the store is reopened, and in total.
 _STEPS_BEFORE_REOPEN: Final = 8
 STEPS: Final = 14

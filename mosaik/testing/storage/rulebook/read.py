@@ -14,8 +14,6 @@ from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import assert_raises, view_of
 
-__all__: list[str] = []
-
 #: The number of batches written while the log is read, and the number of entries in each.
 _BATCHES: Final = 40
 _BATCH_SIZE: Final = 7

@@ -18,8 +18,6 @@ from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
 from mosaik.testing.storage.rule import rule
 
-__all__: list[str] = []
-
 _MIB: Final = 1 << 20
 #: The size of an entry, and the number of entries that make up about a mebibyte.
 _ENTRY_SIZE: Final = 32_000

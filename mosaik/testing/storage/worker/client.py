@@ -28,8 +28,6 @@ from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.worker import MAX_PACKET_SIZE
 from mosaik.testing.storage.workload import Observation
 
-__all__ = ["WorkerDied", "WorkerProcess", "WorkerTimeout", "start_worker"]
-
 #: Seconds to wait for a reply before the worker is considered hung.
 REPLY_TIMEOUT: Final = 20.0
 

@@ -42,8 +42,6 @@ from mosaik.testing.storage.workload import (
     read_view,
 )
 
-__all__ = ["ForkServer", "WorkerLoop"]
-
 #: The `prctl` arguments that let any process of the same user trace this one.
 _PR_SET_PTRACER: Final = 0x59616D61
 _PR_SET_PTRACER_ANY: Final = ctypes.c_ulong(-1)

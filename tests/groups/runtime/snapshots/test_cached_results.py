@@ -14,10 +14,10 @@ import msgspec
 import pytest
 
 from mosaik import Cursor, Digest, Index
-from mosaik.groups.runtime.session_table import CachedResult, SessionTable, UnavailableResult
+from mosaik.groups.runtime.session_table import CachedResult, SessionTable
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.machines import Counter
-from mosaik.machines.values.result_codec import ResultCodec
+from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.session_header import SessionHeader, SessionOp
 from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotArchive
