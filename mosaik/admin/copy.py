@@ -29,58 +29,15 @@ from mosaik.admin.progress import ProgressCallback, ProgressTracker, log_warning
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry, StorageError, StorageFull, StorageMismatch
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import HardState, SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
+from mosaik.storage.backup import LogHeader, read_header, verify_run
 from mosaik.storage.contract import Capability, GroupLog, LogIdentity, Store
 from mosaik.storage.offline import as_engine_store, open_offline, require_file_owner
 from mosaik.storage.registry import open_storage
 
 #: Bytes of entries that are read at a time, and written in one transaction.
 _SLICE: Final = 1 << 20
-
-
-class LogHeader(msgspec.Struct, frozen=True, array_like=True):
-    """Everything about a log except its entries.
-
-    Attributes:
-        identity: The group and node that the log belongs to.
-        hard_state: The replica's persistent state.
-        last_pruned: The id of the entry before the first one.
-        last_id: The id of the last entry.
-        term_starts: The first index and the term of each run of entries with the same term.
-        snapshot: The latest snapshot. Its file is not part of the store.
-    """
-
-    identity: LogIdentity
-    hard_state: HardState
-    last_pruned: LogId
-    last_id: LogId
-    term_starts: tuple[tuple[int, int], ...] = ()
-    snapshot: SnapshotRef | None = None
-
-    @property
-    def count(self) -> int:
-        """The number of entries in the log."""
-        return self.last_id.index - self.last_pruned.index
-
-
-def read_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
-    """Return the header of an open log.
-
-    Raises:
-        CorruptEntry: The log has a suspect tail, which a copy cannot represent.
-    """
-    if log.suspect is not None:
-        raise CorruptEntry(
-            log.suspect.start,
-            (
-                f"the entries {log.suspect} of group {short(identity.group)} are suspect, and "
-                "a copy cannot record that; start the node so that it fetches them from its "
-                "peers, then stop it and try again"
-            ),
-            url=log.store.describe().url,
-        )
-    return intact_header(identity, log)
 
 
 def require_finished(headers: Sequence[LogHeader], url: str) -> None:
@@ -109,18 +66,6 @@ def require_finished(headers: Sequence[LogHeader], url: str) -> None:
         )
 
 
-def intact_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
-    """Return the header of a log up to its last intact entry, ignoring a suspect tail."""
-    return LogHeader(
-        identity=identity,
-        hard_state=log.hard_state,
-        last_pruned=log.last_pruned,
-        last_id=log.last_id,
-        term_starts=tuple((first, term) for first, term in log.term_starts),
-        snapshot=log.snapshot,
-    )
-
-
 def read_entries(log: GroupLog[Any], header: LogHeader) -> Iterator[Sequence[Entry[Any]]]:
     """Yield the entries in a header's range, verified, in runs of about one megabyte.
 
@@ -134,21 +79,6 @@ def read_entries(log: GroupLog[Any], header: LogHeader) -> Iterator[Sequence[Ent
         yield run
     if previous != header.last_id:
         raise CorruptEntry(previous.index, "it is not the log's expected last entry")
-
-
-def verify_run(previous: LogId, run: Sequence[Entry[Any]]) -> LogId:
-    """Verify that ``run`` directly follows the entry ``previous``, and return the id of its last
-    entry.
-
-    Raises:
-        CorruptEntry: The run is empty, or has the wrong index, term or chained checksum.
-    """
-    first, last = (run[0], run[-1]) if run else (None, None)
-    if first is None or last is None or first.index != previous.index + 1:
-        raise CorruptEntry(previous.index + 1, "it is missing")
-    if first.previous != previous.checksum or first.term < previous.term:
-        raise CorruptEntry(first.index, "it does not continue the entry before it")
-    return LogId(last.term, last.index, last.checksum)
 
 
 def require_empty(store: Store) -> None:

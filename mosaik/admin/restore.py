@@ -36,9 +36,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mosaik.admin.backup import BackupContents, read_runs, read_snapshot, read_snapshot_chunks
 from mosaik.admin.copy import (
-    LogHeader,
     activate_logs,
     begin_log,
     complete_log,
@@ -68,6 +66,13 @@ from mosaik.primitives.membership import (
     Role,
     configuration_codec,
     next_store_id,
+)
+from mosaik.storage.backup import (
+    BackupContents,
+    LogHeader,
+    read_runs,
+    read_snapshot,
+    read_snapshot_chunks,
 )
 from mosaik.storage.contract import GroupLog, LogIdentity, Store
 from mosaik.storage.data_dir.manifest import Manifest

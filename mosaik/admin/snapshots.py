@@ -20,12 +20,12 @@ from typing import Any, Final, TypeVar
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
-    InvalidSnapshot,
     SnapshotUnavailable,
     StorageError,
 )
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.ids import short
+from mosaik.storage.backup import SNAPSHOT_ERRORS, no_snapshot_error
 from mosaik.storage.contract import GroupLog, LogIdentity
 from mosaik.storage.offline import require_file_owner
 from mosaik.storage.snapshots import FileSnapshotStore, SnapshotArchive, open_snapshot_store
@@ -34,8 +34,6 @@ from mosaik.transport.identity import KEY_NAME
 
 T = TypeVar("T")
 
-#: The errors for a snapshot that is missing, unreachable or corrupt.
-SNAPSHOT_ERRORS: Final = (SnapshotUnavailable, InvalidSnapshot)
 _LOCATE: Final = "pass the node's --data-dir, or its snapshot store with --snapshots URL"
 
 
@@ -288,14 +286,6 @@ def has_entry(log: GroupLog[Any], log_id: LogId) -> bool:
     except CorruptEntry:
         return False
     return entry is not None and LogId(entry.term, entry.index, entry.checksum) == log_id
-
-
-def no_snapshot_error(identity: LogIdentity, pruned: int) -> SnapshotUnavailable:
-    """Return the error for a pruned log that has no snapshot at all."""
-    return SnapshotUnavailable(
-        f"the log of group {short(identity.group)} is pruned up to entry {pruned}, but has no snapshot "
-        "of those entries; use another member's store, or another backup"
-    )
 
 
 def run_blocking(function: Callable[[], Awaitable[T]]) -> T:

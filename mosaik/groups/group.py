@@ -14,7 +14,6 @@ from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik._util.loops import require_loop
 from mosaik._util.validation import Seconds
-from mosaik.admin.backup import write_backup
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, NoCommands
 from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.config import ConsensusConfig, GroupConfig
@@ -31,6 +30,7 @@ from mosaik.machines.events import EventPage, EventRequest
 from mosaik.machines.map import MapItems, MapQuery
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
+from mosaik.storage.backup_location import write_backup
 
 C = TypeVar("C")
 Q = TypeVar("Q")

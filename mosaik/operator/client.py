@@ -11,7 +11,6 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from mosaik.admin.backup import save_backup
 from mosaik.errors import DialError, StorageUnavailable
 from mosaik.operator.protocol import (
     FRAME_HEADER,
@@ -21,6 +20,7 @@ from mosaik.operator.protocol import (
     NodeReport,
 )
 from mosaik.operator.socket import connect_socket
+from mosaik.storage.backup_location import save_backup
 
 T = TypeVar("T")
 _Frames = AsyncIterator[tuple[ControlFrame, bytes]]

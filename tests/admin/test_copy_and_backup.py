@@ -12,23 +12,11 @@ from typing import Any, TypeVar
 import msgspec
 import pytest
 
-from mosaik.admin.backup import (
-    BackupHeader,
-    backup_path,
-    check_backup,
-    is_backup,
-    read_backup,
-    stream_backup,
-    truncate_header,
-    write_backup,
-)
 from mosaik.admin.copy import (
-    LogHeader,
     activate_logs,
     begin_log,
     copy_log,
     read_entries,
-    read_header,
     require_empty,
     require_equal,
 )
@@ -47,6 +35,17 @@ from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBat
 from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
 from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog, Store, open_storage
+from mosaik.storage.backup import (
+    BackupHeader,
+    LogHeader,
+    check_backup,
+    is_backup,
+    read_backup,
+    read_header,
+    stream_backup,
+    truncate_header,
+)
+from mosaik.storage.backup_location import backup_path, write_backup
 from tests.storage.support import OTHER, PEER, entries, identity
 
 T = TypeVar("T")

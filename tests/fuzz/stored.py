@@ -15,8 +15,6 @@ from zlib import crc32
 import zstandard
 from blake3 import blake3
 
-from mosaik.admin import backup
-from mosaik.admin.copy import LogHeader
 from mosaik.admin.force_new import plan as recovery
 from mosaik.cli.log.payload import format_payload
 from mosaik.config import Config
@@ -37,8 +35,10 @@ from mosaik.primitives.hard_state import HardState, LogId, hard_state_codec
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.run import Run, decode_run, decode_runs, join_runs, runs_of, seal_runs
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap, wrap
+from mosaik.storage import backup
 from mosaik.storage.backends.rocksdb import wal as rocksdb_wal
 from mosaik.storage.backends.sql import sqlite_wal
+from mosaik.storage.backup import LogHeader
 from mosaik.storage.contract import LogIdentity, SyncMode
 from mosaik.storage.store.format import metadata, segments, watermark
 from mosaik.storage.url import StorageURL
@@ -418,7 +418,7 @@ TARGETS: Final = {
         ("mosaik.storage.backends.sql.sqlite_wal", "mosaik.storage.backends.rocksdb.wal"),
     ),
     "backup": Target(
-        backups, (restore, restore_resealed), ("mosaik.admin.backup", "mosaik.primitives.entry")
+        backups, (restore, restore_resealed), ("mosaik.storage.backup", "mosaik.primitives.entry")
     ),
     "snapshot": Target(
         snapshot_files,

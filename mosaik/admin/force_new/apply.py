@@ -23,8 +23,6 @@ from contextlib import suppress
 
 import msgspec
 
-from mosaik.admin.backup import truncate_header
-from mosaik.admin.copy import intact_header
 from mosaik.admin.force_new.plan import RecoveryPlan
 from mosaik.admin.force_new.survey import (
     SurvivingStore,
@@ -37,6 +35,7 @@ from mosaik.admin.restore import force_new_cluster, last_time_ms, reconfigured_s
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
 from mosaik.primitives.hard_state import LogId
+from mosaik.storage.backup import intact_header, truncate_header
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.store.maintenance import inspect_log, reset_log, start_new_cluster, survey_logs
 from mosaik.storage.store.store import EngineStore

@@ -8,14 +8,14 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
-from mosaik.admin.copy import intact_header
 from mosaik.admin.progress import ProgressCallback, index_reporter
 from mosaik.admin.restore import is_bootstrapped, read_config
-from mosaik.admin.snapshots import SNAPSHOT_ERRORS, SnapshotFiles, search_snapshots
+from mosaik.admin.snapshots import SnapshotFiles, search_snapshots
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor
+from mosaik.storage.backup import SNAPSHOT_ERRORS, intact_header
 from mosaik.storage.contract import GroupLog
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.store.maintenance import (

@@ -9,8 +9,7 @@ from typing import Final
 
 import click
 
-from mosaik.admin.backup import check_backup
-from mosaik.admin.backup_url import local_backup
+from mosaik.admin.backup import local_backup
 from mosaik.admin.restore import RestoreResult, restore_store, select_new_clusters
 from mosaik.cli.options import (
     data_dir_option,
@@ -22,6 +21,7 @@ from mosaik.cli.options import (
 from mosaik.cli.output import confirm, print_json, print_lines, print_warning, progress_bar
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import short
+from mosaik.storage.backup import check_backup
 from mosaik.storage.offline import require_file_owner
 from mosaik.transport.identity import KEY_NAME
 

@@ -17,13 +17,19 @@ from contextlib import aclosing, nullcontext
 import msgspec
 
 from mosaik._version import __version__
-from mosaik.admin.backup import BackupHeader, start_at_snapshot, stream_backup, truncate_header
-from mosaik.admin.copy import LogHeader, read_header
-from mosaik.admin.snapshots import SNAPSHOT_ERRORS
 from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.primitives.hard_state import LogId, SnapshotRef
+from mosaik.storage.backup import (
+    SNAPSHOT_ERRORS,
+    BackupHeader,
+    LogHeader,
+    read_header,
+    start_at_snapshot,
+    stream_backup,
+    truncate_header,
+)
 
 
 async def _wait_for_catch_up(running: RunningGroup) -> None:

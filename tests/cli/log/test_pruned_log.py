@@ -10,15 +10,21 @@ import msgspec
 import pytest
 from blake3 import blake3
 
-from mosaik.admin import backup
-from mosaik.admin.copy import LogHeader, read_header
 from mosaik.admin.rebind import rebind, rebind_store
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.cli import main
-from mosaik.errors import ConfigError, CorruptEntry, InvalidSnapshot, SnapshotUnavailable
+from mosaik.errors import (
+    ConfigError,
+    CorruptEntry,
+    InvalidSnapshot,
+    SnapshotUnavailable,
+    StorageUnavailable,
+)
 from mosaik.machines import Counter
 from mosaik.primitives.entry import join_sealed
-from mosaik.storage import LogIdentity
+from mosaik.storage import LogIdentity, backup
+from mosaik.storage.backup import LogHeader, read_header
+from mosaik.storage.backup_location import write_backup
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.store import EngineStore
 from mosaik.testing import read_log
@@ -165,16 +171,18 @@ def test_stream_backup_fails_on_snapshot_corrupted_meanwhile(node: Node, tmp_pat
         logs = [(read_header(log.identity, log), log)]
         pieces = backup.stream_backup(HEADER, logs, run_inline, SnapshotFiles(node.url).open)
         with pytest.raises(InvalidSnapshot, match="fails its checksum"):
-            asyncio.run(backup.write_backup(tmp_path / "app.backup", pieces))
+            asyncio.run(write_backup(tmp_path / "app.backup", pieces))
     assert not [*tmp_path.glob("app*")]
 
 
-def write_without_snapshot(node: Node, version: int) -> Path:
+def write_without_snapshot(node: Node, version: int, *, named: bool = True) -> Path:
     """Write a backup whose log header names a snapshot that it does not hold."""
     with node.log() as log:
         header: LogHeader = read_header(log.identity, log)
         data = b"MSKB" + version.to_bytes(2)
         data += backup._frame(backup._HEADER, backup._header_codec.encode(HEADER))
+        if not named:
+            header = msgspec.structs.replace(header, snapshot=None)
         data += backup._frame(backup._LOG, backup._log_codec.encode(header))
         data += backup._frame(backup._ENTRIES, join_sealed(log.get_range(1, LAST)))
     trailer = backup._trailer_codec.encode(
@@ -185,17 +193,11 @@ def write_without_snapshot(node: Node, version: int) -> Path:
     return file
 
 
-def test_format_1_backup_restores(tmp_path: Path) -> None:
-    file = write_without_snapshot(Node(tmp_path / "node").fill(0, (60,)), 1)
-    other = Node(tmp_path / "other")
-    assert main(["log", "restore", str(file), other.url]) == 0
-    with other.log() as log:
-        assert (log.available(), log.snapshot) == ((0, LAST), None)
-
-
 def test_check_backup_refuses_pruned_log_without_snapshot_data(node: Node) -> None:
-    with pytest.raises(SnapshotUnavailable, match="has no snapshot"):
+    with pytest.raises(StorageUnavailable, match="has format 1"):
         backup.check_backup(write_without_snapshot(node, 1))
+    with pytest.raises(SnapshotUnavailable, match="has no snapshot"):
+        backup.check_backup(write_without_snapshot(node, 2, named=False))
     with pytest.raises(CorruptEntry, match="is truncated"):
         backup.check_backup(write_without_snapshot(node, 2))
 

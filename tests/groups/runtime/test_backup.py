@@ -8,13 +8,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from mosaik.admin.backup import check_backup, read_backup
 from mosaik.consensus import Compact
 from mosaik.errors import InvalidSnapshot, StorageFull, StoragePoisoned, StorageUnavailable
 from mosaik.groups.runtime import backup as online_backup
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.snapshots import inventory
 from mosaik.machines import Counter
+from mosaik.storage.backup import check_backup, read_backup
 from tests.groups.fakes import FakeStore, World
 from tests.groups.runtime.log.test_storage_faults import Fault, formed
 from tests.groups.runtime.snapshots import harness

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.admin.backup_url import parse_location
 from mosaik.errors import ConfigError
+from mosaik.storage.backup_location import parse_location
 
 
 def test_file_url_is_parsed_as_path() -> None:
