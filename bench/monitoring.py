@@ -40,7 +40,7 @@ async def run(storage: str, *, runs: int, seconds: float) -> str:
         # A new window keeps the browser busy for seconds, so one window stays open for all runs.
         page = await browser.new_page() if browser else None
         plain = await stack.enter_async_context(_started(Mosaik(storage)))
-        watched = await stack.enter_async_context(_started(Mosaik(storage, admin=True)))
+        watched = await stack.enter_async_context(_started(Mosaik(storage, monitoring=True)))
         for number in range(runs):
             # The order alternates, so that a drift of the machine favours neither side.
             for system in (plain, watched) if number % 2 else (watched, plain):
@@ -62,7 +62,7 @@ async def run(storage: str, *, runs: int, seconds: float) -> str:
             f"| {storage}, {_WORKLOAD.outstanding} puts in flight | puts/s | p99 ms "
             "| members' CPU µs per put | ratio |",
             "|---|--:|--:|--:|--:|",
-            _row("without the admin endpoint", off, 1.0),
+            _row("without the monitoring endpoint", off, 1.0),
             _row("scraped, with a dashboard open", on, median(ratios)),
             "",
             f"The ratio is the median of {runs} pairs of runs, which ranged from {min(ratios):.2f} "
@@ -90,9 +90,9 @@ async def _watching(
     system: Mosaik, page: Page | None, browser_shares: list[float]
 ) -> AsyncGenerator[None]:
     """Scrape all nodes and keep the leader's dashboard open. Record the browser's share of a core."""
-    leader = (await system.cluster.leader()).admin_url
+    leader = (await system.cluster.leader()).monitoring_url
     async with AsyncExitStack() as stack:
-        targets = [f"{node.admin_url}/metrics" for node in system.cluster]
+        targets = [f"{node.monitoring_url}/metrics" for node in system.cluster]
         await stack.enter_async_context(_fetching(targets, _SCRAPE_INTERVAL))
         if page is None:
             await stack.enter_async_context(_fetching([f"{leader}/dashboard/data"], _POLL_INTERVAL))

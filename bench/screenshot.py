@@ -36,7 +36,7 @@ async def main() -> None:
             network="orders",
             machine="mosaik.machines:KeyValue",
             snapshots={"entries": 20_000},
-            admin=True,
+            monitoring=True,
         )
         async with chromium() as browser, cluster, cluster.client(timeout=60) as client:
             await cluster.wait_online()
@@ -48,7 +48,7 @@ async def main() -> None:
                 if node is not first
             }
             for node, page in pages.items():
-                await page.goto(node.admin_url)
+                await page.goto(node.monitoring_url)
             await asyncio.sleep(9)
             await first.kill()
             page = pages[await cluster.leader()]  # Only the leader measures the commit latency.

@@ -38,7 +38,7 @@ from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError
 
 __all__ = [
-    "AdminSection",
+    "MonitoringSection",
     "ClientsSection",
     "Config",
     "ConsensusSection",
@@ -219,8 +219,8 @@ class ClientsSection(msgspec.Struct, frozen=True, kw_only=True):
     identity_file: str | None = None
 
 
-class AdminSection(msgspec.Struct, frozen=True, kw_only=True):
-    """The `[admin]` section: the read-only HTTP endpoint with metrics, probes and the dashboard.
+class MonitoringSection(msgspec.Struct, frozen=True, kw_only=True):
+    """The `[monitoring]` section: the read-only HTTP endpoint with metrics, probes and the dashboard.
 
     Attributes:
         listen: The `host:port` to listen on. Port 0 selects a free port. With None, the endpoint is
@@ -241,7 +241,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         group: The `[group]` section.
         consensus: The `[consensus]` section.
         clients: The `[clients]` section.
-        admin: The `[admin]` section.
+        monitoring: The `[monitoring]` section.
     """
 
     network: NetworkSection = NetworkSection()
@@ -251,7 +251,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     group: GroupSection = GroupSection()
     consensus: ConsensusSection = ConsensusSection()
     clients: ClientsSection = ClientsSection()
-    admin: AdminSection = AdminSection()
+    monitoring: MonitoringSection = MonitoringSection()
 
     @classmethod
     def load(
@@ -295,7 +295,7 @@ _SECTIONS: Final[Mapping[str, type[msgspec.Struct]]] = {
     "group": GroupSection,
     "consensus": ConsensusSection,
     "clients": ClientsSection,
-    "admin": AdminSection,
+    "monitoring": MonitoringSection,
 }
 _TYPES: Final = {
     (section, field.name): field.type

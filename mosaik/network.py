@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from mosaik.groups import Groups
     from mosaik.groups.status.roster import Roster
     from mosaik.monitoring import Monitor
-    from mosaik.monitoring.app import AdminApp
+    from mosaik.monitoring.app import MonitoringApp
 
 __all__ = ["LocalNode", "Network", "TransportFactory"]
 
@@ -69,8 +69,8 @@ class Network:
         source: The local IP address for outgoing connections.
         allow_group_access: Accept the node's key and the issuers' keys in files that their group
             can access, as on a Kubernetes volume or secret with `fsGroup`.
-        admin: The `host:port` of a read-only HTTP endpoint with metrics, health probes and a
-            dashboard. It has no authentication. It is off by default, and needs the extra `admin`.
+        monitoring: The `host:port` of a read-only HTTP endpoint with metrics, health probes and a
+            dashboard. It has no authentication. It is off by default, and needs the extra `monitoring`.
         transport: Creates the transport. Defaults to TLS over TCP.
         discovery: The limits and intervals of peer discovery.
         config: Settings that are already loaded. The environment and file are then not read.
@@ -90,7 +90,7 @@ class Network:
         advertise: Sequence[str] = (),
         source: str | None = None,
         allow_group_access: bool | None = None,
-        admin: str | None = None,
+        monitoring: str | None = None,
         transport: TransportFactory | None = None,
         discovery: DiscoveryConfig | None = None,
         config: Config | None = None,
@@ -123,9 +123,9 @@ class Network:
                     raise ConfigError(
                         f"{address!r} cannot be dialed; specify the port that the node listens on"
                     )
-        admin = admin or self.config.admin.listen
-        self._admin = HostPort.parse(admin) if admin else None
-        self._admin_app: AdminApp | None = None
+        monitoring = monitoring or self.config.monitoring.listen
+        self._monitoring = HostPort.parse(monitoring) if monitoring else None
+        self._monitoring_app: MonitoringApp | None = None
         self._make_transport = transport or self._tls
         self._discovery_config = discovery
         self._handlers = _Handlers()
@@ -194,27 +194,27 @@ class Network:
         return self._started().transport
 
     @property
-    def admin_address(self) -> str | None:
-        """The `host:port` on which the admin endpoint listens, or None if it is off."""
-        return self._started().admin_address
+    def monitoring_address(self) -> str | None:
+        """The `host:port` on which the monitoring endpoint listens, or None if it is off."""
+        return self._started().monitoring_address
 
-    def admin_app(self) -> AdminApp:
-        """Return the admin endpoint as an ASGI application, to mount in your own web server.
+    def monitoring_app(self) -> MonitoringApp:
+        """Return the monitoring endpoint as an ASGI application, to mount in your own web server.
 
         It may be created before the node starts, and may run on any asyncio event loop. It answers
         with status 503 while the node is not running.
 
         Raises:
-            ConfigError: The extra `admin` is not installed.
+            ConfigError: The extra `monitoring` is not installed.
         """
-        if self._admin_app is None:
-            _import_admin_extra()
-            from mosaik.monitoring.app import AdminApp
+        if self._monitoring_app is None:
+            _import_monitoring_extra()
+            from mosaik.monitoring.app import MonitoringApp
 
-            self._admin_app = AdminApp()
+            self._monitoring_app = MonitoringApp()
             if self._running is not None:
-                self._admin_app.attach(self.monitor())
-        return self._admin_app
+                self._monitoring_app.attach(self.monitor())
+        return self._monitoring_app
 
     def discovery(self) -> Discovery:
         """Return the discovery service, which tracks the other nodes of the network.
@@ -286,9 +286,9 @@ class Network:
 
         Raises:
             IdentityError: The key or the data directory cannot be used.
-            ConfigError: The keys of a ticket issuer cannot be used, or `admin` is set and its extra
+            ConfigError: The keys of a ticket issuer cannot be used, or `monitoring` is set and its extra
                 is not installed.
-            BindError: The listen or admin address is unavailable.
+            BindError: The listen or monitoring address is unavailable.
             NetworkError: The node was already started or closed.
         """
         if self._running is not None or self._closed:
@@ -300,7 +300,7 @@ class Network:
             identity = await asyncio.to_thread(self._open_identity)
             if identity is not self._identity_argument:
                 undo.callback(identity.close)
-            admin_address = await self._start_admin(undo)
+            monitoring_address = await self._start_monitoring(undo)
             transport = self._make_transport(identity.secret, self.network_id)
             undo.push_async_callback(transport.close)
             await transport.start(self._handlers.dispatch)
@@ -318,19 +318,19 @@ class Network:
                 tickets.publish(discovery)
             await discovery.start()
             self._running = _Running(
-                identity, transport, discovery, tickets, admin_address, undo.pop_all()
+                identity, transport, discovery, tickets, monitoring_address, undo.pop_all()
             )
-        if self._admin_app is not None:
-            self._admin_app.attach(self.monitor())
+        if self._monitoring_app is not None:
+            self._monitoring_app.attach(self.monitor())
 
-    async def _start_admin(self, undo: AsyncExitStack) -> str | None:
-        """Start the admin endpoint if it is configured, and return its address."""
-        if self._admin is None:
+    async def _start_monitoring(self, undo: AsyncExitStack) -> str | None:
+        """Start the monitoring endpoint if it is configured, and return its address."""
+        if self._monitoring is None:
             return None
-        await asyncio.to_thread(_import_admin_extra)
-        from mosaik.monitoring.server import AdminServer
+        await asyncio.to_thread(_import_monitoring_extra)
+        from mosaik.monitoring.server import MonitoringServer
 
-        server = await AdminServer.start(self.admin_app(), self._admin)
+        server = await MonitoringServer.start(self.monitoring_app(), self._monitoring)
         undo.push_async_callback(server.close)
         return server.address
 
@@ -413,15 +413,15 @@ def _load_tickets(group: GroupSection, allow_group_access: bool) -> NodeTickets 
     return NodeTickets(group, allow_group_access=allow_group_access)
 
 
-def _import_admin_extra() -> None:
-    """Import the libraries of the admin endpoint, which takes too long for an event loop."""
+def _import_monitoring_extra() -> None:
+    """Import the libraries of the monitoring endpoint, which takes too long for an event loop."""
     try:
         import_module("mosaik.monitoring.app")
         import_module("mosaik.monitoring.server")
     except ModuleNotFoundError as error:
         missing = (error.name or "").partition(".")[0]
         raise ConfigError(
-            f"the admin endpoint needs {missing}; to add it: pip install 'mosaik-raft[admin]'"
+            f"the monitoring endpoint needs {missing}; to add it: pip install 'mosaik-raft[monitoring]'"
         ) from error
 
 
@@ -517,14 +517,14 @@ class _Running:
         transport: Transport,
         discovery: Discovery,
         tickets: NodeTickets | None,
-        admin_address: str | None,
+        monitoring_address: str | None,
         resources: AsyncExitStack,
     ) -> None:
         self.identity = identity
         self.transport = transport
         self.discovery = discovery
         self.tickets = tickets
-        self.admin_address = admin_address
+        self.monitoring_address = monitoring_address
         self.groups: Groups | None = None
         self.monitor: Monitor | None = None
         self.resources = resources

@@ -29,12 +29,12 @@ class Mosaik:
     runs_all = True
     cluster: Cluster
 
-    def __init__(self, storage: str, *, admin: bool = False) -> None:
+    def __init__(self, storage: str, *, monitoring: bool = False) -> None:
         self.name = f"mosaik {mosaik.__version__}, {storage}"
         self.pids: list[int] = []
         self.addresses: list[str] = []
         self._storage = storage
-        self._admin = admin
+        self._monitoring = monitoring
 
     async def start(self, directory: Path, routes: Sequence[Route]) -> None:
         """Start three nodes, and wait until they are online."""
@@ -43,7 +43,7 @@ class Mosaik:
             storage=self._storage,
             network=NETWORK,
             machine="mosaik.machines:KeyValue",
-            admin=self._admin,
+            monitoring=self._monitoring,
         )
         self.addresses = [each.public for each in routes[:3]]
         for node, route in zip(self.cluster, routes, strict=False):

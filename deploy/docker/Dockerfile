@@ -2,7 +2,7 @@
 FROM python:3.13-slim AS build
 
 # Add the extra of your storage backend, unless it is SQLite.
-ARG EXTRAS=admin,cli,jwt,sql,uvloop
+ARG EXTRAS=cli,jwt,monitoring,sql,uvloop
 WORKDIR /src
 COPY pyproject.toml README.md LICENSE ./
 COPY migrations migrations
@@ -23,7 +23,7 @@ ENV PATH=/opt/mosaik/bin:$PATH \
     MOSAIK_NETWORK__LISTEN=0.0.0.0:4433 \
     MOSAIK_STORAGE__URL=sqlite \
     MOSAIK_GROUP__KEY_FILE=/etc/mosaik/group.key \
-    MOSAIK_ADMIN__LISTEN=0.0.0.0:9100
+    MOSAIK_MONITORING__LISTEN=0.0.0.0:9100
 
 # Kubernetes can verify runAsNonRoot only for a numeric user.
 USER 10001:10001

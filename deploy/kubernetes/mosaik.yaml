@@ -12,7 +12,7 @@ spec:
   selector: {app.kubernetes.io/name: mosaik}
   ports:
     - {name: mosaik, port: 4433}
-    - {name: admin, port: 9100}
+    - {name: monitoring, port: 9100}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -75,17 +75,17 @@ spec:
             - {name: MOSAIK_LOGGING__FORMAT, value: json}
           ports:
             - {name: mosaik, containerPort: 4433}
-            - {name: admin, containerPort: 9100}
+            - {name: monitoring, containerPort: 9100}
           startupProbe:
-            httpGet: {path: /healthz, port: admin}
+            httpGet: {path: /healthz, port: monitoring}
             periodSeconds: 2
             failureThreshold: 60
           # /healthz succeeds without a quorum, so an outage causes no restarts.
           livenessProbe:
-            httpGet: {path: /healthz, port: admin}
+            httpGet: {path: /healthz, port: monitoring}
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: {path: /readyz, port: admin}
+            httpGet: {path: /readyz, port: monitoring}
             periodSeconds: 2
             timeoutSeconds: 2
           # No CPU limit, because a throttled leader misses heartbeats. The state must fit in memory.

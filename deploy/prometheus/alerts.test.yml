@@ -35,7 +35,7 @@ tests:
           - exp_labels: {job: mosaik, instance: a, severity: warning}
             exp_annotations:
               summary: "a cannot be scraped"
-              description: "Start the node, or check its `[admin] listen` address."
+              description: "Start the node, or check its `[monitoring] listen` address."
 
   - name: MosaikStoreFailing
     interval: 15s

@@ -20,7 +20,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
-          description: "Start the node, or check its `[admin] listen` address."
+          description: "Start the node, or check its `[monitoring] listen` address."
 
       - alert: MosaikStoreFailing
         expr: mosaik_problems{code=~"disk_full|store_stalled|store_unavailable"} > 0

@@ -1,4 +1,4 @@
-# Scrapes three mosaik nodes. Each needs `[admin] listen`, for example "0.0.0.0:9100".
+# Scrapes three mosaik nodes. Each needs `[monitoring] listen`, for example "0.0.0.0:9100".
 global:
   scrape_interval: 5s
   evaluation_interval: 5s

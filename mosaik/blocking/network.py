@@ -55,7 +55,7 @@ class Network(Closing[aio.Network]):
         advertise: Sequence[str] = (),
         source: str | None = None,
         allow_group_access: bool | None = None,
-        admin: str | None = None,
+        monitoring: str | None = None,
         transport: aio.TransportFactory | None = None,
         discovery: DiscoveryConfig | None = None,
         config: Config | None = None,
@@ -70,7 +70,7 @@ class Network(Closing[aio.Network]):
                 advertise=advertise,
                 source=source,
                 allow_group_access=allow_group_access,
-                admin=admin,
+                monitoring=monitoring,
                 transport=transport,
                 discovery=discovery,
                 config=config,
@@ -98,8 +98,8 @@ class Network(Closing[aio.Network]):
     addresses = Attribute[tuple[str, ...]]()
     local = Attribute[aio.LocalNode]()
     monitor = reads(aio.Network.monitor)
-    admin_address = Attribute[str | None]()
-    admin_app = reads(aio.Network.admin_app)
+    monitoring_address = Attribute[str | None]()
+    monitoring_app = reads(aio.Network.monitoring_app)
     renew_tickets = reads(aio.Network.renew_tickets)
 
     def start(self) -> None:

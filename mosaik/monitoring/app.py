@@ -26,7 +26,7 @@ from mosaik.monitoring.cache import Cache
 from mosaik.monitoring.metrics import MetricsCollector
 from mosaik.monitoring.monitor import Monitor, NodeStatus
 
-__all__ = ["AdminApp"]
+__all__ = ["MonitoringApp"]
 
 #: Seconds without a turn of the node's event loop after which ``/healthz`` fails. A restart does not
 #: help a node that is merely busy, for example with restoring a snapshot.
@@ -67,8 +67,8 @@ _FILES: Final[Mapping[str, bytes]] = {
 }
 
 
-class AdminApp:
-    """The admin endpoint of a node, as an ASGI application. `Network.admin_app` returns it."""
+class MonitoringApp:
+    """The monitoring endpoint of a node, as an ASGI application. `Network.monitoring_app` returns it."""
 
     def __init__(self) -> None:
         self._reports: _Reports | None = None

@@ -1,4 +1,4 @@
-"""The HTTP server behind ``Network(admin=...)``.
+"""The HTTP server behind ``Network(monitoring=...)``.
 
 Theory of operation
 -------------------
@@ -62,7 +62,7 @@ _PAUSE_RATIO: Final = 9
 _MAX_PAUSE: Final = 0.25
 
 
-class AdminServer:
+class MonitoringServer:
     """Serves an ASGI application on a thread of its own. Create it with `start`.
 
     Attributes:
@@ -89,12 +89,14 @@ class AdminServer:
         Raises:
             BindError: The address is in use or does not belong to this machine.
         """
-        listening = await listening_socket(address, "--admin, admin= or [admin] listen")
+        listening = await listening_socket(
+            address, "--monitoring, monitoring= or [monitoring] listen"
+        )
         if ip_address(listening.getsockname()[0]).is_loopback:
             app = partial(_require_local_name, app, address.host.lower())
         server = cls(app, listening, str(HostPort(address.host, listening.getsockname()[1])))
-        threading.Thread(target=server._run, name="mosaik admin", daemon=True).start()
-        log.info("the admin endpoint is at http://%s/", server.address)
+        threading.Thread(target=server._run, name="mosaik monitoring", daemon=True).start()
+        log.info("the monitoring endpoint is at http://%s/", server.address)
         return server
 
     async def close(self) -> None:
@@ -132,7 +134,7 @@ class AdminServer:
             connection.drop()
 
     def _on_accept_error(self, error: OSError) -> None:
-        self._log.warning("the admin endpoint cannot accept a connection: %s", error)
+        self._log.warning("the monitoring endpoint cannot accept a connection: %s", error)
 
 
 async def _require_local_name(

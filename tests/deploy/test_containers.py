@@ -86,8 +86,8 @@ class StatefulSet:
         self.environment = image.environment | {
             each["name"]: each["value"] for each in self.container["env"]
         }
-        # What a pod gets with service links, if there are services named mosaik and mosaik-admin.
-        for prefix in ("MOSAIK", "MOSAIK_ADMIN"):
+        # What a pod gets with service links, if there are services named mosaik and mosaik-monitoring.
+        for prefix in ("MOSAIK", "MOSAIK_MONITORING"):
             self.environment |= {
                 f"{prefix}_SERVICE_HOST": "10.96.0.7",
                 f"{prefix}_SERVICE_PORT": "4433",

@@ -1,4 +1,4 @@
-"""Helpers for the tests of the admin endpoint."""
+"""Helpers for the tests of the monitoring endpoint."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ def http_client(url: str, **options: Any) -> httpx.AsyncClient:
 
 @asynccontextmanager
 async def served_node(**options: Any) -> AsyncGenerator[tuple[Network, httpx.AsyncClient]]:
-    """Yield a node with an admin endpoint, and a client of that endpoint."""
+    """Yield a node with a monitoring endpoint, and a client of that endpoint."""
     async with (
-        Network("test", admin="127.0.0.1:0", **options) as network,
-        http_client(f"http://{network.admin_address}") as http,
+        Network("test", monitoring="127.0.0.1:0", **options) as network,
+        http_client(f"http://{network.monitoring_address}") as http,
     ):
         yield network, http
 

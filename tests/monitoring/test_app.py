@@ -1,4 +1,4 @@
-"""The routes of the admin endpoint, on its own port and mounted in an application."""
+"""The routes of the monitoring endpoint, on its own port and mounted in an application."""
 
 from __future__ import annotations
 
@@ -35,28 +35,28 @@ REPORTS = ("/healthz", "/readyz", "/status", "/metrics", "/dashboard/data")
 
 async def test_endpoint_is_off_by_default() -> None:
     async with Network("test") as network:
-        assert network.admin_address is None
-        assert "mosaik admin" not in [thread.name for thread in threading.enumerate()]
+        assert network.monitoring_address is None
+        assert "mosaik monitoring" not in [thread.name for thread in threading.enumerate()]
 
 
 async def test_environment_turns_the_endpoint_on() -> None:
-    config = Config.load(environ={"MOSAIK_ADMIN__LISTEN": "127.0.0.1:0"})
+    config = Config.load(environ={"MOSAIK_MONITORING__LISTEN": "127.0.0.1:0"})
     async with (
         Network("test", config=config) as network,
-        http_client(f"http://{network.admin_address}") as http,
+        http_client(f"http://{network.monitoring_address}") as http,
     ):
         assert (await http.get("/healthz")).text == "ok\n"
 
 
 def test_blocking_network_serves_the_endpoint() -> None:
-    with blocking.Network("test", admin="127.0.0.1:0") as network:
-        url = f"http://{network.admin_address}/status"
+    with blocking.Network("test", monitoring="127.0.0.1:0") as network:
+        url = f"http://{network.monitoring_address}/status"
         assert httpx.get(url, trust_env=False).json()["peer"] == network.peer.hex()
 
 
-def test_malformed_admin_address_raises_config_error() -> None:
+def test_malformed_monitoring_address_raises_config_error() -> None:
     with pytest.raises(ConfigError, match="write HOST:PORT"):
-        Network("test", admin="9100")
+        Network("test", monitoring="9100")
 
 
 async def test_missing_extra_raises_config_error_with_the_remedy(
@@ -64,8 +64,8 @@ async def test_missing_extra_raises_config_error_with_the_remedy(
 ) -> None:
     monkeypatch.setitem(sys.modules, "uvicorn", None)
     monkeypatch.delitem(sys.modules, "mosaik.monitoring.server", raising=False)
-    with pytest.raises(ConfigError, match=r"needs uvicorn; .* 'mosaik-raft\[admin\]'"):
-        await Network("test", admin="127.0.0.1:0").start()
+    with pytest.raises(ConfigError, match=r"needs uvicorn; .* 'mosaik-raft\[monitoring\]'"):
+        await Network("test", monitoring="127.0.0.1:0").start()
 
 
 async def test_node_without_groups_is_alive_but_not_ready() -> None:
@@ -110,7 +110,7 @@ async def test_blocked_event_loop_fails_liveness_only_after_the_limit(
     monkeypatch.setattr(app, "_LOOP_TIMEOUT", 0.2)
     async with served_node() as (network, _):
         # This client blocks the node's loop while it waits.
-        with httpx.Client(base_url=f"http://{network.admin_address}", trust_env=False) as http:
+        with httpx.Client(base_url=f"http://{network.monitoring_address}", trust_env=False) as http:
             assert http.get("/readyz").status_code == 503
             assert http.get("/status").json()["problems"][0]["code"] == "loop_stalled"
             assert http.get("/healthz").status_code == 200
@@ -174,7 +174,7 @@ async def test_only_the_files_of_the_dashboard_are_served() -> None:
 async def test_app_mounted_under_a_prefix_follows_the_life_of_the_node() -> None:
     network = Network("test")
     api = FastAPI()
-    api.mount("/raft", network.admin_app())
+    api.mount("/raft", network.monitoring_app())
     transport = httpx.ASGITransport(api)
     async with http_client("http://app", transport=transport, follow_redirects=True) as http:
         assert (await http.get("/raft/healthz")).status_code == 503

@@ -18,7 +18,7 @@ from starlette.routing import Mount
 from bench.browser import chromium, find_chromium
 from mosaik import Network
 from mosaik.machines import Map
-from mosaik.monitoring.server import AdminServer
+from mosaik.monitoring.server import MonitoringServer
 from mosaik.testing import Cluster
 from mosaik.transport.address import HostPort
 from tests.monitoring.endpoint import WAITING, join
@@ -61,12 +61,12 @@ async def test_page_shows_a_killed_leader_a_lost_quorum_and_its_own_node_stoppin
     page: Page, tmp_path: Path
 ) -> None:
     async with Cluster(
-        tmp_path, storage="lmdb", consensus={"bootstrap_delay": 0.3}, admin=True
+        tmp_path, storage="lmdb", consensus={"bootstrap_delay": 0.3}, monitoring=True
     ) as cluster:
         await cluster.wait_online()
         leader = await cluster.leader()
         shown, other = (node for node in cluster if node is not leader)
-        await page.goto(shown.admin_url)
+        await page.goto(shown.monitoring_url)
         health = page.get_by_role("status")
         row = page.get_by_role("row").filter(has_text=leader.peer.short)
         await expect(health).to_contain_text("stays available if 1 of them fails")
@@ -93,14 +93,14 @@ async def test_page_shows_a_killed_leader_a_lost_quorum_and_its_own_node_stoppin
 
 
 async def test_charts_and_log_extent_follow_the_commands(page: Page) -> None:
-    async with Network("test", admin="127.0.0.1:0") as network, join(network) as group:
+    async with Network("test", monitoring="127.0.0.1:0") as network, join(network) as group:
 
         async def load() -> None:
             while True:
                 await asyncio.gather(group.execute(Map.Insert("a", "b")), asyncio.sleep(0.02))
 
         await group.when().online()
-        await page.goto(f"http://{network.admin_address}/")
+        await page.goto(f"http://{network.monitoring_address}/")
         loading = asyncio.create_task(load())
         try:
             await expect(page.locator("#throughput")).to_contain_text(re.compile(r"Applied[1-9]"))
@@ -119,8 +119,8 @@ async def test_charts_and_log_extent_follow_the_commands(page: Page) -> None:
 
 async def test_mounted_page_shows_names_as_text_and_selects_among_groups(page: Page) -> None:
     async with Network("<i>markup</i>") as network:
-        app = Starlette(routes=[Mount("/ops/raft", network.admin_app())])
-        server = await AdminServer.start(app, HostPort("127.0.0.1", 0))
+        app = Starlette(routes=[Mount("/ops/raft", network.monitoring_app())])
+        server = await MonitoringServer.start(app, HostPort("127.0.0.1", 0))
         try:
             await page.goto(f"http://{server.address}/ops/raft")
             health, links = page.get_by_role("status"), page.locator("#groups").get_by_role("link")
@@ -160,6 +160,6 @@ async def test_history_derives_rates_and_percentiles_and_leaves_a_gap_at_a_resta
         reports.forEach((report) => history.add(report));
         return history.points.map((point) => [point.applied ?? null, point.commit ?? null]);
     }"""
-    async with Network("test", admin="127.0.0.1:0") as network:
-        await page.goto(f"http://{network.admin_address}/")
+    async with Network("test", monitoring="127.0.0.1:0") as network:
+        await page.goto(f"http://{network.monitoring_address}/")
         assert await page.evaluate(script, reports) == [[100, 2], [0, None], [None, None], [7, 3]]

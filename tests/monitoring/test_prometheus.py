@@ -67,10 +67,10 @@ async def wait_for(port: int, expression: str) -> list[dict[str, Any]]:
 @pytest.mark.timeout(240)
 async def test_no_leader_alert_fires_when_two_of_three_nodes_are_killed(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, nodes=3, storage="sqlite", consensus={"bootstrap_delay": 0.5})
-    port, *admin_ports = free_ports(4)
-    targets = [f"127.0.0.1:{each}" for each in admin_ports]
+    port, *monitoring_ports = free_ports(4)
+    targets = [f"127.0.0.1:{each}" for each in monitoring_ports]
     for node, target in zip(cluster, targets, strict=True):
-        cast("dict[str, Any]", node.settings)["admin"] = {"listen": target}
+        cast("dict[str, Any]", node.settings)["monitoring"] = {"listen": target}
     with prometheus(tmp_path, port, targets):
         async with cluster:
             await (await cluster.leader()).execute(Map.Insert("key", "value"))

@@ -1,4 +1,4 @@
-"""The admin server limits what a client can cost, and leaves the application's process as it was."""
+"""The monitoring server limits what a client can cost, and leaves the application's process as it was."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ UNFINISHED = REQUEST[:-2]
 @contextmanager
 def connection(network: Network, sent: bytes = b"") -> Generator[socket.socket]:
     """Yield a blocking socket. While a test waits on it, the node's event loop does not run."""
-    assert network.admin_address is not None
-    with socket.create_connection(HostPort.parse(network.admin_address), timeout=10) as client:
+    assert network.monitoring_address is not None
+    with socket.create_connection(HostPort.parse(network.monitoring_address), timeout=10) as client:
         client.sendall(sent)
         yield client
 
@@ -48,8 +48,8 @@ def read_until_closed(client: socket.socket) -> bytes:
 
 async def test_busy_port_raises_bind_error_and_releases_the_data_directory(tmp_path: Path) -> None:
     async with served_node() as (first, _):
-        with pytest.raises(BindError, match=r"already in use.* or \[admin\] listen"):
-            await Network("test", data_dir=tmp_path, admin=first.admin_address).start()
+        with pytest.raises(BindError, match=r"already in use.* or \[monitoring\] listen"):
+            await Network("test", data_dir=tmp_path, monitoring=first.monitoring_address).start()
     async with Network("test", data_dir=tmp_path):
         pass
 
@@ -60,25 +60,25 @@ def test_node_command_with_a_busy_port_prints_one_line_and_fails(tmp_path: Path)
     (tmp_path / "mosaik.toml").write_text('[network]\nname = "a"\n[group]\nkey_file = "group.key"')
     with socket.create_server(("127.0.0.1", 0)) as busy:
         address = f"127.0.0.1:{busy.getsockname()[1]}"
-        command = [sys.executable, "-m", "mosaik", "node", "--admin", address]
+        command = [sys.executable, "-m", "mosaik", "node", "--monitoring", address]
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     (line,) = done.stderr.splitlines()
     assert f"cannot listen on {address}" in line
-    assert "choose another address with --admin" in line
+    assert "choose another address with --monitoring" in line
     assert line.count("Address already in use") == 1
     assert done.returncode != 0
 
 
 async def test_close_drops_connections_and_frees_the_port() -> None:
     async with served_node() as (network, http):
-        address = network.admin_address
+        address = network.monitoring_address
         with connection(network, UNFINISHED) as client:
             await http.get("/healthz")
             await network.close()
             assert read_until_closed(client) == b""
-    async with Network("test", admin=address):
+    async with Network("test", monitoring=address):
         pass
-    await until(lambda: "mosaik admin" not in [each.name for each in threading.enumerate()])
+    await until(lambda: "mosaik monitoring" not in [each.name for each in threading.enumerate()])
 
 
 async def test_server_leaves_signal_handlers_and_logging_unchanged(
@@ -149,7 +149,7 @@ async def test_server_thread_uses_a_small_share_of_a_core_under_constant_request
     async with served_node() as (network, _):
         with connection(network, REQUEST) as client:
             client.recv(1)
-            (thread,) = (each for each in threading.enumerate() if each.name == "mosaik admin")
+            (thread,) = (each for each in threading.enumerate() if each.name == "mosaik monitoring")
             assert thread.ident is not None
             clock = time.pthread_getcpuclockid(thread.ident)
             started_at, used = time.monotonic(), time.clock_gettime(clock)
@@ -164,10 +164,10 @@ async def test_cluster_nodes_serve_their_status_and_stay_alive_without_a_quorum(
     tmp_path: Path,
 ) -> None:
     consensus = {"bootstrap_delay": 0.3, "heartbeat_interval": 0.1, "election_timeout": 1.0}
-    async with Cluster(tmp_path, storage="lmdb", consensus=consensus, admin=True) as cluster:
+    async with Cluster(tmp_path, storage="lmdb", consensus=consensus, monitoring=True) as cluster:
         await cluster.wait_online()
         first, *others = cluster.nodes
-        async with http_client(first.admin_url) as http:
+        async with http_client(first.monitoring_url) as http:
             await get_until(http, "/readyz", 200)
             assert (await http.get("/status")).json()["peer"] == first.peer.hex()
             await asyncio.gather(*(node.kill() for node in others))

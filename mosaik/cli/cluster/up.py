@@ -80,18 +80,18 @@ def up(nodes: int, directory: Path | None) -> None:
 
 
 class _Node:
-    """One ``mosaik node`` process. ``admin`` is its dashboard's address, if it has one."""
+    """One ``mosaik node`` process. ``monitoring`` is its dashboard's address, if it has one."""
 
-    def __init__(self, config: Path, number: int, address: str, admin: str | None) -> None:
+    def __init__(self, config: Path, number: int, address: str, monitoring: str | None) -> None:
         self.name = f"node{number}"
         self.address = address
-        self.admin = admin
+        self.monitoring = monitoring
         self.log = config.with_name(f"{self.name}.log")
         self.process: asyncio.subprocess.Process | None = None
         self._arguments = [
             *("--config", str(config), "--data-dir", str(config.with_name(self.name))),
             *("--listen", address, "--parent", str(os.getpid())),
-            *(("--admin", admin) if admin else ()),
+            *(("--monitoring", monitoring) if monitoring else ()),
         ]
 
     async def start(self) -> asyncio.subprocess.Process:
@@ -187,11 +187,13 @@ def _instructions(config: Path, nodes: list[_Node], report: GroupReport) -> list
     for node in nodes:
         member, pid = members[node.address], node.process and node.process.pid
         role = "leader" if member.is_leader else member.role
-        url = f"http://{node.admin}/" if node.admin else "-"
+        url = f"http://{node.monitoring}/" if node.monitoring else "-"
         rows.append((node.name, member.peer[:10], role, pid, node.address, url))
     # A follower's page stays up when the user kills the leader.
-    admin = min(nodes, key=lambda node: members[node.address].is_leader).admin
-    dashboard = f"http://{admin}/" if admin else "off; pip install 'mosaik-raft[admin]'"
+    monitoring = min(nodes, key=lambda node: members[node.address].is_leader).monitoring
+    dashboard = (
+        f"http://{monitoring}/" if monitoring else "off; pip install 'mosaik-raft[monitoring]'"
+    )
     return [
         "",
         *format_table(rows),

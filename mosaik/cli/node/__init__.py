@@ -37,7 +37,7 @@ _COMMANDS: Final = {
     "--bootstrap", metavar="HOST:PORT", multiple=True, help="Address of another node; repeatable."
 )
 @click.option(
-    "--admin", metavar="HOST:PORT", help="Serve metrics, probes and the dashboard over HTTP."
+    "--monitoring", metavar="HOST:PORT", help="Serve metrics, probes and the dashboard over HTTP."
 )
 @click.option("--storage", metavar="URL", help="Backend name or storage URL.")
 @click.option("--key-file", metavar="FILE", help="Group key file.")
@@ -68,7 +68,7 @@ def node(
     data_dir: str | None,
     listen: str | None,
     bootstrap: tuple[str, ...],
-    admin: str | None,
+    monitoring: str | None,
     storage: str | None,
     key_file: str | None,
     machine: str | None,
@@ -99,7 +99,7 @@ def node(
         "network.listen": listen,
         "network.bootstrap": list(bootstrap) or None,
         "network.allow_group_access": allow_group_access or None,
-        "admin.listen": admin,
+        "monitoring.listen": monitoring,
         "storage.url": storage,
         "group.key_file": key_file,
         "group.machine": machine,

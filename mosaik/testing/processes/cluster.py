@@ -78,8 +78,8 @@ class Cluster:
             `containers` instead.
         hosts: One host per node, from `NetworkNamespaces` or `containers`. By default all nodes run
             directly on this machine.
-        admin: Give each node an admin endpoint on a free port of 127.0.0.1; see
-            `ClusterNode.admin_url`. It needs the extra `admin`.
+        monitoring: Give each node a monitoring endpoint on a free port of 127.0.0.1; see
+            `ClusterNode.monitoring_url`. It needs the extra `monitoring`.
 
     Attributes:
         nodes: The nodes, named `node-1`, `node-2` and so on.
@@ -87,7 +87,7 @@ class Cluster:
 
     Raises:
         ConfigError: The number of machines or `hosts` differs from `nodes`, or `hosts` is combined
-            with `instrumented` or `admin`, or containers are combined with `path`.
+            with `instrumented` or `monitoring`, or containers are combined with `path`.
     """
 
     def __init__(
@@ -105,12 +105,12 @@ class Cluster:
         instrumented: bool = False,
         path: Sequence[str | os.PathLike[str]] = (),
         hosts: Sequence[NetworkNamespace | Container] | None = None,
-        admin: bool = False,
+        monitoring: bool = False,
     ) -> None:
-        if hosts is not None and (instrumented or admin or len(hosts) != nodes):
+        if hosts is not None and (instrumented or monitoring or len(hosts) != nodes):
             raise ConfigError(
                 f"{nodes} nodes need {nodes} hosts, and hosts= cannot be combined with "
-                "instrumented=True or admin=True"
+                "instrumented=True or monitoring=True"
             )
         if path and any(isinstance(host, Container) for host in hosts or ()):
             raise ConfigError(
@@ -134,7 +134,7 @@ class Cluster:
         )
         """The addresses at which the nodes can be reached, for use as bootstrap addresses."""
         self._listen_addresses: Final = free[nodes : 2 * nodes]
-        self._admin_addresses: Final = free[2 * nodes :] if admin else []
+        self._monitoring_addresses: Final = free[2 * nodes :] if monitoring else []
         shared: dict[str, Any] = {
             "consensus": self.settings,
             **({"snapshots": dict(snapshots)} if snapshots else {}),
@@ -187,8 +187,8 @@ class Cluster:
             }
         group = {"key_file": "group.key", "machine": machine or "mosaik.machines:string_map"}
         settings = {"network": network, "storage": {"url": url}, "group": group, **shared}
-        if self._admin_addresses:
-            settings["admin"] = {"listen": self._admin_addresses[number - 1]}
+        if self._monitoring_addresses:
+            settings["monitoring"] = {"listen": self._monitoring_addresses[number - 1]}
         python = [*wrapper, sys.executable] if host is None else host.python_command(wrapper)
         kill = os.kill if host is None else host.kill
         return ClusterNode(

@@ -66,15 +66,17 @@ class ClusterNode:
         return self._peer
 
     @property
-    def admin_url(self) -> str:
-        """The URL of the node's admin endpoint, such as `http://127.0.0.1:20001`. Restarts keep it.
+    def monitoring_url(self) -> str:
+        """The URL of the node's monitoring endpoint, such as `http://127.0.0.1:20001`. Restarts keep it.
 
         Raises:
-            ConfigError: The cluster was created without `admin=True`.
+            ConfigError: The cluster was created without `monitoring=True`.
         """
-        if "admin" not in self.settings:
-            raise ConfigError(f"{self.name} has no admin endpoint; use Cluster(..., admin=True)")
-        return f"http://{self.settings['admin']['listen']}"
+        if "monitoring" not in self.settings:
+            raise ConfigError(
+                f"{self.name} has no monitoring endpoint; use Cluster(..., monitoring=True)"
+            )
+        return f"http://{self.settings['monitoring']['listen']}"
 
     @property
     def event_count(self) -> int:
