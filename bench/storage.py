@@ -2,28 +2,31 @@
 
 The bare file receives the same bytes with one ``write`` and one ``fdatasync`` per batch, which is
 the least that a durable store must do. Entries are sealed beforehand, because the leader seals them
-once and every node only stores them.
+once and every node only stores them. The stores are created in ``TMPDIR``.
 """
 
 from __future__ import annotations
 
+import os
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
 from statistics import median
 from typing import Any, Final, NamedTuple
 
-from mosaik.primitives.run import Entries, join_runs
+from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.run import Entries, join_runs, seal_runs
 from mosaik.storage import LogIdentity, list_backends, open_storage
-from mosaik.testing.storage.bench import BareFile, sealed_batches
 
 __all__ = ["run"]
 
 #: The number of batches per run, by entries per batch.
 SIZES: Final = {1: 2000, 64: 400, 1024: 60}
+#: The payload of every entry: the size of a small command.
+PAYLOAD: Final = b"x" * 128
 BASELINE: Final = "bare file"
 PEER: Final = bytes(range(32))
 IDENTITY: Final = LogIdentity(group=b"g" * 32, peer=PEER, key=b"k" * 32)
@@ -31,6 +34,31 @@ IDENTITY: Final = LogIdentity(group=b"g" * 32, peer=PEER, key=b"k" * 32)
 SLICE: Final = 256 * 1024
 
 Batches = Sequence[Entries[Any]]
+
+
+class BareFile:
+    """The baseline for a durable append: one ``write`` and one ``fdatasync`` per batch."""
+
+    def __init__(self, path: Path) -> None:
+        self._descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+
+    def append(self, blob: bytes) -> None:
+        """Write the bytes and sync them."""
+        os.write(self._descriptor, blob)
+        os.fdatasync(self._descriptor)
+
+    def close(self) -> None:
+        """Close the file."""
+        os.close(self._descriptor)
+
+
+def sealed_batches(size: int) -> Iterator[Entries[Any]]:
+    """Yield consecutive batches of ``size`` entries endlessly, from index 1, as a leader seals them."""
+    index, previous = 1, 0
+    while True:
+        runs = seal_runs(EntryKind.COMMAND, index, 1, 0, [PAYLOAD] * size, previous)
+        index, previous = index + size, runs[-1].checksums[-1]
+        yield Entries(runs)
 
 
 class Rates(NamedTuple):

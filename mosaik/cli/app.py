@@ -64,7 +64,7 @@ _COMMANDS: Final = {
         "mosaik.cli.cluster.status:status", "Show a group's members, their lag, and any problems."
     ),
     "storage": LazyCommand(
-        "mosaik.cli.storage:storage", "List, test, benchmark and upgrade storage backends."
+        "mosaik.cli.storage:storage", "List, test and upgrade storage backends."
     ),
     "ticket": LazyCommand(
         "mosaik.cli.ticket:ticket", "Issue, inspect and verify tickets (node credentials)."

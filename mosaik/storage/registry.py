@@ -46,7 +46,6 @@ _INSTALL_COMMANDS: Final[Mapping[str, str]] = {
     "faulty": "pip install mosaik-raft",
     "slow": "pip install mosaik-raft",
     "full": "pip install mosaik-raft",
-    "tee": "pip install mosaik-raft",
 }
 
 

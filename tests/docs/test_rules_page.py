@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 from mosaik.testing.storage import Guarantee, rules
-from mosaik.testing.storage.page import page
+from tests.docs.rules_page import page
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs" / "reference" / "storage-rules.md"
 
 
 def test_page_equals_the_generated_text() -> None:
-    remedy = "run python -m mosaik.testing.storage.page > docs/reference/storage-rules.md"
+    remedy = "run python -m tests.docs.rules_page > docs/reference/storage-rules.md"
     assert PAGE.read_text() == page(), remedy
 
 

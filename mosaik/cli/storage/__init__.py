@@ -1,4 +1,4 @@
-"""``mosaik storage``: list, test, benchmark and upgrade storage backends."""
+"""``mosaik storage``: list, test and upgrade storage backends."""
 
 from __future__ import annotations
 
@@ -15,9 +15,6 @@ _COMMANDS: Final = {
     "check": LazyCommand(
         "mosaik.cli.storage.check:check", "Run the conformance tests on a backend."
     ),
-    "bench": LazyCommand(
-        "mosaik.cli.storage.bench:bench", "Measure each backend's append latency on a disk."
-    ),
     "upgrade": LazyCommand(
         "mosaik.cli.storage.upgrade:upgrade", "Upgrade a store to the current format."
     ),
@@ -26,4 +23,4 @@ _COMMANDS: Final = {
 
 @click.group(cls=LazyGroup, lazy=_COMMANDS)
 def storage() -> None:
-    """List, test, benchmark and upgrade storage backends."""
+    """List, test and upgrade storage backends."""

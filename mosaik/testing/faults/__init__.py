@@ -1,4 +1,4 @@
-"""Store wrappers that inject disk faults or compare two backends.
+"""Store wrappers that inject disk faults.
 
 A wrapper is selected by a prefix on the URL of any store, as in `slow+lmdb:///data?delay=200ms`:
 
@@ -6,7 +6,6 @@ A wrapper is selected by a prefix on the URL of any store, as in `slow+lmdb:///d
 - `slow+` delays every commit (`SlowOptions`).
 - `full+` runs out of space (`FullOptions`).
 - `switched+` injects the faults that another process requests at run time (`DiskFaults`).
-- `tee+` writes to two stores and compares them (`TeeOptions`).
 
 To write your own, subclass `WrappedStore`, override `WrappedStore.write`, and register a `Wrapper`
 for it in the `mosaik.storage` entry-point group.
@@ -32,7 +31,6 @@ from mosaik.testing.faults.switched import (
     switched,
     write_faults,
 )
-from mosaik.testing.faults.tee import StoresDiffer, TeeOptions, TeeStore, tee
 from mosaik.testing.faults.wrapper import WrappedLog, WrappedStore, Wrapper
 
 __all__ = [
@@ -43,11 +41,8 @@ __all__ = [
     "FullStore",
     "SlowOptions",
     "SlowStore",
-    "StoresDiffer",
     "SwitchedOptions",
     "SwitchedStore",
-    "TeeOptions",
-    "TeeStore",
     "WrappedLog",
     "WrappedStore",
     "Wrapper",
@@ -55,6 +50,5 @@ __all__ = [
     "full",
     "slow",
     "switched",
-    "tee",
     "write_faults",
 ]

@@ -12,10 +12,9 @@ from mosaik.errors import CorruptEntry, InvalidBatch, StorageFull, StoragePoison
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef, WriteBatch
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.position import IndexRange
-from mosaik.storage import Change, Repairable, Store
+from mosaik.storage import Change
 from mosaik.storage.store.format.segments import HEAD_SIZE
 from mosaik.storage.store.store import EngineStore
-from mosaik.testing.faults.tee import TeeStore
 from tests.storage.store.test_faulty_entries import COUNT, INDEX, LOG, PAYLOAD, StoredLog
 from tests.storage.support import DiskEngine, abandon, end_of, entries, hard, identity, open_disk
 
@@ -178,16 +177,6 @@ def test_discard_covered_without_snapshot_changes_nothing(tmp_path: Path) -> Non
     assert not store.discard_covered(identity())
     assert store.log(identity()).get_range(0, 99) == stored.run
     store.close()
-
-
-def test_discard_covered_on_tee_prunes_both_stores(tmp_path: Path) -> None:
-    first, second = (SnapshottedLog(tmp_path / name, 5, 7) for name in "ab")
-    stores = first.open(), second.open()
-    tee: Store = TeeStore(*stores)
-    assert isinstance(tee, Repairable)
-    assert tee.discard_covered(identity())
-    assert [store.log(identity()).last_pruned.index for store in stores] == [7, 7]
-    tee.close()
 
 
 @pytest.mark.parametrize("covered", [11, COUNT])

@@ -1,4 +1,4 @@
-"""The `faulty+`, `slow+`, `full+` and `tee+` wrappers around real stores."""
+"""The `faulty+`, `slow+` and `full+` wrappers around real stores."""
 
 from __future__ import annotations
 
@@ -22,23 +22,17 @@ from mosaik.errors import (
     StorageClosed,
     StorageFull,
     StoragePoisoned,
-    StorageUnavailable,
     UnknownScheme,
 )
 from mosaik.groups import Consistency
 from mosaik.machines import Counter
 from mosaik.network import Network
-from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.storage import GroupLog, Store, Writer, list_backends, open_storage
+from mosaik.storage import GroupLog, Writer, list_backends, open_storage
 from mosaik.storage.plugin import WrapperPlugin
 from mosaik.storage.store.pool import SharedStore
 from mosaik.testing.faults import (
     FaultyStore,
-    StoresDiffer,
-    TeeStore,
-    WrappedLog,
-    WrappedStore,
     faulty,
 )
 from mosaik.testing.storage import (
@@ -195,108 +189,6 @@ def test_full_store_stays_full_until_closed(opened: Opener) -> None:
     append(log)
 
 
-# tee+
-
-TEE = "tee+lmdb://{0}/a?second=sqlite%3A//{0}/b.db"
-
-
-def test_tee_writes_to_both_stores(opened: Opener) -> None:
-    store = opened(TEE)
-    log = store.log(identity())
-    log.write(WriteBatch(hard_state=make_hard_state(log, term=1), entries=entries(5)))
-    log.truncate(4)
-    log.prune_prefix(1)
-    with pytest.raises(InvalidBatch):
-        log.append(entries(1))
-    assert [entry.index for entry in log.get_range(1, 9)] == [2, 3]
-    store.verify(log)
-    store.close()
-    for url in ("lmdb://{}/a", "sqlite://{}/b.db"):
-        single = opened(url).log(identity())
-        assert (single.hard_state.term, single.last_pruned.index, single.last_id.index) == (1, 1, 3)
-
-
-def test_tee_detects_separately_modified_store_on_open(opened: Opener) -> None:
-    store = opened(TEE)
-    append(store.log(identity()), 3)
-    store.close()
-    single = opened("sqlite://{}/b.db")
-    append(single.log(identity()))
-    single.close()
-    store = opened(TEE)
-    with pytest.raises(
-        StoresDiffer, match=r"differ in log \w+ at index 4: last_id gives .*3.* and .*4"
-    ):
-        store.log(identity())
-    with pytest.raises(StoragePoisoned):
-        store.logs()
-    for url in ("lmdb://{}/a", "sqlite://{}/b.db"):  # Both locks were released.
-        opened(url).close()
-
-
-class Lying(WrappedStore):
-    """A faulty store that returns a wrong fifth entry and rejects the sixth."""
-
-    def __init__(self, inner: Store) -> None:
-        super().__init__("lying", inner)
-
-    def log(self, identity: Any, decode: Any = None) -> GroupLog[Any]:
-        return LyingLog(self, self.inner.log(identity, decode))
-
-    def write(self, batches: Any) -> None:
-        if any(entry.index == 6 for _, batch in batches for entry in batch.entries):
-            raise StorageFull("no room for the sixth")
-        super().write(batches)
-
-
-class LyingLog(WrappedLog[Any]):
-    def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[Any]]:
-        result = super().get_range(first, last, limit=limit)
-        other = entries(5, size=17)[4]
-        return [other if entry.index == 5 else entry for entry in result]
-
-
-@pytest.fixture
-def diverging_tee() -> Iterator[TeeStore]:
-    store = TeeStore(open_storage("memory", peer=PEER), Lying(open_storage("memory", peer=PEER)))
-    with store:
-        yield store
-
-
-def test_tee_reports_differing_read_with_both_results(diverging_tee: TeeStore) -> None:
-    log = diverging_tee.log(identity())
-    log.append(entries(5))
-    assert len(log.get_range(1, 4)) == 4
-    with pytest.raises(StoresDiffer) as caught:
-        log.get_range(2, 5)
-    result = caught.value
-    assert (result.log, result.index) == (identity().group, 5)
-    assert result.operation == "get_range(2, 5, limit=None)"
-    assert result.first == entries(5)[1:]
-    assert isinstance(result.second, list)
-    assert diverging_tee.poisoned is result
-    with pytest.raises(StoragePoisoned):
-        log.get(1)
-
-
-def test_tee_reports_commit_that_only_one_store_accepts(diverging_tee: TeeStore) -> None:
-    log = diverging_tee.log(identity())
-    log.append(entries(5))
-    with pytest.raises(StoresDiffer, match=r"commit\(\) gives None .* and StorageFull\('no room"):
-        append(log)
-
-
-def test_tee_requires_distinct_usable_second_store(opened: Opener, tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=r"the tee are lmdb://me:\*\*\*@/.*; name two"):
-        opened("tee+lmdb://{0}/a?second=lmdb://me:secret%40{0}/a")
-    with pytest.raises(ConfigError, match="needs the option 'second'"):
-        opened("tee+lmdb://{}/a")
-    tmp_path.joinpath("file").write_text("in the way")
-    with pytest.raises(StorageUnavailable):
-        opened("tee+lmdb://{0}/a?second=lmdb://{0}/file/b")
-    opened("lmdb://{}/a")  # The first store's lock was released.
-
-
 # All wrappers
 
 
@@ -415,7 +307,7 @@ def test_wrapper_rejects_log_of_another_store(opened: Opener) -> None:
 def test_backend_list_marks_wrappers(capsys: pytest.CaptureFixture[str]) -> None:
     assert isinstance(faulty, WrapperPlugin)
     marked = {each.scheme for each in list_backends() if each.wraps}
-    assert marked >= {"faulty", "slow", "full", "tee"}
+    assert marked >= {"faulty", "slow", "full"}
     assert "sqlite" not in marked
     assert main(["storage", "list"]) == 0
     lines = {line.split()[0]: line for line in capsys.readouterr().out.splitlines()}
@@ -425,18 +317,12 @@ def test_backend_list_marks_wrappers(capsys: pytest.CaptureFixture[str]) -> None
 
 FUNCTIONAL = rules(Guarantee.FUNCTIONAL)
 WRAPPED_BACKEND = BackendUnderTest("slow+faulty+full+lmdb://{dir}/a?delay=0&after=1GiB")
-TEE_BACKEND = BackendUnderTest("tee+lmdb://{dir}/a?second=sqlite%3A//{dir}/b.db")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", FUNCTIONAL, ids=[rule.id for rule in FUNCTIONAL])
-@pytest.mark.parametrize("backend", [WRAPPED_BACKEND, TEE_BACKEND], ids=["wrapped", "tee"])
-def test_wrapped_store_passes_functional_rules(rule: Rule, backend: BackendUnderTest) -> None:
-    result = run_rule(rule, backend)
-    if (rule.id, backend) == ("ERR-08", TEE_BACKEND):
-        # Only LMDB has a map that can fill up, so the two stores do differ.
-        assert "StoresDiffer: two stores differ" in result.detail
-        return
+def test_wrapped_store_passes_functional_rules(rule: Rule) -> None:
+    result = run_rule(rule, WRAPPED_BACKEND)
     assert result.outcome in {RuleOutcome.PASSED, RuleOutcome.NOT_APPLICABLE}, result.detail
 
 
