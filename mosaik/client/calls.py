@@ -11,7 +11,7 @@ import msgspec
 
 from mosaik.groups.clients.wire import Kind
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.session_table import MAX_RESULTS
+from mosaik.groups.runtime.machine.session_table import MAX_RESULTS
 from mosaik.primitives.session_header import SessionHeader, SessionOp, command_header, wrap
 
 
@@ -46,7 +46,7 @@ class Call(msgspec.Struct, eq=False):
 
 
 class ClientSession:
-    """The sequence numbers of one session (thesis §6.3). See `mosaik.groups.runtime.session_table`."""
+    """The sequence numbers of one session (thesis §6.3). The replicas keep its `SessionTable`."""
 
     def __init__(self) -> None:
         self._id = int.from_bytes(os.urandom(8)) >> 1

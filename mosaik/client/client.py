@@ -23,7 +23,7 @@ from mosaik.groups.clients.outcomes import OutcomeCodec
 from mosaik.groups.clients.wire import MAX_PAYLOAD, Kind, event_request_codec
 from mosaik.groups.key import GroupKey
 from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch
-from mosaik.groups.runtime.command_codec import CommandCodec
+from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machine_factory import create_machine
 from mosaik.machines.calls import Query, Returning, describe_misuse
 from mosaik.machines.events import EventPage, EventRequest

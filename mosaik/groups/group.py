@@ -21,7 +21,7 @@ from mosaik.groups.reconfigure import reconfigure
 from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.request import VALIDATED_PER_TURN, CommandRequest, ExecuteCalls
+from mosaik.groups.runtime.requests.request import VALIDATED_PER_TURN, CommandRequest, ExecuteCalls
 from mosaik.groups.session import Session, SharedSession, open_session, skip_ahead
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.when import When

@@ -1,6 +1,6 @@
 """The client side of sessions, which make commands exactly-once (thesis §6.3).
 
-The replicated side is `mosaik.groups.runtime.session_table`.
+The replicated side is `mosaik.groups.runtime.machine.session_table`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from mosaik.errors import (
     SessionFull,
     VersionNotInForce,
 )
-from mosaik.groups.runtime.session_table import (
+from mosaik.groups.runtime.machine.session_table import (
     MAX_RESULTS,
     CachedResult,
     ResultDiscarded,

@@ -26,9 +26,9 @@ from msgspec.structs import replace
 from mosaik._version import __version__
 from mosaik.discovery import Discovery
 from mosaik.groups.bonds.statuses import PeerStatuses
-from mosaik.groups.runtime.apply import SLICE
+from mosaik.groups.runtime.activity import Latencies
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.services.activity import Latencies
+from mosaik.groups.runtime.turns import SLICE
 from mosaik.groups.status import ActivityReport, GroupReport, Histogram, Problem, build_report
 from mosaik.groups.status.problems import problem
 from mosaik.groups.status.roster import Roster, Totals

@@ -5,7 +5,7 @@ from __future__ import annotations
 from mosaik.client.calls import Call, ClientSession
 from mosaik.groups.clients.wire import Kind
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.session_table import MAX_RESULTS
+from mosaik.groups.runtime.machine.session_table import MAX_RESULTS
 from mosaik.primitives.session_header import unwrap
 
 

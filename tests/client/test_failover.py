@@ -11,7 +11,7 @@ import pytest
 
 from mosaik import Consistency, Offline, OutcomeUnknown, QueryOffline
 from mosaik.coordination import KV
-from mosaik.groups.runtime import session_table
+from mosaik.groups.runtime.machine import session_table
 from mosaik.machines import Counter, KeyValue, Map
 from mosaik.machines.events import EventRequest
 from mosaik.testing.linearizability import History, assert_linearizable

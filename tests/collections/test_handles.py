@@ -38,7 +38,7 @@ from mosaik.errors import (
     OutOfRange,
     StorageMismatch,
 )
-from mosaik.groups.runtime.session_table import SessionTable
+from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.machines import ApplyContext
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor

@@ -9,7 +9,7 @@ import pytest
 
 from mosaik.coordination import KV, Delete, Item, LeaseIsAlive, Put, RevisionIs
 from mosaik.errors import Offline, OutcomeUnknown, Rejected
-from mosaik.groups.runtime import session_table
+from mosaik.groups.runtime.machine import session_table
 from mosaik.machines.key_value import Transaction
 from tests.coordination.cluster import simulated
 

@@ -15,9 +15,9 @@ import pytest
 from mosaik import Client
 from mosaik.coordination import KV, Election, Holder, Lock, LockLease, Put
 from mosaik.errors import LeaseLost, LockUnavailable, Offline, OutcomeUnknown
-from mosaik.groups.runtime import proposals
 from mosaik.groups.runtime.driver import Driver
-from mosaik.groups.services.watchers import Watchers
+from mosaik.groups.runtime.machine.watchers import Watchers
+from mosaik.groups.runtime.requests import proposals
 from mosaik.machines import EventPage, EventRequest, KeyValue
 from tests.coordination.cluster import AnyGroup, simulated
 from tests.simulation import NetworkQuality

@@ -19,19 +19,19 @@ from mosaik.errors import (
     SessionExpired,
 )
 from mosaik.groups import Group, Session
-from mosaik.groups.runtime.request import ExecuteCalls
-from mosaik.groups.runtime.session_table import (
+from mosaik.groups.runtime.machine.session_table import (
     MAX_RESULTS,
     CachedResult,
     SessionTable,
     UnknownSession,
 )
+from mosaik.groups.runtime.requests.request import ExecuteCalls
 from mosaik.groups.session import _MAX_CONCURRENT
 from mosaik.machines import Counter
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap, wrap
 from tests.groups.fakes import FakeStore, World, fast
-from tests.groups.runtime.test_session_table import header
+from tests.groups.runtime.machine.test_session_table import header
 from tests.groups.test_group import close_all, formed, join, settle
 from tests.waiting import turns
 

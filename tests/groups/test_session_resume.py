@@ -15,7 +15,7 @@ from mosaik.errors import (
     OutcomeUnknown,
     SessionFull,
 )
-from mosaik.groups.runtime.session_table import MAX_RESULTS
+from mosaik.groups.runtime.machine.session_table import MAX_RESULTS
 from mosaik.machines import Counter
 from mosaik.primitives.encoding.codec import Codec
 from tests.groups.fakes import FakeStore, World, fast

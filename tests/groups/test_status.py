@@ -15,7 +15,7 @@ from mosaik.groups import GroupReport
 from mosaik.groups.bonds import handshake, statuses
 from mosaik.groups.bonds.versions import VersionRange
 from mosaik.groups.runtime import state
-from mosaik.groups.services.activity import MAX_EVENTS, Activity
+from mosaik.groups.runtime.activity import MAX_EVENTS, Activity
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.ids import Digest
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast

@@ -64,13 +64,13 @@ from mosaik.groups.clients.wire import (
 )
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.request import Outcomes
-from mosaik.groups.runtime.session_table import (
+from mosaik.groups.runtime.machine.session_table import (
     CachedResult,
     ResultDiscarded,
     SequenceReused,
     UnknownSession,
 )
+from mosaik.groups.runtime.requests.request import Outcomes
 from mosaik.machines.events import EventPage
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.peer import PeerEntry

@@ -25,8 +25,8 @@ from mosaik.groups.clients.wire import (
     Welcome,
     answer_codec,
 )
-from mosaik.groups.runtime.apply import SLICE
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.turns import SLICE
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, SignedPeerEntry

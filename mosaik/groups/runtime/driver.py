@@ -96,27 +96,27 @@ from mosaik.groups.bonds.wire import (
 )
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.apply import Applier
-from mosaik.groups.runtime.command_codec import CommandCodec
-from mosaik.groups.runtime.forwarding import ForwardQueue, can_admit
+from mosaik.groups.runtime.activity import Activity
+from mosaik.groups.runtime.campaigns import Campaigns
 from mosaik.groups.runtime.log.io import AsyncLog, LogIO
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.log.source import LogSource
-from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
-from mosaik.groups.runtime.reads import ReadQueue
-from mosaik.groups.runtime.request import ExecuteCalls, Outcomes, Request
+from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.timers import LeaderClock
+from mosaik.groups.runtime.machine.versions.manager import VersionManager
+from mosaik.groups.runtime.machine.watchers import Watchers
+from mosaik.groups.runtime.requests.command_codec import CommandCodec
+from mosaik.groups.runtime.requests.forwarding import ForwardQueue, can_admit
+from mosaik.groups.runtime.requests.proposals import LeaderTerm, ProposalPipeline
+from mosaik.groups.runtime.requests.reads import ReadQueue
+from mosaik.groups.runtime.requests.request import ExecuteCalls, Outcomes, Request
 from mosaik.groups.runtime.snapshots.digests import StateDigests
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.resume import ResumePoint
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState, StatePublisher
-from mosaik.groups.runtime.versions.manager import VersionManager
-from mosaik.groups.services.activity import Activity
-from mosaik.groups.services.campaigns import Campaigns
-from mosaik.groups.services.timers import LeaderClock
-from mosaik.groups.services.turns import Turns
-from mosaik.groups.services.watchers import Watchers
+from mosaik.groups.runtime.turns import Turns
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotRef

@@ -69,6 +69,7 @@ from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
 from mosaik.groups.runtime.log.repair import discard_covered, repair
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
+from mosaik.groups.runtime.machine.versions.stored import require_stored_record
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.resume import (
     find_resume_point,
@@ -77,7 +78,6 @@ from mosaik.groups.runtime.snapshots.resume import (
 )
 from mosaik.groups.runtime.snapshots.store_choice import choose_store
 from mosaik.groups.runtime.state import GroupState
-from mosaik.groups.runtime.versions.stored import require_stored_record
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Role

@@ -16,7 +16,7 @@ from mosaik.consensus import Event, EventKind, View
 from mosaik.errors import ClusterLost, GroupTerminated
 from mosaik.groups.bonds.bond import Bond, BondTermination
 from mosaik.groups.results import Pending, Watch
-from mosaik.groups.services.activity import Activity, IndexTimer
+from mosaik.groups.runtime.activity import Activity, IndexTimer
 from mosaik.primitives.ids import PeerId, short
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor, Index

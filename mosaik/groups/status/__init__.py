@@ -8,7 +8,7 @@ key, ticket or application data. For that reason it names the class of an error 
 * `roster` lists the groups of a node and sums their counters.
 """
 
-from mosaik.groups.services.activity import ActivityReport, Counters, EventReport, Histogram
+from mosaik.groups.runtime.activity import ActivityReport, Counters, EventReport, Histogram
 from mosaik.groups.status.build import build_report, inspect_group, snapshot_report
 from mosaik.groups.status.reports import (
     GroupReport,

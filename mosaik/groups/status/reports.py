@@ -7,7 +7,7 @@ from typing import Literal
 
 import msgspec
 
-from mosaik.groups.services.activity import ActivityReport, EventReport
+from mosaik.groups.runtime.activity import ActivityReport, EventReport
 
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):

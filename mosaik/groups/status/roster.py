@@ -7,8 +7,8 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from weakref import WeakValueDictionary
 
+from mosaik.groups.runtime.activity import ActivityReport, total_activity
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.services.activity import ActivityReport, total_activity
 from mosaik.groups.status.build import describe_to_peer
 from mosaik.primitives.ids import Digest
 

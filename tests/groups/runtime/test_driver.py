@@ -26,7 +26,7 @@ from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.driver import Driver
-from mosaik.groups.runtime.request import ExecuteCalls
+from mosaik.groups.runtime.requests.request import ExecuteCalls
 from mosaik.groups.runtime.state import GroupState
 from mosaik.machines import Counter
 from mosaik.primitives.encoding.codec import Codec

@@ -20,10 +20,10 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.groups.bonds.bond import BondTable
-from mosaik.groups.runtime import apply as applier
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.open import OpenedLog
-from mosaik.groups.runtime.proposals import ProposalPipeline
+from mosaik.groups.runtime.machine import apply as applier
+from mosaik.groups.runtime.requests.proposals import ProposalPipeline
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.position import Cursor
 from tests.groups.fakes import KEY, FakeStore, World, fast

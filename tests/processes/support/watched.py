@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.groups.runtime import apply as applier
+from mosaik.groups.runtime.machine import apply as applier
 from mosaik.machines import ApplyContext, Map
 from tests.processes.support.loopwatch import LoopWatch, Stall
 

@@ -14,7 +14,7 @@ from mosaik.client.calls import Call
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.coordination import Lease, Target
 from mosaik.groups.clients.wire import Kind, Replies
-from mosaik.groups.services.timers import LeaderClock
+from mosaik.groups.runtime.machine.timers import LeaderClock
 from mosaik.machines.events import EventHistory, EventPage, EventRequest
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire

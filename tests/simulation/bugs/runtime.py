@@ -17,19 +17,19 @@ from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.group import Group
 from mosaik.groups.results import AppliedRange, Consistency, Pending
-from mosaik.groups.runtime import apply as applier
-from mosaik.groups.runtime.apply import Applier
 from mosaik.groups.runtime.log.io import LogIO, WriteOutcome
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
-from mosaik.groups.runtime.proposals import ProposalPipeline
-from mosaik.groups.runtime.reads import ReadQueue, run_query
-from mosaik.groups.runtime.request import CommandRequest, Request
-from mosaik.groups.runtime.session_table import (
+from mosaik.groups.runtime.machine import apply as applier
+from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.session_table import (
     CachedResult,
     ResultDiscarded,
     SessionTable,
     UnknownSession,
 )
+from mosaik.groups.runtime.requests.proposals import ProposalPipeline
+from mosaik.groups.runtime.requests.reads import ReadQueue, run_query
+from mosaik.groups.runtime.requests.request import CommandRequest, Request
 from mosaik.groups.session import Session
 from mosaik.machines import ApplyContext, Map
 from mosaik.primitives.session_header import SessionHeader

@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from mosaik.consensus.state.log_summary import LogSummary
-from mosaik.groups.runtime.proposals import ProposalPipeline
-from mosaik.groups.runtime.session_table import SessionTable
+from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.groups.runtime.requests.proposals import ProposalPipeline
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.machines import Map
 from mosaik.machines.values.capture import Capture

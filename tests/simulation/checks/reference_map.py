@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from mosaik.groups.runtime.session_table import SESSION_MS
+from mosaik.groups.runtime.machine.session_table import SESSION_MS
 from mosaik.machines import Map
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.machine_record import MachineRecord

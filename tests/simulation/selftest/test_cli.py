@@ -16,7 +16,7 @@ import pytest
 
 from mosaik.cli import output
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.reads import ReadQueue, run_query
+from mosaik.groups.runtime.requests.reads import ReadQueue, run_query
 from tests.simulation import Property, run_seed
 from tests.simulation.cli import main
 from tests.simulation.world.scratch import SCRATCH

@@ -10,7 +10,7 @@ from typing import Any, Final, Protocol
 
 from mosaik.consensus import Persist
 from mosaik.errors import StorageError, StorageFull
-from mosaik.groups.services.activity import Activity
+from mosaik.groups.runtime.activity import Activity
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 
 from mosaik._util.threads import LastingExecutor, run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
-from mosaik.groups.runtime.session_table import CachedResult, SessionState
+from mosaik.groups.runtime.machine.session_table import CachedResult, SessionState
 from mosaik.machines.state_machine import Hasher, StateMachine
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.encoding.codec import Codec

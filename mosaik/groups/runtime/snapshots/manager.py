@@ -41,13 +41,13 @@ from mosaik.errors import (
     StorageError,
     StorageUnavailable,
 )
-from mosaik.groups.runtime.apply import Applier
+from mosaik.groups.runtime.activity import Activity
+from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.groups.runtime.snapshots.digests import StateDigests
 from mosaik.groups.runtime.snapshots.inventory import Inventory, index_of
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.store_choice import NO_STORE
-from mosaik.groups.services.activity import Activity
 from mosaik.machines.state_machine import StateMachine
 from mosaik.machines.values.shapes import UnsupportedValue
 from mosaik.primitives.hard_state import SnapshotRef

@@ -33,9 +33,9 @@ import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import ApplyError, InvalidSnapshot, SnapshotUnavailable, StorageMismatch
-from mosaik.groups.runtime.apply import READ_BYTES, apply_session_entry
 from mosaik.groups.runtime.log.open import OpenedLog
-from mosaik.groups.runtime.session_table import SessionState, SessionTable
+from mosaik.groups.runtime.machine.apply import READ_BYTES, apply_session_entry
+from mosaik.groups.runtime.machine.session_table import SessionState, SessionTable
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.machines.state_machine import StateMachine

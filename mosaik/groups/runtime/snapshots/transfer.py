@@ -39,11 +39,11 @@ from mosaik.groups.bonds.wire import (
     SnapshotRequest,
 )
 from mosaik.groups.config import ConsensusConfig
+from mosaik.groups.runtime.activity import Activity
 from mosaik.groups.runtime.snapshots.download import Download
 from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.upload import Uploader
-from mosaik.groups.services.activity import Activity
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import short
 

@@ -32,7 +32,7 @@ from mosaik.groups.bonds.wire import (
     SnapshotRefused,
     SnapshotRequest,
 )
-from mosaik.groups.services.activity import Counters
+from mosaik.groups.runtime.activity import Counters
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
 from mosaik.storage.snapshots import SnapshotArchive

@@ -7,8 +7,8 @@ from functools import partial
 from typing import Any, cast
 
 from mosaik.consensus import Persist
+from mosaik.groups.runtime.activity import Activity
 from mosaik.groups.runtime.log.io import WRITE_STALL_TIMEOUT, LogIO, WriteOutcome
-from mosaik.groups.services.activity import Activity
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import Digest
 

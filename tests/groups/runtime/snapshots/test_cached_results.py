@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from mosaik import Cursor, Digest, Index
-from mosaik.groups.runtime.session_table import CachedResult, SessionTable
+from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.machines import Counter
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult

@@ -16,7 +16,7 @@ from mosaik.groups import GroupConfig, Pending
 from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.runtime.driver import Driver
-from mosaik.groups.runtime.request import ExecuteCalls
+from mosaik.groups.runtime.requests.request import ExecuteCalls
 from mosaik.groups.runtime.snapshots.contents import Capture
 from mosaik.groups.runtime.state import GroupState
 from mosaik.primitives.entry import Entry

@@ -17,6 +17,7 @@ from mosaik.groups.runtime.log import open as opening
 from mosaik.machines import ApplyContext, Counter, LogId
 from mosaik.network import Network
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
+from tests.groups.runtime.machine.test_session_model import as_stored
 from tests.groups.runtime.snapshots.harness import (
     ONE,
     VALUE,
@@ -27,7 +28,6 @@ from tests.groups.runtime.snapshots.harness import (
     join,
     running,
 )
-from tests.groups.runtime.test_session_model import as_stored
 
 
 class Durable(Counter):

@@ -61,15 +61,15 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from mosaik.errors import MosaikError, Offline
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.hold import Backoff, Hold
-from mosaik.groups.runtime.request import (
+from mosaik.groups.runtime.activity import Activity
+from mosaik.groups.runtime.requests.hold import Backoff, Hold
+from mosaik.groups.runtime.requests.request import (
     MAX_BATCH_BYTES,
     MAX_BATCH_COMMANDS,
     ExecuteCalls,
     Request,
     count_fitting,
 )
-from mosaik.groups.services.activity import Activity
 
 #: Limits on one node's commands in flight. The excess waits in this node's memory, not the leader's.
 MAX_INFLIGHT_COMMANDS: Final = 16 * 1024

@@ -11,7 +11,7 @@ from mosaik.errors import CodecError
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
 from mosaik.groups.runtime.log.io import LogIO
-from mosaik.groups.runtime.proposals import LeaderTerm
+from mosaik.groups.runtime.requests.proposals import LeaderTerm
 
 #: Commands to append in one turn of the event loop, so that encoding the entries does not stall it.
 _COMMANDS_PER_TURN: Final = 512

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from mosaik.errors import ApplyError, MosaikError
-from mosaik.groups.runtime.apply import SLICE, Applier
+from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal
@@ -142,7 +143,7 @@ async def test_applier_yields_within_chunk_when_commands_turn_expensive() -> Non
 async def test_planted_bug_without_time_slices_stalls_event_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("mosaik.groups.runtime.apply.SLICE", 1e9)
+    monkeypatch.setattr("mosaik.groups.runtime.machine.apply.SLICE", 1e9)
     harness = ApplierHarness(SlowCounter(), FakeSource(log_of(10_000), 10_000))
     harness.applier.advance(10_000)
     assert await harness.reaches(10_000) < 30

@@ -9,7 +9,7 @@ from typing import Any
 
 from mosaik.errors import GroupTerminated, QueryOffline
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.reads import ReadQueue
+from mosaik.groups.runtime.requests.reads import ReadQueue
 
 
 class ReadHarness:

@@ -9,9 +9,9 @@ from operator import itemgetter
 from typing import Any, Final
 
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
-from mosaik.groups.runtime.request import CommandRequest, ExecuteCalls
-from mosaik.groups.services.activity import Activity
+from mosaik.groups.runtime.activity import Activity
+from mosaik.groups.runtime.requests.proposals import LeaderTerm, ProposalPipeline
+from mosaik.groups.runtime.requests.request import CommandRequest, ExecuteCalls
 from mosaik.primitives.ids import Digest
 
 __all__ = ["A1", "B2", "FakeLeader", "PipelineHarness", "outcome"]

@@ -21,10 +21,10 @@ from typing import Any
 
 from mosaik.errors import CodecError, Offline, VersionNotInForce
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.apply import Applier
-from mosaik.groups.runtime.proposals import ProposalPipeline
-from mosaik.groups.runtime.reads import ReadQueue
-from mosaik.groups.runtime.request import (
+from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.requests.proposals import ProposalPipeline
+from mosaik.groups.runtime.requests.reads import ReadQueue
+from mosaik.groups.runtime.requests.request import (
     ExecuteCalls,
     IndependentCommands,
     Outcomes,

@@ -11,9 +11,9 @@ from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.versions import UPGRADES_SINCE
 from mosaik.groups.bonds.wire import UpgradeRequest
-from mosaik.groups.runtime.apply import Applier
-from mosaik.groups.runtime.versions.activation import Activation
-from mosaik.groups.runtime.versions.gate import VersionGate
+from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.versions.activation import Activation
+from mosaik.groups.runtime.machine.versions.gate import VersionGate
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import PeerId
 

@@ -21,7 +21,7 @@ from mosaik.errors import UpgradeBlocked
 from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.bonds.versions import UPGRADES_SINCE
 from mosaik.groups.bonds.wire import MachineInfo
-from mosaik.groups.runtime.apply import Applier
+from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.primitives.ids import PeerId
 
 

@@ -9,10 +9,10 @@ from typing import Any
 
 from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.request import MAX_BATCH_BYTES
+from mosaik.groups.runtime.requests.request import MAX_BATCH_BYTES
 from mosaik.primitives.position import IndexRange
 from tests.groups.fakes import World
-from tests.groups.runtime.pipeline_harness import A1, B2, PipelineHarness, outcome
+from tests.groups.runtime.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
 from tests.groups.test_group import join
 from tests.waiting import until
 

@@ -12,8 +12,8 @@ import pydantic
 import pytest
 
 from mosaik.errors import CodecError, FrameTooLarge, MosaikError, NoCommands, Offline
-from mosaik.groups.runtime.command_codec import CommandCodec
-from mosaik.groups.runtime.request import VALIDATED_PER_TURN
+from mosaik.groups.runtime.requests.command_codec import CommandCodec
+from mosaik.groups.runtime.requests.request import VALIDATED_PER_TURN
 from mosaik.machines import ApplyContext, Counter, Map, StateMachine
 from mosaik.primitives.encoding.depth import MAX_NESTING
 from mosaik.primitives.entry import MAX_ENTRY_SIZE

@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 
 from mosaik.errors import Rejected, VersionNotInForce
-from mosaik.groups.runtime import apply, session_table
-from mosaik.groups.runtime.apply import Applier
-from mosaik.groups.runtime.session_table import SESSION_MS, CachedResult, SessionTable
+from mosaik.groups.runtime.machine import apply, session_table
+from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.session_table import SESSION_MS, CachedResult, SessionTable
 from mosaik.machines import ApplyContext, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap, wrap
-from tests.groups.runtime.test_apply import FakeSource
+from tests.groups.runtime.machine.test_apply import FakeSource
 
 MAX_RESULTS, MAX_SESSIONS = 8, 3
 CODEC: Codec[str] = Codec(str)

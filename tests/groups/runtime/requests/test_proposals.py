@@ -11,20 +11,20 @@ import pytest
 
 from mosaik.errors import CodecError, GroupTerminated, Offline, OutcomeUnknown
 from mosaik.groups.results import AppliedRange, Pending
-from mosaik.groups.runtime.proposals import (
+from mosaik.groups.runtime.requests.proposals import (
     MAX_DEFERRAL,
     MAX_FILL_DELAY,
     LeaderTerm,
     ProposalPipeline,
 )
-from mosaik.groups.runtime.request import (
+from mosaik.groups.runtime.requests.request import (
     MAX_BATCH_BYTES,
     MAX_BATCH_COMMANDS,
     VALIDATED_PER_TURN,
     CommandRequest,
 )
 from mosaik.primitives.position import Applied, Index, IndexRange
-from tests.groups.runtime.pipeline_harness import A1, B2, PipelineHarness, outcome
+from tests.groups.runtime.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
 from tests.waiting import turns
 
 

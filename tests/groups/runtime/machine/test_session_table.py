@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from mosaik.groups.runtime.session_table import (
+from mosaik.groups.runtime.machine.session_table import (
     MAX_RESULTS,
     MAX_SESSIONS,
     SESSION_MS,

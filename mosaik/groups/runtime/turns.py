@@ -5,6 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from math import inf
+from typing import Final
+
+#: The seconds for which a long piece of work runs before it yields to the event loop.
+SLICE: Final = 0.002
 
 
 class Turns:

@@ -13,11 +13,11 @@ from mosaik.errors import CodecError, Offline
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime import forwarding
-from mosaik.groups.runtime.forwarding import ForwardQueue
-from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
-from mosaik.groups.runtime.request import CommandRequest
-from mosaik.groups.services.activity import Activity
+from mosaik.groups.runtime.activity import Activity
+from mosaik.groups.runtime.requests import forwarding
+from mosaik.groups.runtime.requests.forwarding import ForwardQueue
+from mosaik.groups.runtime.requests.proposals import LeaderTerm, ProposalPipeline
+from mosaik.groups.runtime.requests.request import CommandRequest
 from mosaik.primitives.ids import Digest
 
 H = b"h" * 32

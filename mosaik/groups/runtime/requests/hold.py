@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from mosaik.groups.runtime.request import Request
+from mosaik.groups.runtime.requests.request import Request
 
 #: Limits on what may be submitted while earlier commands are held. Further requests fail at once.
 MAX_HELD: Final = 128 * 1024

@@ -37,8 +37,8 @@ import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import ApplyError, CodecError, Rejected, VersionNotInForce
-from mosaik.groups.runtime.command_codec import preview
-from mosaik.groups.runtime.session_table import (
+from mosaik.groups.runtime.machine.machine_code import MachineCode
+from mosaik.groups.runtime.machine.session_table import (
     IMMUTABLE,
     SEQUENCE_REUSED,
     CachedResult,
@@ -51,7 +51,8 @@ from mosaik.groups.runtime.session_table import (
     fingerprint,
     identify,
 )
-from mosaik.groups.services.machine_code import MachineCode
+from mosaik.groups.runtime.requests.command_codec import preview
+from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.machines.values.rejections import detach
 from mosaik.primitives.encoding.codec import Codec
@@ -72,8 +73,6 @@ log = logging.getLogger("mosaik.groups")
 
 AnyMachine = StateMachine[Any, Any, Any]
 
-#: Seconds of applying before the applier yields to the event loop.
-SLICE: Final = 0.002
 #: The target duration of one chunk, in seconds.
 _CHUNK_SECONDS: Final = 0.001
 #: Small enough that a chunk's allocations stay below the garbage collector's threshold of 700 objects.

@@ -18,8 +18,8 @@ from msgspec import Struct
 
 from mosaik.errors import GroupTerminated, QueryOffline
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.apply import SLICE
-from mosaik.groups.runtime.hold import Backoff
+from mosaik.groups.runtime.requests.hold import Backoff
+from mosaik.groups.runtime.turns import SLICE
 
 #: The most queries that may wait. Further calls are refused.
 MAX_WAITING: Final = 256 * 1024

@@ -8,10 +8,10 @@ import pytest
 
 from mosaik.errors import GroupTerminated, Offline, OutcomeUnknown
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime import hold
-from mosaik.groups.runtime.request import MAX_BATCH_COMMANDS
+from mosaik.groups.runtime.requests import hold
+from mosaik.groups.runtime.requests.request import MAX_BATCH_COMMANDS
 from mosaik.primitives.position import Index, IndexRange
-from tests.groups.runtime.pipeline_harness import A1, B2, PipelineHarness, outcome
+from tests.groups.runtime.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
 
 TRANSFER = "leadership is being transferred"
 

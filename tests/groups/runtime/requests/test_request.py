@@ -9,8 +9,8 @@ import pytest
 
 from mosaik.errors import Offline, OutcomeUnknown, Rejected
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.proposals import BUSY_COMMANDS, FILLED_COMMANDS, MAX_FILL_DELAY
-from mosaik.groups.runtime.request import (
+from mosaik.groups.runtime.requests.proposals import BUSY_COMMANDS, FILLED_COMMANDS, MAX_FILL_DELAY
+from mosaik.groups.runtime.requests.request import (
     MAX_BATCH_BYTES,
     MAX_BATCH_COMMANDS,
     ExecuteCalls,
@@ -19,7 +19,7 @@ from mosaik.groups.runtime.request import (
 )
 from mosaik.machines import Counter
 from tests.groups.fakes import World
-from tests.groups.runtime.pipeline_harness import PipelineHarness, outcome
+from tests.groups.runtime.requests.pipeline_harness import PipelineHarness, outcome
 from tests.groups.test_group import join
 
 

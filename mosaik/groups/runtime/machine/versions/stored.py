@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from mosaik.errors import CorruptEntry
 from mosaik.groups.runtime.log.open import OpenedLog
-from mosaik.groups.services.machine_code import MachineCode
+from mosaik.groups.runtime.machine.machine_code import MachineCode
 from mosaik.primitives.machine_record import machine_record_of
 
 

@@ -1,0 +1,1 @@
+"""The hosted state machine: applying, sessions, versions, watches and timers."""
