@@ -10,8 +10,8 @@ from mosaik.cli.local_classes import allow_local_stores, search_working_director
 from mosaik.config import PATH_VARIABLE, Config
 from mosaik.errors import ConfigError
 from mosaik.groups import GroupKey
-from mosaik.machine_factory import create_machine
 from mosaik.machines import StateMachine
+from mosaik.machines.factory import create_machine
 
 #: Read if neither ``--config`` nor the environment names a file.
 DEFAULT_FILE: Final = "mosaik.toml"

@@ -24,9 +24,9 @@ from mosaik.groups.clients.wire import MAX_PAYLOAD, Kind, event_request_codec
 from mosaik.groups.key import GroupKey
 from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
-from mosaik.machine_factory import create_machine
 from mosaik.machines.calls import Query, Returning, describe_misuse
 from mosaik.machines.events import EventPage, EventRequest
+from mosaik.machines.factory import create_machine
 from mosaik.machines.machine import Machine
 from mosaik.machines.map import MapItems, MapQuery
 from mosaik.machines.state_machine import StateMachine
