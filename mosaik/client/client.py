@@ -29,7 +29,7 @@ from mosaik.machines.events import EventPage, EventRequest
 from mosaik.machines.factory import create_machine
 from mosaik.machines.machine import Machine
 from mosaik.machines.map import MapItems, MapQuery
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
@@ -120,6 +120,7 @@ class Client(Generic[C, Q, R]):
         )
         self._make_transport = transport or TlsTransport
         self._machine = machine
+        self._required_version = internals_of(machine).required_version
         self._has_versions = machine.version > 1
         self._commands = CommandCodec(machine)
         self._queries: Codec[Any] = Codec(machine.query_type, limit=MAX_PAYLOAD)
@@ -242,7 +243,7 @@ class Client(Generic[C, Q, R]):
             GroupTerminated: The client is closed.
         """
         payload = self._commands.encode_checked(command)
-        version = self._machine.required_version(command) if self._has_versions else 1
+        version = self._required_version(command) if self._has_versions else 1
         limit = self._timeout if timeout is None else seconds("timeout", timeout)
         return self._dispatcher().submit(_COMMAND, command, payload, version, limit)
 
@@ -281,7 +282,7 @@ class Client(Generic[C, Q, R]):
         if not commands:
             raise NoCommands("the batch is empty; pass at least one command")
         payloads = list(map(self._commands.encode_checked, commands))
-        version = max(map(self._machine.required_version, commands)) if self._has_versions else 1
+        version = max(map(self._required_version, commands)) if self._has_versions else 1
         limit = self._timeout if timeout is None else seconds("timeout", timeout)
         dispatcher = self._dispatcher()
         dispatcher.require_room(commands, payloads)
@@ -354,7 +355,7 @@ class Client(Generic[C, Q, R]):
             raise CodecError(
                 f"{query!r:.200} is not a query of {name}: {misuse or error.__cause__}"
             ) from error
-        version = self._machine.required_version(query) if self._has_versions else 1
+        version = self._required_version(query) if self._has_versions else 1
         limit = self._timeout if timeout is None else seconds("timeout", timeout)
         return self._dispatcher().submit(kind, query, payload, version, limit)
 

@@ -38,7 +38,7 @@ from mosaik.groups.clients.wire import (
     requests_codec,
 )
 from mosaik.groups.key import GroupKey
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.machine_record import describe_difference
@@ -279,7 +279,8 @@ def _refusal_error(address: str, refusal: Refusal, secret: SecretKey) -> MosaikE
 
 
 def _check_schema(address: str, welcome: Welcome, machine: StateMachine[Any, Any, Any]) -> None:
-    ours, theirs = machine.schema(min(welcome.version, machine.version)), welcome.schema
+    version = min(welcome.version, machine.version)
+    ours, theirs = internals_of(machine).schema(version), welcome.schema
     if ours != theirs:
         difference = describe_difference(ours.items(), theirs.items(), f"at {address}")
         raise SchemaMismatch.at(welcome.version, difference)

@@ -106,7 +106,7 @@ def _size(event: StoredEvent) -> int:
 
 
 class EventHistory:
-    """The most recent events of a state machine. See `StateMachine.event_history`.
+    """The most recent events of a state machine. See `Internals.event_history`.
 
     Both limits must be equal on all members. The newest event is always kept.
 

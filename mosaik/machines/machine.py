@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from itertools import chain
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
 
@@ -12,8 +12,7 @@ from mosaik.machines.calls import Command, Query, describe_misuse
 from mosaik.machines.declarations.annotations import remember_scope
 from mosaik.machines.declarations.definition import Definition, declare_methods, is_mutable
 from mosaik.machines.declarations.emitter import Emitter
-from mosaik.machines.events import EventHistory
-from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
+from mosaik.machines.state_machine import ApplyContext, Hasher, Internals, StateMachine
 from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.shapes import ATOMS
 from mosaik.primitives.ids import Digest
@@ -195,6 +194,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             )
         self.__events.emit(key, value)
 
+    @property
+    def event_revision(self) -> int:
+        """The revision of the newest event. A query may return it, for a watch to start from."""
+        return self.__events.history.revision
+
     # -- the StateMachine interface -----------------------------------------------------------------
 
     @property
@@ -211,11 +215,6 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         handlers = (*self.__definition.commands.values(), *self.__definition.queries.values())
         return Any if not handlers else _tuple_of(*(each.result_type for each in handlers))
 
-    @property
-    def event_history(self) -> EventHistory:
-        """The events that commands have emitted. A query may return its ``revision``."""
-        return self.__events.history
-
     def signature(self) -> Digest:
         """Return the digest of the machine's name. Override it to add settings that affect commands."""
         return _SIGNATURE.derive(self.__name)
@@ -224,20 +223,14 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     def version(self) -> int:
         return self.__version
 
-    def required_version(self, request: Command[Any] | Query[Any]) -> int:
-        definition, cls = self.__definition, type(request)
-        handler = definition.commands.get(cls) or definition.queries.get(cls)
-        if handler is None:
-            return 1
-        since: int = handler.method.since
-        measure = handler.arguments_version
-        return since if measure is None else max(since, measure(request))
-
-    def schema(self, version: int) -> Mapping[str, str]:
-        return self.__definition.schema(version)
-
-    def state_defaults(self) -> Mapping[str, str]:
-        return self.__definition.state.default_fingerprints()
+    def _mosaik_internals(self) -> Internals:
+        definition = self.__definition
+        return Internals(
+            definition.required_version,
+            definition.schema,
+            definition.state.default_fingerprints,
+            self.__events.history,
+        )
 
     def apply(self, command: Command[Any], context: ApplyContext) -> Any:
         handler = self.__definition.commands.get(type(command))

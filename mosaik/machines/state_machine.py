@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from mosaik.errors import Rejected
@@ -57,6 +57,29 @@ class Hasher(Protocol):
     def digest(self) -> bytes:
         """Return the hash of all chunks."""
         ...
+
+
+class Internals(NamedTuple):
+    """What mosaik needs from a machine besides its public members. `internals_of` returns it.
+
+    Attributes:
+        required_version: Returns the oldest version that understands a command or query. A request
+            is refused while an older version is in force.
+        schema: Describes the commands of one version, as the shape of each part by its path. Members
+            compare it with each other and with the log. An empty mapping is not compared.
+        state_defaults: Returns a fingerprint of each part of the state after `reset`, by its name.
+            The log records them with each version. A node whose code gives a recorded name another
+            fingerprint stops, because it would replay the log to another state.
+        event_history: The events that `Group.read_events` serves. They are part of the state. This
+            and `leader_timers` are the same objects for the life of the machine.
+        leader_timers: The timers for which the leader proposes commands.
+    """
+
+    required_version: Callable[[Any], int]
+    schema: Callable[[int], Mapping[str, str]]
+    state_defaults: Callable[[], Mapping[str, str]] = dict
+    event_history: EventHistory | None = None
+    leader_timers: Timers | None = None
 
 
 @lru_cache(maxsize=256)
@@ -155,32 +178,6 @@ class StateMachine(ABC, Generic[C, Q, R]):
         """
         return 1
 
-    def required_version(self, request: C | Q) -> int:
-        """Return the oldest version that understands a command or query, including its arguments.
-
-        A request is refused while an older version is in force. By default, the `Since` marks in
-        the command and query types decide.
-        """
-        commands, queries = _measure(self.command_type), _measure(self.query_type)
-        return max(commands(request), queries(request))
-
-    def schema(self, version: int) -> Mapping[str, str]:
-        """Describe the commands of one version, as the shape of each part by its path.
-
-        Members compare it with each other and with the log, so it must never change for a version
-        that has been deployed. By default, it describes the command type without the parts that
-        `Since` marks as newer. Returning an empty mapping switches the check off.
-        """
-        return describe_schema(self.command_type, version)
-
-    def state_defaults(self) -> Mapping[str, str]:
-        """Return a fingerprint of each part of the state after `reset`, by its name. Optional.
-
-        The log records them with each version. A node stops with `SchemaMismatch` if its code gives a
-        recorded name another fingerprint, because it would replay the log to another state.
-        """
-        return {}
-
     def migrate(self, version: int) -> None:
         """Convert the state from `version - 1` to `version`. Optional.
 
@@ -201,7 +198,7 @@ class StateMachine(ABC, Generic[C, Q, R]):
 
         Every member calls it at the log position where a cluster begins: after a bootstrap, a restore
         with ``--new-cluster`` or a forced recovery. Like `apply`, it must be deterministic. By default,
-        it moves the revision of `event_history` to ``origin``, so an override must call it.
+        it moves the revision of the machine's events to ``origin``, so an override must call it.
 
         Args:
             context: The position and time of that entry. A machine that overrides `last_applied` stores
@@ -214,25 +211,8 @@ class StateMachine(ABC, Generic[C, Q, R]):
             Exception: Any exception stops the group on this node with an `ApplyError`.
         """
         del context
-        if origin and (history := self.event_history) is not None:
+        if origin and (history := internals_of(self).event_history) is not None:
             history.start_at(origin)
-
-    @property
-    def event_history(self) -> EventHistory | None:
-        """The events that `Group.read_events` serves, or None if the machine has none. Optional.
-
-        The history is part of the state: only `apply` appends to it, and `reset`, `snapshot` and
-        `restore` include it.
-        """
-        return None
-
-    @property
-    def leader_timers(self) -> Timers | None:
-        """The timers for which the leader proposes commands, or None if there are none. Optional.
-
-        It must be the same object for the life of the machine.
-        """
-        return None
 
     def can_defer(self, command: C) -> bool:
         """Return True if, in the current state, no caller would gain by a prompt commit. Optional.
@@ -320,3 +300,17 @@ class StateMachine(ABC, Generic[C, Q, R]):
         """
         cls, base = type(self), StateMachine[Any, Any, Any]
         return cls.snapshot is not base.snapshot and cls.restore is not base.restore
+
+    def _mosaik_internals(self) -> Internals:
+        """By default, the `Since` marks in the command and query types decide about versions."""
+
+        def required_version(request: C | Q) -> int:
+            commands, queries = _measure(self.command_type), _measure(self.query_type)
+            return max(commands(request), queries(request))
+
+        return Internals(required_version, partial(describe_schema, self.command_type))
+
+
+def internals_of(machine: StateMachine[Any, Any, Any]) -> Internals:
+    """Return the parts of a machine that only mosaik uses."""
+    return machine._mosaik_internals()  # pyright: ignore[reportPrivateUsage]

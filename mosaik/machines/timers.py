@@ -7,7 +7,7 @@ from typing import Any, Final
 
 
 class Timers:
-    """The running timers of a state machine. See `StateMachine.leader_timers`.
+    """The running timers of a state machine. See `Internals.leader_timers`.
 
     A machine cannot read a clock, but it can ask for a command after a delay. It starts and cancels
     timers in ``apply``, and rebuilds them in ``reset`` and ``restore``. The leader measures each

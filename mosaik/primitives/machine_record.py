@@ -16,7 +16,7 @@ _MAX_RECORD_BYTES: Final = 256 * 1024
 _MAX_LISTED: Final = 5
 
 MachineVersion = Annotated[int, Meta(ge=1, le=MAX_MACHINE_VERSION)]
-#: The items of `StateMachine.schema`, sorted by path.
+#: The items of `Internals.schema`, sorted by path.
 Schema = tuple[tuple[str, str], ...]
 
 
@@ -28,7 +28,7 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
         signature: The signature of the machine that wrote the record. After a rebind to another
             machine, the schema no longer applies.
         schema: The command schema of that version.
-        defaults: The items of `StateMachine.state_defaults`.
+        defaults: The items of `Internals.state_defaults`.
     """
 
     version: MachineVersion = 1

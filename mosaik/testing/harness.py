@@ -8,7 +8,7 @@ from typing import Any, Final, Generic, TypeVar, overload
 from mosaik.errors import ConfigError, Rejected, VersionNotInForce
 from mosaik.groups.runtime.requests.command_codec import CommandCodec, preview
 from mosaik.machines.calls import Returning
-from mosaik.machines.state_machine import ApplyContext, StateMachine
+from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.machine_record import describe_changed_default
 from mosaik.primitives.position import Cursor
@@ -162,21 +162,22 @@ class MachineHarness(Generic[C, Q, R]):
                 f"{name} is older than version {self.version}, which is in force. A rollback works "
                 "only before upgrade(). To start at an earlier version, pass version= to the harness"
             )
+        before, after = internals_of(old), internals_of(new)
         for version in range(1, min(old.version, new.version) + 1):
-            if differing := _differing(dict(old.schema(version)), dict(new.schema(version))):
+            if differing := _differing(dict(before.schema(version)), dict(after.schema(version))):
                 raise ConfigError(
                     f"{name} changes {differing} in version {version}. Undo the change, or raise "
                     "the machine's version and mark each addition with Since or since="
                 )
-        defaults = old.state_defaults().items()
-        if change := describe_changed_default(name, new.state_defaults(), defaults):
+        defaults = before.state_defaults().items()
+        if change := describe_changed_default(name, after.state_defaults(), defaults):
             raise ConfigError(change)
         chunks = list(old.snapshot())
         self._load(factory)
         self.machine.restore(iter(chunks))
 
     def _require_in_force(self, request: Any) -> None:
-        if (required := self.machine.required_version(request)) > self.version:
+        if (required := internals_of(self.machine).required_version(request)) > self.version:
             raise VersionNotInForce(
                 f"{preview(request)} needs version {required}, but version {self.version} is in "
                 "force; call upgrade() first"

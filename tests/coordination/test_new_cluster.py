@@ -18,6 +18,7 @@ from mosaik.coordination import KV, Election, LeaseIsAlive, Lock, Put, watch
 from mosaik.errors import ClusterLost, Compacted, LeaseLost, Rejected, SessionExpired
 from mosaik.machines import KeyValue, StateMachine
 from mosaik.machines.key_value import GetClaim, Grant, Renew, Revoke
+from mosaik.machines.state_machine import internals_of
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import MemoryHub
 from tests.groups.fakes import KEY, fast
@@ -155,7 +156,7 @@ async def test_revisions_start_above_wall_clock_and_earlier_ones_are_compacted(s
     await group.execute(Seats.reserve("new"))
     with pytest.raises(Compacted, match="earlier cluster"):
         await anext(watch(group, since=saved))
-    history = group._running.machine.event_history
+    history = internals_of(group._running.machine).event_history
     assert history is not None
     assert history.compacted > max(saved, now)
     assert (await anext(watch(group, since=history.compacted))).key == "new"

@@ -13,7 +13,8 @@ from hypothesis import strategies as st
 
 from mosaik import Cursor
 from mosaik.errors import CodecError, Compacted, ConfigError, FrameTooLarge, Rejected
-from mosaik.machines import ApplyContext, EventHistory, EventRequest, KeyValue
+from mosaik.machines import ApplyContext, EventRequest, KeyValue
+from mosaik.machines.events import EventHistory
 from mosaik.machines.key_value import (
     Acquire,
     Delete,
@@ -110,14 +111,18 @@ def test_store_matches_a_model_its_events_and_a_restored_replica(commands: list[
         replica.restore(machine.snapshot())
     items = query(machine, GetPage()).items
     assert [(item.key, (item.value, item.lease)) for item in items] == sorted(model.items.items())
-    newest = {event.key: event for event in machine.event_history.read(EventRequest(), 0).events}
+    newest = {event.key: event for event in machine._store.history.read(EventRequest(), 0).events}
     assert {item.key: (item.value, item.revision) for item in items} == {
         key: (event.value, event.revision)
         for key, event in newest.items()
         if event.value is not None
     }
     timers = model.leases | {lease for _, lease in model.items.values() if lease}
-    assert machine.leader_timers.delays.keys() == replica.leader_timers.delays.keys() == timers
+    assert (
+        machine._store.leases.timers.delays.keys()
+        == replica._store.leases.timers.delays.keys()
+        == timers
+    )
 
 
 def test_sorted_items_match_a_dict_while_segments_split_and_empty() -> None:
@@ -236,7 +241,7 @@ def test_new_cluster_with_a_slow_clock_continues_above_what_it_restored() -> Non
     saved = apply(machine, Put("a", b""))
     machine.on_new_cluster(ApplyContext(Cursor(2, 5), 1, b""), 1000)
     with pytest.raises(Compacted):
-        machine.event_history.after(saved)
+        machine._store.history.after(saved)
     assert apply(machine, Put("a", b"")) > saved
 
 
@@ -253,4 +258,4 @@ def test_restored_history_of_a_volatile_cluster_is_complete_since_revision_0() -
     machine.on_new_cluster(ApplyContext(Cursor(1, 2), 9, b""), 9000)
     revision = apply(machine, Put("a", b""))
     restored.restore(machine.snapshot())
-    assert [event.revision for event in restored.event_history.after(0)] == [revision]
+    assert [event.revision for event in restored._store.history.after(0)] == [revision]

@@ -15,6 +15,7 @@ import pytest
 
 from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
+from mosaik.machines.state_machine import internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.testing import MachineHarness
 
@@ -126,7 +127,12 @@ def test_renaming_and_reordering_keep_signature_and_schema() -> None:
         def book(self, seat: str, who: str = "anonymous") -> None: ...
 
     assert Renamed().signature() == Seats().signature() == SeatsV2().signature()
-    assert Renamed().schema(1) == Seats().schema(1) == SeatsV2().schema(1) != SeatsV2().schema(2)
+    assert (
+        internals_of(Renamed()).schema(1)
+        == internals_of(Seats()).schema(1)
+        == internals_of(SeatsV2()).schema(1)
+        != internals_of(SeatsV2()).schema(2)
+    )
 
 
 def test_results_and_rejections_do_not_alias_the_state() -> None:
@@ -198,7 +204,10 @@ def test_generic_machine_takes_its_types_from_a_subscript_or_a_base() -> None:
     class Numbers(Cell[int]): ...
 
     assert (
-        Numbers().schema(1) == Cell[int]().schema(1) == Cell(int).schema(1) != Cell(str).schema(1)
+        internals_of(Numbers()).schema(1)
+        == internals_of(Cell[int]()).schema(1)
+        == internals_of(Cell(int)).schema(1)
+        != internals_of(Cell(str)).schema(1)
     )
 
 

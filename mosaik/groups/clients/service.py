@@ -27,6 +27,7 @@ from mosaik.groups.clients.wire import (
 )
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.turns import SLICE
+from mosaik.machines.state_machine import internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, SignedPeerEntry
@@ -109,7 +110,7 @@ class ClientService:
             return
         version = min(hello.version, running.machine.version)
         if version not in self._schemas:
-            self._schemas[version] = dict(running.machine.schema(version))
+            self._schemas[version] = dict(internals_of(running.machine).schema(version))
         welcome = Welcome(
             proof=proof,
             entry=running.node.entry().raw,

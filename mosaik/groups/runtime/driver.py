@@ -117,7 +117,7 @@ from mosaik.groups.runtime.snapshots.resume import ResumePoint
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState, StatePublisher
 from mosaik.groups.runtime.turns import Turns
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
@@ -200,7 +200,7 @@ class Driver:
             self.versions.gate.query, config.consensus.query_timeout, self._loop.call_soon
         )
         self.watchers: Final = Watchers(machine, self.catch_up)
-        self._machine_timers: Final = machine.leader_timers
+        self._machine_timers: Final = internals_of(machine).leader_timers
         #: Runs the machine's timers while this node is the leader.
         self._clock: LeaderClock | None = None
         self._core: Consensus | None = None

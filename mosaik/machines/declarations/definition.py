@@ -155,6 +155,14 @@ class Definition:
         run = _runner(method, arguments)
         return Handler(method, call_type, result_type, run, required_version_of(call_type))
 
+    def required_version(self, request: object) -> int:
+        handler = self.commands.get(type(request)) or self.queries.get(type(request))
+        if handler is None:
+            return 1
+        since: int = handler.method.since
+        measure = handler.arguments_version
+        return since if measure is None else max(since, measure(request))
+
     def schema(self, version: int) -> dict[str, str]:
         """Describe the commands of a version. Queries are in no log, so members need not agree on them."""
         return {

@@ -15,7 +15,7 @@ followed by the chunks of its value. An empty name ends the series.
 
 An attribute that has its default is left out. Code that predates the attribute can therefore restore
 the snapshot, which a rollback needs. An unknown attribute in a snapshot is an error. So is a changed
-default, which the log's version records reveal; see `StateMachine.state_defaults`.
+default, which the log's version records reveal; see `Internals.state_defaults`.
 """
 
 from __future__ import annotations

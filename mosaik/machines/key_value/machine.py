@@ -33,9 +33,8 @@ from mosaik.machines.key_value.requests import (
 from mosaik.machines.key_value.results import Claim, Item, LockState, Page
 from mosaik.machines.key_value.snapshot import decode_store, encode_store
 from mosaik.machines.key_value.store import Store
-from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
+from mosaik.machines.state_machine import ApplyContext, Hasher, Internals, StateMachine
 from mosaik.machines.subclasses import has_complete_snapshots
-from mosaik.machines.timers import Timers
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 
@@ -71,13 +70,9 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
     def result_type(self) -> Any:
         return KeyValueResult
 
-    @property
-    def event_history(self) -> EventHistory:
-        return self._store.history
-
-    @property
-    def leader_timers(self) -> Timers:
-        return self._store.leases.timers
+    def _mosaik_internals(self) -> Internals:
+        inherited, store = super()._mosaik_internals(), self._store
+        return inherited._replace(event_history=store.history, leader_timers=store.leases.timers)
 
     @property
     def lease_count(self) -> int:

@@ -17,9 +17,7 @@ from typing import Any, BinaryIO, Final, cast
 
 import msgspec
 
-from mosaik.machines.events import EventHistory
-from mosaik.machines.state_machine import ApplyContext, StateMachine
-from mosaik.machines.timers import Timers
+from mosaik.machines.state_machine import ApplyContext, Internals, StateMachine, internals_of
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of
@@ -124,14 +122,6 @@ class TracingMachine(StateMachine[Any, Any, Any]):
     def result_type(self) -> Any:
         return self._machine.result_type
 
-    @property
-    def event_history(self) -> EventHistory | None:
-        return self._machine.event_history
-
-    @property
-    def leader_timers(self) -> Timers | None:
-        return self._machine.leader_timers
-
     def signature(self) -> Digest:
         return self._machine.signature()
 
@@ -139,11 +129,8 @@ class TracingMachine(StateMachine[Any, Any, Any]):
     def version(self) -> int:
         return self._machine.version
 
-    def required_version(self, request: Any) -> int:
-        return self._machine.required_version(request)
-
-    def schema(self, version: int) -> Mapping[str, str]:
-        return self._machine.schema(version)
+    def _mosaik_internals(self) -> Internals:
+        return internals_of(self._machine)
 
     def migrate(self, version: int) -> None:
         self._machine.migrate(version)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
 from typing import Any
 
 import pytest
@@ -11,6 +10,7 @@ import pytest
 from mosaik.errors import GroupTerminated, SchemaMismatch
 from mosaik.groups.bonds import handshake
 from mosaik.groups.bonds.versions import FIRST
+from mosaik.machines.state_machine import Internals
 from tests.groups.upgrades.support import (
     V1,
     V2,
@@ -37,8 +37,8 @@ class ChangedV2(V2):
 class Unrecorded(V1):
     """Writes the log of a release that did not record schemas."""
 
-    def schema(self, version: int) -> Mapping[str, str]:
-        return {}
+    def _mosaik_internals(self) -> Internals:
+        return super()._mosaik_internals()._replace(schema=lambda _: {})
 
 
 def assert_names(error: BaseException | None, path: str) -> None:

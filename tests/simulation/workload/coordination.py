@@ -152,7 +152,9 @@ class CoordinationWorkload:
 
     def _leases(self) -> list[int]:
         machines = [node.key_value for node in self.world.nodes if node.key_value is not None]
-        return sorted({lease for machine in machines for lease in machine.leader_timers.delays})
+        return sorted(
+            {lease for machine in machines for lease in machine._store.leases.timers.delays}
+        )
 
     def _check_history(self) -> None:
         ledger, operations = self.world.ledger, self.history.operations()

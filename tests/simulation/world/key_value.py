@@ -23,9 +23,13 @@ class RecordingKeyValue(KeyValue):
         self._node: Final = node
 
     def apply(self, command: Any, context: ApplyContext) -> Any:
-        run, at, history = self._context, context.cursor, self.event_history
+        run, at, history = self._context, context.cursor, self._store.history
         revision = history.revision
-        ttl = self.leader_timers.delays.get(command.lease) if isinstance(command, Expire) else None
+        ttl = (
+            self._store.leases.timers.delays.get(command.lease)
+            if isinstance(command, Expire)
+            else None
+        )
         result = super().apply(command, context)
         is_first = run.key_value.on_applied(self._node, at, result, list(history.after(revision)))
         if is_first and ttl is not None and result:

@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.machines import ApplyContext, Map
+from mosaik.machines.state_machine import Internals
 from tests.simulation.checks.box_office import BoxOffice
 from tests.simulation.checks.results import ContextSummary
 from tests.simulation.checks.versions import required_version
@@ -49,9 +50,9 @@ class RecordingMap(Map[str, int]):
             self.office.apply(BoxOffice.sell(), context)
         return super().apply(command, context)
 
-    def schema(self, version: int) -> Mapping[str, str]:
+    def _mosaik_internals(self) -> Internals:
         """Record no schema. Only a scenario with upgrades does."""
-        return {}
+        return super()._mosaik_internals()._replace(schema=lambda _: {})
 
     def reset(self) -> None:
         self.restored, self.contexts = ContextSummary(), []
@@ -87,11 +88,11 @@ class VersionedMap(RecordingMap):
     def version(self) -> int:
         return self._version
 
-    def required_version(self, request: object) -> int:
-        return required_version(request)
+    def _mosaik_internals(self) -> Internals:
+        def schema(version: int) -> Mapping[str, str]:
+            return {f"command {number}": "record" for number in range(1, version + 1)}
 
-    def schema(self, version: int) -> Mapping[str, str]:
-        return {f"command {number}": "record" for number in range(1, version + 1)}
+        return Internals(required_version, schema)
 
     def migrate(self, version: int) -> None:
         self.migrations.append(version)

@@ -12,7 +12,7 @@ from mosaik.errors import (
     SchemaMismatch,
     VersionNotInForce,
 )
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.primitives.machine_record import (
     MAX_MACHINE_VERSION,
     MachineRecord,
@@ -38,7 +38,8 @@ class MachineCode:
         self._machine = machine
         self._name = type(machine).__name__
         self._signature = bytes(machine.signature())
-        self._defaults = dict(machine.state_defaults())
+        self._internals = internals_of(machine)
+        self._defaults = dict(self._internals.state_defaults())
         self.version: Final = machine.version
         if type(self.version) is not int or not 1 <= self.version <= MAX_MACHINE_VERSION:
             raise ConfigError(
@@ -47,15 +48,15 @@ class MachineCode:
             )
         versions = range(1, self.version + 1)
         self.schemas: Final[list[Schema]] = [
-            tuple(sorted(machine.schema(version).items())) for version in versions
+            tuple(sorted(self._internals.schema(version).items())) for version in versions
         ]
         for version in versions:
             try:
                 machine_record_codec.decode(machine_record_codec.encode(self._record(version)))
             except CodecError as error:
                 raise ConfigError(
-                    f"{self._name}.schema({version}) cannot be recorded in the log: {error}. It "
-                    "must map strings to strings; override it to return a shorter description"
+                    f"the schema of version {version} of {self._name} cannot be recorded in the log: "
+                    f"{error}. Declare fewer fields, or divide the commands among several machines"
                 ) from error
 
     def _record(self, version: int) -> MachineRecord:
@@ -114,7 +115,7 @@ class MachineCode:
         """Return the error for a command or query that is newer than ``in_force``, or None."""
         if in_force >= self.version:
             return None
-        required = self._machine.required_version(request)
+        required = self._internals.required_version(request)
         if required <= in_force:
             return None
         return VersionNotInForce(

@@ -26,7 +26,7 @@ from typing import Any, Final
 
 from mosaik.errors import Compacted, ConfigError, GroupTerminated
 from mosaik.machines.events import MAX_SCANNED, EventHistory, EventPage, EventRequest
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.state_machine import StateMachine, internals_of
 
 #: A waiting request. Its result is the revision up to which no event matched.
 _Waiter = asyncio.Future[int]
@@ -76,6 +76,7 @@ class Watchers:
         self, machine: StateMachine[Any, Any, Any], barrier: Callable[[], Awaitable[object]]
     ) -> None:
         self._machine: Final = machine
+        self._events: Final = internals_of(machine).event_history
         self._barrier: Final = barrier
         self._index: _Index = {}
         self._budget: Final = _ScanBudget()
@@ -124,7 +125,7 @@ class Watchers:
             confirm = False
         if self._make_error is not None:
             raise self._make_error()
-        history = self._machine.event_history
+        history = self._events
         if history is None:
             raise ConfigError(
                 f"{type(self._machine).__name__} has no events to watch; use KeyValue, or a "
@@ -167,7 +168,7 @@ class Watchers:
 
     def on_applied(self) -> None:
         """Wake the requests that match the new events."""
-        history = self._machine.event_history if self._index else None
+        history = self._events if self._index else None
         if history is None:
             return
         if self._seen < history.compacted:
@@ -190,7 +191,7 @@ class Watchers:
         """Wake all requests, because the machine is being reset or restored, or has been."""
         self._is_suspended = is_suspended
         self._wake_all()
-        history = None if is_suspended else self._machine.event_history
+        history = None if is_suspended else self._events
         if history is not None:
             self._seen = history.revision
 
