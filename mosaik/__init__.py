@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from mosaik.errors import Rejected as Rejected
     from mosaik.errors import SequenceConflict as SequenceConflict
     from mosaik.errors import SessionExpired as SessionExpired
-    from mosaik.errors import SessionFull as SessionFull
     from mosaik.errors import StorageError as StorageError
     from mosaik.errors import UnexpectedStore as UnexpectedStore
     from mosaik.groups import ConsensusConfig as ConsensusConfig
@@ -75,7 +74,6 @@ __all__ = [
     "Rejected",
     "SequenceConflict",
     "SessionExpired",
-    "SessionFull",
     "Since",
     "SnapshotPolicy",
     "StorageError",
@@ -120,7 +118,6 @@ _HOMES = {
     "QueryOffline": _ERRORS,
     "Rejected": _ERRORS,
     "SessionExpired": _ERRORS,
-    "SessionFull": _ERRORS,
     "Since": "mosaik.primitives.encoding.since",
     "SnapshotPolicy": _GROUPS,
     "StorageError": _ERRORS,

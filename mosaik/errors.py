@@ -2,70 +2,54 @@
 
 ```text
 MosaikError
-├── ConfigError                   a setting is missing, misspelled or out of range
-├── WrongEventLoop                a handle was used from another thread or event loop
-├── WrongProcess                  a forked child used a blocking handle of its parent
+├── ConfigError                   a setting, an argument or the node's key cannot be used
+├── WrongContext                  a handle was used from another thread, event loop or process
 ├── CodecError                    bytes cannot be decoded, or a value cannot be encoded
 │   └── FrameTooLarge             a message or value exceeds its size limit
-├── StorageError
-│   ├── UnknownScheme             no backend is installed for the URL's scheme
+├── StorageError                  a storage operation failed
 │   ├── StorageUnavailable        a driver, permission, directory or server is missing
 │   ├── InvalidBatch              the batch does not continue the log; nothing was written
 │   ├── CorruptEntry              an acknowledged entry is corrupt or missing
 │   ├── StorageFull               the disk is full; nothing was written
 │   ├── StorageLocked             the store is already open
-│   ├── StorageMismatch           the store belongs to another node, group or parameters
+│   ├── StorageMismatch           the store has another owner, other parameters or another format
 │   │   └── UnexpectedStore       the data directory records a different store
-│   ├── StorageFormatTooNew       a newer version of mosaik wrote the store
 │   ├── StoragePoisoned           a write or sync failed; the store must be reopened
 │   │   └── StorageLost           the connection to the database server was lost
 │   ├── SnapshotUnavailable       a snapshot is missing, or its store cannot be used
 │   ├── InvalidSnapshot           a snapshot is corrupt, truncated, foreign or too new
 │   └── StorageClosed             the store was used after close()
-├── NetworkError
-│   ├── BindError                 the listen address is in use or not local
+├── NetworkError                  communication failed, or the listen address is unavailable
 │   ├── DialError                 a connection could not be established
 │   ├── LinkClosed                the connection was closed
 │   └── ProtocolViolation         the peer sent an invalid message
 ├── InvalidTicket                 a peer's ticket was rejected
-├── IdentityError                 the node's key or data directory cannot be used
-├── GroupError
-│   ├── CommandError
-│   │   ├── NoCommands            the batch of commands is empty
-│   │   ├── Offline               the commands were not applied; retrying is safe
-│   │   └── OutcomeUnknown        the commands may have been applied
+├── GroupError                    an operation on a group failed or was refused
+│   ├── Offline                   the request was not applied; retrying is safe
+│   ├── OutcomeUnknown            the request may have been applied
 │   ├── BatchRejected             a batch was applied, and the machine rejected some of it
 │   ├── SequenceConflict          the sequence number was used for another command
 │   ├── SessionExpired            the group no longer knows the session
-│   ├── SessionFull               the session has too many unanswered commands
-│   ├── QueryError
-│   │   └── QueryOffline          the query timed out; retrying is safe
+│   ├── ResultUnavailable         the command was applied, but its result is no longer known
+│   ├── QueryOffline              the query timed out; retrying is safe
 │   ├── Compacted                 the events after a revision are no longer kept
 │   ├── LockUnavailable           the lock was not acquired in time
 │   ├── LeaseLost                 the lease has ended, or may have
 │   ├── VersionNotInForce         the request needs a newer machine version; it was not applied
-│   ├── UpgradeBlocked            a member does not run the newer machine version yet
-│   ├── MachineTooOld             this node's code is older than the machine version in force
-│   ├── SchemaMismatch            the commands changed without a new machine version
 │   ├── ApplyError                the state machine raised an exception
-│   ├── JoinConflict              the group already runs here with another store or machine
-│   ├── TooManyGroups             the node cannot run another group
-│   ├── GroupMismatch             a peer uses other parameters or validators
+│   ├── GroupMismatch             the parameters, validators or machine differ from the group's
 │   ├── WrongKey                  no group on the member has the client's key
-│   ├── MachineMismatch           the client's machine differs from the members'
 │   ├── AdminDisabled             the member accepts no changes from operators
 │   ├── UnknownMember             no member has this id or address
-│   ├── NoQuorum                  an operator's change needs a quorum; nothing was changed
-│   ├── LastVoter                 the only voter tried to leave
 │   ├── ClusterLost               a volatile majority lost its log, or the store was rolled back
 │   └── GroupTerminated           the group has stopped on this node
 ├── Rejected                      the state machine refused a command or query; the group continues
-│   ├── OutOfRange                a collection has no such index, or nothing to pop
-│   └── InvalidArgument           an argument of a collection's write is invalid
+│   └── OutOfRange                a collection has no such index, or nothing to pop
 └── InternalError                 an invariant is broken: a bug in mosaik
 ```
 
-Messages state the condition, where it occurred, and the remedy.
+A class exists only where a caller handles it differently. Messages state the condition, where it
+occurred, and the remedy.
 """
 
 from __future__ import annotations
@@ -78,10 +62,8 @@ __all__ = [
     "AdminDisabled",
     "ApplyError",
     "BatchRejected",
-    "BindError",
     "ClusterLost",
     "CodecError",
-    "CommandError",
     "Compacted",
     "ConfigError",
     "CorruptEntry",
@@ -91,54 +73,38 @@ __all__ = [
     "GroupError",
     "GroupMismatch",
     "GroupTerminated",
-    "IdentityError",
     "InternalError",
-    "InvalidArgument",
     "InvalidBatch",
     "InvalidSnapshot",
     "InvalidTicket",
-    "JoinConflict",
-    "LastVoter",
     "LeaseLost",
     "LinkClosed",
     "LockUnavailable",
-    "MachineMismatch",
-    "MachineTooOld",
     "MosaikError",
     "NetworkError",
-    "NoCommands",
-    "NoQuorum",
     "Offline",
     "OutOfRange",
     "OutcomeUnknown",
     "ProtocolViolation",
-    "QueryError",
     "QueryOffline",
     "Rejected",
     "ResultUnavailable",
-    "SchemaMismatch",
     "SequenceConflict",
     "SessionExpired",
-    "SessionFull",
     "SnapshotUnavailable",
     "StorageClosed",
     "StorageError",
-    "StorageFormatTooNew",
     "StorageFull",
     "StorageLocked",
     "StorageLost",
     "StorageMismatch",
     "StoragePoisoned",
     "StorageUnavailable",
-    "TooManyGroups",
     "UnexpectedStore",
     "UnknownMember",
-    "UnknownScheme",
-    "UpgradeBlocked",
     "VersionNotInForce",
-    "WrongEventLoop",
+    "WrongContext",
     "WrongKey",
-    "WrongProcess",
 ]
 
 
@@ -155,15 +121,15 @@ def _unpickle(of: type[MosaikError], args: tuple[Any, ...]) -> MosaikError:
 
 
 class ConfigError(MosaikError, ValueError):
-    """A setting is missing, misspelled or out of range. The message names the setting."""
+    """A setting or an argument cannot be used, and repeating the call will not help.
+
+    The message names it. This includes a key file or data directory that is missing, readable by other
+    users or owned by another node.
+    """
 
 
-class WrongEventLoop(MosaikError, RuntimeError):
-    """A handle was used from another thread or event loop than the one that opened it."""
-
-
-class WrongProcess(MosaikError, RuntimeError):
-    """A forked child used a blocking handle that belongs to its parent, such as an embedded node."""
+class WrongContext(MosaikError, RuntimeError):
+    """A handle was used from another thread, event loop or process than the one that opened it."""
 
 
 class CodecError(MosaikError, ValueError):
@@ -184,10 +150,6 @@ class StorageError(MosaikError):
     def __init__(self, message: str, *, url: str = "") -> None:
         super().__init__(f"{message} [{url}]" if url else message)
         self.url = url
-
-
-class UnknownScheme(StorageError, ValueError):
-    """No installed backend handles the scheme of a storage URL."""
 
 
 class StorageUnavailable(StorageError):
@@ -225,9 +187,10 @@ class StorageLocked(StorageError):
 class StorageMismatch(StorageError):
     """The store belongs to another node, another group, or the same group with other parameters.
 
+    It is also raised for a store whose format this version of mosaik does not read.
+
     Attributes:
-        part: The component of the group id that differs, or empty if the whole store belongs to
-            another node.
+        part: The component of the group id that differs, or empty if the whole store does not fit.
     """
 
     def __init__(self, message: str, *, part: str = "", url: str = "") -> None:
@@ -250,10 +213,6 @@ class UnexpectedStore(StorageMismatch):
         super().__init__(message, part=part)
         self.expected = expected
         self.found = found
-
-
-class StorageFormatTooNew(StorageError):
-    """A newer version of mosaik wrote the store."""
 
 
 class StoragePoisoned(StorageError):
@@ -280,11 +239,7 @@ class StorageClosed(StorageError):
 
 
 class NetworkError(MosaikError):
-    """Communication between two nodes failed."""
-
-
-class BindError(NetworkError):
-    """The listen address is in use or does not belong to this machine."""
+    """Communication between two nodes failed, or the listen address is in use or not local."""
 
 
 class DialCause(StrEnum):
@@ -348,16 +303,12 @@ class InvalidTicket(MosaikError):
         self.retry_at = retry_at
 
 
-class IdentityError(MosaikError):
-    """The node's key or data directory is missing, readable by other users, or owned by another node."""
-
-
 class GroupError(MosaikError):
-    """An operation on a consensus group failed."""
+    """An operation on a consensus group failed or was refused."""
 
 
-class CommandError(GroupError):
-    """Commands failed. The subclass tells whether they may have been applied.
+class Offline(GroupError):
+    """The commands, or an operator's change, were not applied and never will be. Retrying is safe.
 
     Attributes:
         commands: The commands as the caller submitted them.
@@ -368,20 +319,19 @@ class CommandError(GroupError):
         self.commands = list(commands)
 
 
-class NoCommands(CommandError, ValueError):
-    """The batch of commands is empty."""
-
-
-class Offline(CommandError):
-    """The commands were not applied and never will be. Retrying is safe."""
-
-
-class OutcomeUnknown(CommandError):
+class OutcomeUnknown(GroupError):
     """The commands may or may not have been applied.
 
     The leader changed or stopped responding while they were in flight. A retry can apply them
     twice, unless they are sent in a session.
+
+    Attributes:
+        commands: The commands as the caller submitted them.
     """
+
+    def __init__(self, message: str, commands: Sequence[Any] = ()) -> None:
+        super().__init__(message)
+        self.commands = list(commands)
 
 
 class BatchRejected(GroupError):
@@ -427,15 +377,8 @@ class ResultUnavailable(GroupError):
         self.index = index
 
 
-class SessionFull(GroupError):
-    """The command's sequence number is too far ahead of one that was reserved and never submitted.
-
-    The command was not applied.
-    """
-
-
-class QueryError(GroupError):
-    """A query failed.
+class QueryOffline(GroupError):
+    """The query could not be served with the requested consistency in time. Retrying is safe.
 
     Attributes:
         query: The query as the caller submitted it.
@@ -444,10 +387,6 @@ class QueryError(GroupError):
     def __init__(self, message: str, query: Any = None) -> None:
         super().__init__(message)
         self.query = query
-
-
-class QueryOffline(QueryError):
-    """The query could not be served with the requested consistency in time. Retrying is safe."""
 
 
 class Compacted(GroupError):
@@ -466,35 +405,10 @@ class LeaseLost(GroupError):
 
 
 class VersionNotInForce(GroupError):
-    """A command, query or argument is newer than the machine version in force. Nothing was applied."""
+    """A command, query or argument is newer than the machine version in force. Nothing was applied.
 
-
-class UpgradeBlocked(GroupError):
-    """`Group.upgrade` found members that are not known to run a newer machine version.
-
-    Attributes:
-        lagging: The version of each such member by its peer id, or None if it is not connected.
+    `Group.upgrade` raises it while some members are not known to run the newer version.
     """
-
-    def __init__(self, message: str, *, lagging: Mapping[Any, int | None] | None = None) -> None:
-        super().__init__(message)
-        self.lagging: dict[bytes, int | None] = dict(lagging or {})
-
-
-class MachineTooOld(GroupError):
-    """This node's code is older than the machine version in force. The group stops on this node."""
-
-
-class SchemaMismatch(GroupError):
-    """This node's commands or state defaults differ from the log's or a peer's, in one machine version."""
-
-    @classmethod
-    def at(cls, version: int, difference: str) -> SchemaMismatch:
-        """Return the error for a difference between two schemas of ``version``."""
-        return cls(
-            f"the commands of machine version {version} were changed: {difference}. Undo the "
-            "change, or raise the machine's version and mark each addition with Since or since="
-        )
 
 
 class ApplyError(GroupError):
@@ -509,38 +423,41 @@ class ApplyError(GroupError):
         self.index = index
 
 
-class JoinConflict(GroupError):
-    """The group is already running on this node with another store or another state machine."""
-
-
-class TooManyGroups(GroupError):
-    """The node runs as many groups as its discovery entry can list."""
-
-
 class GroupMismatch(GroupError):
-    """This node has no log, and a peer with the same key and machine has other parameters or
-    validators.
+    """This node or client does not fit the group. Correct its settings or its code.
+
+    Either a node without a log found a peer with the same key and machine but other parameters or
+    validators, or the state machine differs: it has another signature, it is older than the version in
+    force, or its commands or state defaults changed within one version.
 
     Attributes:
-        peer: The peer's id.
+        peer: The id of the peer with other parameters or validators. Empty if the machine differs.
         differences: For each differing component of the group id, the value on this node and on the
             peer. Empty if the peer withheld its values because this node lacks a required ticket.
     """
 
     def __init__(
-        self, message: str, *, peer: bytes, differences: Mapping[str, tuple[str, str]] | None = None
+        self,
+        message: str,
+        *,
+        peer: bytes = b"",
+        differences: Mapping[str, tuple[str, str]] | None = None,
     ) -> None:
         super().__init__(message)
         self.peer = peer
         self.differences = dict(differences or {})
 
+    @classmethod
+    def at(cls, version: int, difference: str) -> GroupMismatch:
+        """Return the error for a difference between two schemas of machine version ``version``."""
+        return cls(
+            f"the commands of machine version {version} were changed: {difference}. Undo the "
+            "change, or raise the machine's version and mark each addition with Since or since="
+        )
+
 
 class WrongKey(GroupError):
     """A member refused a client, because none of its groups has the client's key."""
-
-
-class MachineMismatch(GroupError):
-    """A client's state machine has another signature than the members' machine."""
 
 
 class AdminDisabled(GroupError):
@@ -549,14 +466,6 @@ class AdminDisabled(GroupError):
 
 class UnknownMember(GroupError):
     """No member of the group has the id or the address that an operator named."""
-
-
-class NoQuorum(GroupError):
-    """An operator's change was not attempted, because the group has no leader or no quorum."""
-
-
-class LastVoter(GroupError):
-    """The only voter cannot leave, because that would end the cluster. See `leave(end_cluster=True)`."""
 
 
 class ClusterLost(GroupError):
@@ -583,10 +492,6 @@ class Rejected(MosaikError):
 
 class OutOfRange(Rejected, IndexError):
     """A collection has no such index, or is empty and cannot be popped. Nothing was changed."""
-
-
-class InvalidArgument(Rejected, ValueError):
-    """An argument of a collection's write is of the right type but invalid. Nothing was changed."""
 
 
 class InternalError(MosaikError, AssertionError):

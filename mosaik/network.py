@@ -285,11 +285,10 @@ class Network:
         """Load the identity, listen for connections and start discovery. `async with` calls this.
 
         Raises:
-            IdentityError: The key or the data directory cannot be used.
-            ConfigError: The keys of a ticket issuer cannot be used, or `monitoring` is set and its extra
-                is not installed.
-            BindError: The listen or monitoring address is unavailable.
-            NetworkError: The node was already started or closed.
+            ConfigError: The key or the data directory cannot be used. Or the keys of a ticket
+                issuer cannot be used, or `monitoring` is set and its extra is not installed.
+            NetworkError: The listen or monitoring address is unavailable. Or the node was already
+                started or closed.
         """
         if self._running is not None or self._closed:
             raise NetworkError(f"{self!r} was already started; create a new Network")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 import time
@@ -10,6 +11,7 @@ from importlib import import_module
 import pytest
 
 import mosaik
+from mosaik import errors
 
 HEAVY = (
     "alembic",
@@ -55,6 +57,22 @@ def test_every_exported_name_can_be_imported() -> None:
     for public in mosaik.__all__:
         assert getattr(mosaik, public) is not None
     assert set(mosaik.__all__) <= set(dir(mosaik))
+
+
+def test_tree_of_errors_shows_each_of_at_most_45_classes_under_its_base() -> None:
+    classes = [each for each in vars(errors).values() if isinstance(each, type)]
+    bases = {
+        each.__name__: each.__bases__[0].__name__
+        for each in classes
+        if issubclass(each, errors.MosaikError)
+    }
+    assert len(bases) <= 45
+    assert set(bases) <= set(errors.__all__)
+    drawn, path = {"MosaikError": "Exception"}, ["MosaikError"]
+    for indent, name in re.findall(r"^(.*)── (\w+)", errors.__doc__ or "", re.MULTILINE):
+        path[len(indent) // 4 + 1 :] = [name]
+        drawn[name] = path[-2]
+    assert drawn == bases
 
 
 def test_unknown_name_raises_attribute_error() -> None:

@@ -18,7 +18,7 @@ import pytest
 
 from mosaik.config import Config
 from mosaik.discovery import DiscoveryConfig
-from mosaik.errors import BindError, ConfigError, DialError, IdentityError, NetworkError
+from mosaik.errors import ConfigError, DialError, NetworkError
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import NoOp
 from mosaik.network import Network
@@ -114,7 +114,7 @@ async def test_identity_is_stored_in_the_data_directory(tmp_path: Path) -> None:
         peer = network.peer
         assert network.durable
         assert network.data_dir == tmp_path / "node"
-        with pytest.raises(IdentityError, match=f"in use by process {os.getpid()}"):
+        with pytest.raises(ConfigError, match=f"in use by process {os.getpid()}"):
             await Network("test", data_dir=tmp_path / "node").start()
     async with Network("test", data_dir=tmp_path / "node") as network:
         assert network.peer == peer
@@ -137,7 +137,7 @@ async def test_identity_passed_by_the_caller_stays_open(tmp_path: Path) -> None:
     identity = Identity.in_directory(tmp_path)
     async with Network("test", identity=identity) as network:
         assert network.identity is identity
-    with pytest.raises(IdentityError, match="in use"):
+    with pytest.raises(ConfigError, match="in use"):
         Identity.in_directory(tmp_path)
     identity.close()
 
@@ -156,7 +156,7 @@ async def test_port_in_use_raises_bind_error_and_releases_resources(tmp_path: Pa
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         network = Network("test", listen=address, data_dir=tmp_path)
         with pytest.raises(
-            BindError, match=rf"cannot listen on {address}: Address already in use.*listen="
+            NetworkError, match=rf"cannot listen on {address}: Address already in use.*listen="
         ):
             await network.start()
     Identity.in_directory(tmp_path).close()  # the failed start released it
@@ -193,7 +193,7 @@ def test_advertised_address_must_be_dialable() -> None:
 
 async def test_non_local_source_address_fails_at_start() -> None:
     network = Network("test", source="203.0.113.1")
-    with pytest.raises(BindError, match=r"cannot dial from 203\.0\.113\.1.*source="):
+    with pytest.raises(NetworkError, match=r"cannot dial from 203\.0\.113\.1.*source="):
         await network.start()
     await network.close()
 
@@ -300,7 +300,7 @@ async def test_unclosed_network_warns_and_closes_when_collected(tmp_path: Path) 
 def _is_free(path: Path) -> bool:
     try:
         Identity.in_directory(path).close()
-    except IdentityError:
+    except ConfigError:
         return False
     return True
 

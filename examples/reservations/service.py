@@ -10,7 +10,7 @@ from fastapi import APIRouter, Depends, FastAPI, Request, Response
 from fastapi.responses import JSONResponse
 
 from mosaik import Group, GroupKey, Machine, MosaikError, Network, Rejected
-from mosaik.errors import UpgradeBlocked, VersionNotInForce
+from mosaik.errors import VersionNotInForce
 
 
 async def _replica(request: Request) -> Any:
@@ -38,7 +38,7 @@ async def upgrade(group: Replica) -> int:
 
 async def _error_response(_: Request, error: Exception) -> Response:
     match error:
-        case Rejected() | UpgradeBlocked():
+        case Rejected() | VersionNotInForce():
             code = 409
         case VersionNotInForce():
             code = 422

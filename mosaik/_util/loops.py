@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from mosaik.errors import WrongEventLoop
+from mosaik.errors import WrongContext
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
@@ -17,7 +17,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
 
 
 def require_loop(loop: asyncio.AbstractEventLoop, handle: object) -> None:
-    """Raise `WrongEventLoop` unless the caller may touch objects of `loop`.
+    """Raise `WrongContext` unless the caller may touch objects of `loop`.
 
     The caller may do so while it runs on that loop, or while neither it nor the loop is running one,
     as in ``loop.run_until_complete(group.execute(command))``.
@@ -28,7 +28,7 @@ def require_loop(loop: asyncio.AbstractEventLoop, handle: object) -> None:
     except RuntimeError:
         if not loop.is_running():
             return
-    raise WrongEventLoop(
+    raise WrongContext(
         f"{handle!r} was used outside the event loop that opened it, and nothing was done. From "
         "another thread, make the call inside an 'async def' function, and pass that coroutine to "
         "asyncio.run_coroutine_threadsafe() with the handle's loop. Or open a handle on each loop"

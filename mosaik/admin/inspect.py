@@ -147,7 +147,7 @@ def inspect_store(url: str, *, data_dir: Path | None = None) -> StoreReport:
     Raises:
         StorageLocked: A process has the store open.
         StorageUnavailable: The store does not exist or cannot be accessed.
-        StorageFormatTooNew: A newer mosaik wrote the store.
+        StorageMismatch: A newer mosaik wrote the store.
         ConfigError: The URL is invalid.
     """
     size = storage_size(url, data_dir=data_dir)

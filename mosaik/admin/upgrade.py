@@ -74,7 +74,7 @@ def upgrade_store(
     Raises:
         StorageLocked: A process has the store open.
         StorageUnavailable: The store does not exist or cannot be accessed.
-        StorageFormatTooNew: A newer mosaik wrote the store.
+        StorageMismatch: A newer mosaik wrote the store.
         StorageFull: There is no space to rewrite a megabyte of entries.
     """
     require_file_owner(url, data_dir=data_dir)

@@ -77,7 +77,7 @@ def verify_store(
     Raises:
         StorageLocked: A process has the store open.
         StorageUnavailable: The store does not exist or cannot be accessed.
-        StorageFormatTooNew: A newer mosaik wrote the store.
+        StorageMismatch: A newer mosaik wrote the store.
         ConfigError: The URL is invalid.
     """
     redacted = str(StorageURL.parse(url))

@@ -14,7 +14,7 @@ from types import TracebackType
 from typing import Any, Concatenate, Final, Generic, Never, ParamSpec, Protocol, Self, TypeVar, cast
 
 from mosaik.blocking.loop import current
-from mosaik.errors import ConfigError, WrongProcess
+from mosaik.errors import ConfigError, WrongContext
 
 A = TypeVar("A")
 A_co = TypeVar("A_co", covariant=True)
@@ -51,7 +51,7 @@ class Handle(Generic[A_co]):
     def _unwrap(self) -> A_co:
         if self._is_inherited:
             if self._recreate is None:
-                raise WrongProcess(
+                raise WrongContext(
                     f"this {type(self).__name__} was opened or closed before a fork, and belongs to "
                     "the parent process. Create it after the fork, or use a Client, which works in both"
                 )
@@ -98,7 +98,7 @@ def unwrap(handle: Handle[A]) -> A:
 
     Raises:
         ConfigError: `handle` is not a blocking handle.
-        WrongProcess: The handle belongs to the parent of this process.
+        WrongContext: The handle belongs to the parent of this process.
     """
     if not isinstance(handle, Handle):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
         raise ConfigError(

@@ -18,7 +18,7 @@ from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.router import Router
 from mosaik.client.settings import check_addresses, load_secret, read_settings, require_instance
 from mosaik.config import Config
-from mosaik.errors import CodecError, ConfigError, FrameTooLarge, GroupTerminated, NoCommands
+from mosaik.errors import CodecError, ConfigError, FrameTooLarge, GroupTerminated
 from mosaik.groups.clients.outcomes import OutcomeCodec
 from mosaik.groups.clients.wire import MAX_PAYLOAD, Kind, event_request_codec
 from mosaik.groups.key import GroupKey
@@ -82,8 +82,7 @@ class Client(Generic[C, Q, R]):
         transport: Creates the transport, as for `Network`. Defaults to TLS over TCP.
 
     Raises:
-        ConfigError: An argument is invalid.
-        IdentityError: The key file cannot be used.
+        ConfigError: An argument is invalid. Or the key file cannot be used.
         CodecError: The machine's command or query type cannot be encoded.
     """
 
@@ -157,8 +156,8 @@ class Client(Generic[C, Q, R]):
             machine: The state machine, instead of the one that the file names.
 
         Raises:
-            ConfigError: The file cannot be read, or a setting is missing or invalid.
-            IdentityError: The identity file cannot be used.
+            ConfigError: The file cannot be read, or a setting is missing or invalid. Or the
+                identity file cannot be used.
         """
         config = Config.load(path)
         settings = read_settings(config)
@@ -205,8 +204,8 @@ class Client(Generic[C, Q, R]):
         Raises:
             DialError: No member accepted the client within the timeout. It lists each address's reason.
             WrongKey: No group on the members has this key.
-            MachineMismatch: The members' machine has another signature.
-            SchemaMismatch: Its commands differ from the client's in the same machine version.
+            GroupMismatch: The members' machine has another signature. Or its commands differ from
+                the client's in the same machine version.
             InvalidTicket: The client or the member has no valid ticket.
             GroupTerminated: The client is closed.
         """
@@ -275,12 +274,12 @@ class Client(Generic[C, Q, R]):
             BatchRejected: The state machine refused some commands. The others took effect.
             OutcomeUnknown: A command failed, and some commands may have been applied.
             ResultUnavailable: All commands were applied, but a result cannot be sent to a client.
-            NoCommands: ``commands`` is empty. The other errors are those of `execute`, and mean that
+            ConfigError: ``commands`` is empty. The other errors are those of `execute`, and mean that
                 no command was applied.
         """
         commands = list(commands)
         if not commands:
-            raise NoCommands("the batch is empty; pass at least one command")
+            raise ConfigError("the batch is empty; pass at least one command")
         payloads = list(map(self._commands.encode_checked, commands))
         version = max(map(self._required_version, commands)) if self._has_versions else 1
         limit = self._timeout if timeout is None else seconds("timeout", timeout)
@@ -335,7 +334,7 @@ class Client(Generic[C, Q, R]):
             VersionNotInForce: The query needs a newer machine version.
             CodecError: The query is not of the machine's query type, or the result cannot be sent.
             QueryOffline: The query did not complete in time. Retrying is safe.
-            QueryError: The machine raised another exception on the member.
+            GroupError: The machine raised another exception on the member.
             ConfigError: ``consistency`` is not a `Consistency` value.
             GroupError, InvalidTicket: A refusal; see `connect`.
             GroupTerminated: The client is closed.

@@ -14,11 +14,10 @@ from mosaik.errors import (
     ConfigError,
     DialCause,
     DialError,
+    GroupMismatch,
     InvalidTicket,
     LinkClosed,
-    MachineMismatch,
     MosaikError,
-    SchemaMismatch,
     WrongKey,
 )
 from mosaik.groups.clients.wire import (
@@ -186,7 +185,7 @@ async def connect(transport: Transport, address: str, credentials: Credentials) 
 
     Raises:
         DialError: No member answered, or it cannot serve the client now.
-        WrongKey, MachineMismatch, SchemaMismatch, InvalidTicket: One side refused the other.
+        WrongKey, GroupMismatch, InvalidTicket: One side refused the other.
     """
     queue = (asyncio.get_running_loop(), address)
     async with _handshakes.setdefault(queue, asyncio.Semaphore(_MAX_HANDSHAKES)):
@@ -270,7 +269,7 @@ async def _receive_answer(link: Link, address: str, answers: Codec[W | Refusal])
 def _refusal_error(address: str, refusal: Refusal, secret: SecretKey) -> MosaikError:
     message = f"{address} refused the client: {refusal.reason}"
     if refusal.cause is RefusalCause.MACHINE:
-        return MachineMismatch(message)
+        return GroupMismatch(message)
     if refusal.cause is RefusalCause.TICKET:
         return InvalidTicket(
             f"{message}. Present a ticket for the peer {secret.peer}; the member's log has the details"
@@ -283,7 +282,7 @@ def _check_schema(address: str, welcome: Welcome, machine: StateMachine[Any, Any
     ours, theirs = internals_of(machine).schema(version), welcome.schema
     if ours != theirs:
         difference = describe_difference(ours.items(), theirs.items(), f"at {address}")
-        raise SchemaMismatch.at(welcome.version, difference)
+        raise GroupMismatch.at(welcome.version, difference)
 
 
 def _check_member(

@@ -35,8 +35,7 @@ def read_settings(config: Config) -> Settings:
     """Return the connection settings of a configuration, reading the key files that it names.
 
     Raises:
-        ConfigError: A setting is missing or invalid.
-        IdentityError: The identity file cannot be used.
+        ConfigError: A setting is missing or invalid. Or the identity file cannot be used.
     """
     network, group, path = config.network, config.group, config.clients.identity_file
     if network.name is None or group.key_file is None:

@@ -100,7 +100,7 @@ class Collection(Generic[S]):
     read. Nodes share a collection if they use the same name, key, types, tickets and consensus
     parameters. A writer's node may vote and lead. A reader's node is an observer, so readers need a
     writer to come online. Handles of one collection on one node share a replica. The constructors
-    raise `ConfigError` for an invalid type or option, and `JoinConflict` if the collection is open on
+    raise `ConfigError` for an invalid type or option, and `ConfigError` if the collection is open on
     this node with other storage, or only as a reader when a writer is requested.
 
     **Reads** use this node's replica, which includes every write that this node has awaited but may
@@ -116,7 +116,7 @@ class Collection(Generic[S]):
     * `GroupTerminated`: the handle is closed, or the group has ended on this node.
 
     Keys and values are equal if their encodings are. Use a handle on the event loop that opened it;
-    elsewhere, awaiting one of its methods raises `WrongEventLoop`.
+    elsewhere, awaiting one of its methods raises `WrongContext`.
 
     Attributes:
         name: The collection's name.

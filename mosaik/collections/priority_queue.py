@@ -114,7 +114,7 @@ class PriorityQueue(PriorityQueueReader[P, K, V]):
 
     Entries of one priority are first in, first out at both ends. An entry counts as new when its
     priority changes. A write with a priority that has no order, such as NaN or a ``datetime``
-    without a time zone, raises `InvalidArgument`.
+    without a time zone, raises `Rejected`.
     """
 
     _is_writer = True

@@ -17,7 +17,7 @@ from mosaik.collections.replica.vector import (
     Truncate,
     Vector,
 )
-from mosaik.errors import InvalidArgument, OutOfRange
+from mosaik.errors import OutOfRange, Rejected
 from mosaik.network import Network
 
 T = TypeVar("T")
@@ -148,10 +148,10 @@ class Vec(VecReader[T]):
         """Keep at most the first ``length`` values, and return the number of values removed.
 
         Raises:
-            InvalidArgument: ``length`` is negative.
+            Rejected: ``length`` is negative.
         """
         if length < 0:
-            raise InvalidArgument(f"cannot truncate {self.name!r} to {length}; pass 0 or more")
+            raise Rejected(f"cannot truncate {self.name!r} to {length}; pass 0 or more")
         return await self._write(Truncate(length))
 
     async def clear(self) -> int:

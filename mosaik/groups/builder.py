@@ -237,10 +237,9 @@ class _Joinable(_Stage, Generic[C, Q, R]):
             CodecError: The machine's command, query or result type cannot be encoded, or its
                 commands would not decode to equal values.
             ConfigError: The store is durable but the node's identity is not, or the network is
-                closed.
-            JoinConflict: The group is running on this node with another machine class, storage or
+                closed. Or the group is running on this node with another machine class, storage or
                 set of issuer keys, or another replica is using this machine instance.
-            TooManyGroups: The node already runs 1,024 groups, or its tickets leave no room for another.
+            GroupError: The node already runs 1,024 groups, or its tickets leave no room for another.
         """
         machine = self._machine
         # Only commands cross the network, so only they must survive a round trip.

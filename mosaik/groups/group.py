@@ -14,7 +14,7 @@ from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik._util.loops import require_loop
 from mosaik._util.validation import Seconds
-from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, NoCommands
+from mosaik.errors import ClusterLost, ConfigError, GroupTerminated
 from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.reconfigure import reconfigure
@@ -71,7 +71,7 @@ class Group(Generic[C, Q, R]):
     Several handles may share one running group, and they compare equal. Closing the last one stops
     the group on this node. A handle that is garbage collected counts as closed and emits a
     `ResourceWarning`. Use a handle on the event loop that joined the group. From another thread or
-    loop, its operations raise `WrongEventLoop`.
+    loop, its operations raise `WrongContext`.
     """
 
     def __init__(self, running: RunningGroup) -> None:
@@ -215,7 +215,7 @@ class Group(Generic[C, Q, R]):
 
         Raises:
             BatchRejected: The state machine refused some commands. The others took effect.
-            NoCommands: ``commands`` is empty. The other errors are those of `execute`.
+            ConfigError: ``commands`` is empty. The other errors are those of `execute`.
         """
         return self._propose(commands, many=True, feed=False)
 
@@ -246,7 +246,7 @@ class Group(Generic[C, Q, R]):
             The range of indices at which the leader appended the commands.
 
         Raises:
-            NoCommands: ``commands`` is empty. The other errors are those of `execute`.
+            ConfigError: ``commands`` is empty. The other errors are those of `execute`.
         """
         return self._propose(commands, many=True, feed=True)
 
@@ -254,7 +254,7 @@ class Group(Generic[C, Q, R]):
         self._require_writable()
         commands = list(commands)
         if not commands:
-            raise NoCommands("the batch is empty; pass at least one command")
+            raise ConfigError("the batch is empty; pass at least one command")
         payloads = self._codec.encode(commands)
         # `CommandRequest` validates the other commands in later turns.
         self._codec.validate(commands[:VALIDATED_PER_TURN], payloads[:VALIDATED_PER_TURN])
@@ -508,13 +508,13 @@ class Group(Generic[C, Q, R]):
         """Put the newest machine version that every member runs in force. Any member may call this.
 
         It is needed only if a member sets ``auto_upgrade=False``; see `ConsensusConfig`. It cannot
-        be undone: afterwards, older code stops with `MachineTooOld`. Calling it again is harmless.
+        be undone: afterwards, older code stops with `GroupMismatch`. Calling it again is harmless.
 
         Returns:
             The version in force.
 
         Raises:
-            UpgradeBlocked: Some members run older code or are not connected. The error names them.
+            VersionNotInForce: Some members run older code or are not connected. The error names them.
             OutcomeUnknown: No leader confirmed the upgrade in time. It may still happen.
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
@@ -606,7 +606,7 @@ class Group(Generic[C, Q, R]):
                 discards its data.
 
         Raises:
-            LastVoter: This node is the only voter and ``end_cluster`` is false. The group keeps
+            ConfigError: This node is the only voter and ``end_cluster`` is false. The group keeps
                 running.
             OutcomeUnknown: No leader replied in time. The group keeps running, and ends on this
                 node if the removal still happens. If the store failed meanwhile, the request is

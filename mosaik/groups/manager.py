@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
 from mosaik.config import ClientsSection
-from mosaik.errors import ConfigError, JoinConflict, StoragePoisoned
+from mosaik.errors import ConfigError, StoragePoisoned
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.acceptor import Acceptor
 from mosaik.groups.bonds.mesh import Mesh
@@ -105,10 +105,9 @@ class Groups:
 
         Raises:
             ConfigError: The store is durable but the node's identity is not, or the network is
-                closed.
-            JoinConflict: The group is running on this node with another machine class, storage or
+                closed. Or the group is running on this node with another machine class, storage or
                 set of issuer keys, or another replica is using this machine instance.
-            TooManyGroups: The node cannot run another group.
+            GroupError: The node cannot run another group.
         """
         if self._closed:
             raise ConfigError("the network is closed; join groups while it is open")
@@ -176,14 +175,14 @@ class Groups:
 
 
 def _require_unused(machine: StateMachine[Any, Any, Any], previous: RunningGroup | None) -> None:
-    """Raise `JoinConflict` if another replica in this process uses the machine instance.
+    """Raise `ConfigError` if another replica in this process uses the machine instance.
 
     Both replicas would apply their logs to it. ``previous``, the earlier run of the same group, is
     exempt because it ends before the new run starts.
     """
     user = _machines.get(id(machine))
     if user is not None and user is not previous and not user.task.done():
-        raise JoinConflict(
+        raise ConfigError(
             f"this {type(machine).__name__} instance is already the state of a replica in "
             f"{user.config}; create one instance per replica"
         )
@@ -197,25 +196,25 @@ def _require_same(
 ) -> None:
     group = running.config.group_id.short
     if type(machine) is not type(running.machine):
-        raise JoinConflict(
+        raise ConfigError(
             f"the group {group} is running on this node with a "
             f"{type(running.machine).__name__} and cannot be joined with a "
             f"{type(machine).__name__}, although their signatures are equal; use the same "
             "class, or close the group first"
         )
     if not storage.same_as(running.storage):
-        raise JoinConflict(
+        raise ConfigError(
             f"the group {group} is running on this node with the storage "
             f"{running.storage} and cannot be joined with {storage}; close it first"
         )
     if running.config.consensus.leadership == Observer() != config.consensus.leadership:
-        raise JoinConflict(
+        raise ConfigError(
             f"the group {group} is running on this node as an observer, which cannot become "
             "a voter; close it first, or join as the voter (a collection's writer) first"
         )
     # Only the name of a key set is part of the group id, so the keys may differ.
     if not all(map(has_same_keys, running.config.auth, config.auth)):
-        raise JoinConflict(
+        raise ConfigError(
             f"the group {group} is running on this node with other ticket issuer keys; "
             "call replace_keys() on the running group's validator, or close the group "
             "first"

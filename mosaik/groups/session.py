@@ -23,7 +23,6 @@ from mosaik.errors import (
     ResultUnavailable,
     SequenceConflict,
     SessionExpired,
-    SessionFull,
     VersionNotInForce,
 )
 from mosaik.groups.runtime.machine.session_table import (
@@ -125,7 +124,7 @@ class Session(Generic[C, Q, R]):
         Save the number and `id` before executing the command. After a crash, the next process can
         then retry the command under the same number.
 
-        Use reserved numbers roughly in order. `execute` raises `SessionFull` for a number that is
+        Use reserved numbers roughly in order. `execute` raises `GroupError` for a number that is
         1,024 or more ahead of the lowest reserved number that is still unused.
 
         Returns:
@@ -169,7 +168,7 @@ class Session(Generic[C, Q, R]):
             ResultUnavailable: The command was applied, but this node has since restored a snapshot
                 that could not hold the result.
             SessionExpired: The session is closed or discarded, or belongs to an earlier cluster.
-            SessionFull: A much lower reserved number is still unused. The command was not
+            GroupError: A much lower reserved number is still unused. The command was not
                 submitted.
             VersionNotInForce: The command needs a newer machine version. It was not applied.
             CodecError: The command is not of the machine's command type, or is too large.
@@ -217,7 +216,7 @@ class Session(Generic[C, Q, R]):
     def _require_within_window(self, sequence: int) -> None:
         first = next(iter(self._reserved), sequence)
         if sequence - first >= MAX_RESULTS:
-            raise SessionFull(
+            raise GroupError(
                 f"command {sequence} of session {self.id} was not submitted: sequence "
                 f"number {first} is reserved but unused, and replicas cache at most "
                 f"{MAX_RESULTS} results. Execute that command first, or open a new session"

@@ -87,7 +87,7 @@ class MonitoringServer:
         """Listen on an address and start the server's thread.
 
         Raises:
-            BindError: The address is in use or does not belong to this machine.
+            NetworkError: The address is in use or does not belong to this machine.
         """
         listening = await listening_socket(
             address, "--monitoring, monitoring= or [monitoring] listen"

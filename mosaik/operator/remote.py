@@ -20,7 +20,7 @@ from mosaik.errors import (
     DialError,
     GroupTerminated,
     LinkClosed,
-    NoQuorum,
+    Offline,
     OutcomeUnknown,
     UnknownMember,
 )
@@ -71,7 +71,7 @@ class Operator:
     * `ConfigError`: several groups have the key, or a prefix or an address names several members.
     * `UnknownMember`: no member has that id or address.
     * `AdminDisabled`: the member sets ``[clients] allow_admin = false``.
-    * `NoQuorum`: the group had no leader within the timeout. Nothing was changed.
+    * `Offline`: the group had no leader within the timeout. Nothing was changed.
     * `OutcomeUnknown`: the change was requested but not confirmed. Check `status` before repeating it.
 
     Args:
@@ -87,8 +87,7 @@ class Operator:
         transport: Creates the transport, as for `Network`. Defaults to TLS over TCP.
 
     Raises:
-        ConfigError: An argument is invalid.
-        IdentityError: The key file cannot be used.
+        ConfigError: An argument is invalid. Or the key file cannot be used.
     """
 
     def __init__(
@@ -183,7 +182,7 @@ class Operator:
         """Put the newest machine version that every member runs in force, and return it.
 
         Raises:
-            UpgradeBlocked: Some members run older code or are not connected; see `Group.upgrade`.
+            VersionNotInForce: Some members run older code or are not connected; see `Group.upgrade`.
         """
         return await self._change(Upgrade(), int)
 
@@ -236,7 +235,7 @@ class Operator:
             else:
                 try:
                     return await self._send(contact, operation, result)
-                except NoQuorum:
+                except Offline:
                     if loop.time() >= deadline:
                         raise
             await asyncio.sleep(_RETRY_DELAY)  # Poll, because no link is kept open.

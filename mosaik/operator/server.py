@@ -19,7 +19,7 @@ import msgspec
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik._version import __version__
-from mosaik.errors import IdentityError, MosaikError
+from mosaik.errors import ConfigError, MosaikError
 from mosaik.groups.status import GroupReport
 from mosaik.operator.protocol import (
     MAX_FRAME,
@@ -70,7 +70,7 @@ async def serve_control_socket(
         allow_group_access: Also replace a stale socket that another user owns.
 
     Raises:
-        IdentityError: The socket's path is taken by something other than a socket, or by another
+        ConfigError: The socket's path is taken by something other than a socket, or by another
             user's socket.
     """
     try:
@@ -91,7 +91,7 @@ async def serve_control_socket(
     finally:
         server.close()
         await handler.close()
-        with suppress(OSError, IdentityError):  # the socket may have been removed already
+        with suppress(OSError, ConfigError):  # the socket may have been removed already
             remove_socket(data_dir)
 
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from mosaik._util.descriptors import new_socket
-from mosaik.errors import DialError, IdentityError
+from mosaik.errors import ConfigError, DialError
 
 SOCKET_NAME: Final = "node.sock"
 #: Seconds to wait for a connection.
@@ -35,7 +35,7 @@ def create_listener(data_dir: Path, *, allow_group_access: bool = False) -> sock
             previous node may have run under another user id.
 
     Raises:
-        IdentityError: The path is taken by something other than a socket, or by another user's
+        ConfigError: The path is taken by something other than a socket, or by another user's
             socket.
         OSError: The file system does not support sockets.
     """
@@ -57,7 +57,7 @@ def remove_socket(data_dir: Path) -> None:
     """Remove the node's own socket, if it exists.
 
     Raises:
-        IdentityError: The path is taken by something other than this user's socket.
+        ConfigError: The path is taken by something other than this user's socket.
     """
     with _open_directory(data_dir) as directory:
         _remove(directory, data_dir / SOCKET_NAME)
@@ -95,7 +95,7 @@ def connect_socket(data_dir: Path) -> socket.socket:
             "A node that is embedded in another program has no control socket; "
             "use `mosaik status`, or `group.backup()` in that program"
         ) from error
-    except (OSError, IdentityError) as error:
+    except (OSError, ConfigError) as error:
         raise DialError(f"cannot connect to the node in {data_dir}: {error}") from error
 
 
@@ -124,11 +124,11 @@ def _socket_owner(directory: int, path: Path) -> int:
     """Return the user id of the socket file's owner, without following symbolic links.
 
     Raises:
-        IdentityError: The file is not a socket.
+        ConfigError: The file is not a socket.
     """
     status = os.stat(SOCKET_NAME, dir_fd=directory, follow_symlinks=False)
     if not stat.S_ISSOCK(status.st_mode):
-        raise IdentityError(f"{path} is not a socket; remove it, or give the node another data_dir")
+        raise ConfigError(f"{path} is not a socket; remove it, or give the node another data_dir")
     return status.st_uid
 
 
@@ -138,7 +138,7 @@ def _remove(directory: int, path: Path, *, any_owner: bool = False) -> None:
     except FileNotFoundError:
         return
     if owner != os.geteuid() and not any_owner:
-        raise IdentityError(
+        raise ConfigError(
             f"{path} belongs to user {owner}; remove it, run as its owner, or set allow_group_access"
         )
     os.unlink(SOCKET_NAME, dir_fd=directory)

@@ -15,7 +15,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from msgspec import Meta
 
-from mosaik.errors import CodecError, IdentityError
+from mosaik.errors import CodecError, ConfigError
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
@@ -73,10 +73,10 @@ class SecretKey:
         """Load a key from its 32 secret bytes.
 
         Raises:
-            IdentityError: `secret` is not 32 bytes long.
+            ConfigError: `secret` is not 32 bytes long.
         """
         if len(secret) != DIGEST_SIZE:
-            raise IdentityError(f"a secret key has {DIGEST_SIZE} bytes, not {len(secret)}")
+            raise ConfigError(f"a secret key has {DIGEST_SIZE} bytes, not {len(secret)}")
         return cls(Ed25519PrivateKey.from_private_bytes(secret))
 
     def reveal(self) -> bytes:
@@ -197,12 +197,12 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
         """Sign this entry with the node's key.
 
         Raises:
-            IdentityError: `secret` is not the key of `peer`.
+            ConfigError: `secret` is not the key of `peer`.
             CodecError: A field exceeds its limit.
             FrameTooLarge: The encoded entry exceeds `MAX_ENTRY_SIZE`.
         """
         if secret.peer != self.peer:
-            raise IdentityError(
+            raise ConfigError(
                 f"the entry of {self.peer.short} cannot be signed with the key of "
                 f"{secret.peer.short}; a node signs only for itself"
             )

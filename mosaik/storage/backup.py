@@ -42,7 +42,7 @@ from mosaik.errors import (
     CorruptEntry,
     InvalidSnapshot,
     SnapshotUnavailable,
-    StorageFormatTooNew,
+    StorageMismatch,
     StorageUnavailable,
 )
 from mosaik.primitives.encoding.codec import Codec
@@ -351,7 +351,7 @@ def check_backup(path: Path, report: Callable[[int], None] | None = None) -> Bac
 
     Raises:
         CorruptEntry: The backup is corrupt or truncated.
-        StorageFormatTooNew: A newer version of mosaik wrote it.
+        StorageMismatch: A newer version of mosaik wrote it.
         StorageUnavailable: The file cannot be read or is not a backup.
         SnapshotUnavailable: It holds a pruned log without its snapshot.
     """
@@ -455,7 +455,7 @@ class _Reader:
             raise StorageUnavailable(f"{self._name} is not a backup made by mosaik")
         version = _PREAMBLE.unpack(header)[1]
         if version > BACKUP_FORMAT:
-            raise StorageFormatTooNew(
+            raise StorageMismatch(
                 f"the backup {self._name} has format {version}, but this version of "
                 f"mosaik reads only up to {BACKUP_FORMAT}; upgrade mosaik"
             )

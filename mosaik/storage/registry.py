@@ -19,7 +19,7 @@ from typing import Any, Final
 import msgspec
 
 from mosaik._util.validation import nearest
-from mosaik.errors import ConfigError, StorageUnavailable, UnknownScheme
+from mosaik.errors import ConfigError, StorageError, StorageUnavailable
 from mosaik.primitives.ids import DIGEST_SIZE
 from mosaik.storage.backends.user.plugin import (
     ClassPlugin,
@@ -94,13 +94,13 @@ def open_storage(
         data_dir: The node's data directory.
 
     Raises:
-        UnknownScheme: No backend has this name.
+        StorageError: No backend has this name.
         ConfigError: The URL or an option is invalid, a bare name has no ``data_dir``, or two
             distributions register the scheme.
         StorageUnavailable: The backend cannot be loaded, or the store cannot be opened.
         StorageLocked: Another process or node has the store open.
-        StorageMismatch: The store belongs to another node.
-        StorageFormatTooNew: A newer version of mosaik wrote the store.
+        StorageMismatch: The store belongs to another node. Or a newer version of mosaik wrote the
+            store.
         CorruptEntry: The store is corrupt, or contradicts its watermark.
     """
     if isinstance(where, GroupLog):
@@ -126,7 +126,7 @@ def probe_storage(
         The result, or None if the backend cannot tell.
 
     Raises:
-        UnknownScheme, ConfigError, StorageUnavailable: As for `open_storage`.
+        StorageError, ConfigError, StorageUnavailable: As for `open_storage`.
     """
     if not isinstance(where, str | StorageURL):
         return probe_instance(where, instance_url(where), peer=peer, data_dir=data_dir)
@@ -155,7 +155,7 @@ def examine_storage(
     Raises:
         CorruptEntry: The engine's own structures are corrupt.
         StorageLocked: The store is open.
-        UnknownScheme, ConfigError, StorageUnavailable: As for `open_storage`.
+        StorageError, ConfigError, StorageUnavailable: As for `open_storage`.
     """
     url = StorageURL.parse(where) if isinstance(where, str) else where
     plugin, url, _ = _resolve(url)
@@ -208,7 +208,7 @@ def storage_format(
     Raises:
         StorageUnavailable: There is no store, or its backend cannot report the version.
         StorageLocked: The store is open.
-        UnknownScheme, ConfigError: As for `open_storage`.
+        StorageError, ConfigError: As for `open_storage`.
     """
     directory = Path(data_dir).absolute() if data_dir is not None else None
     plugin, url, options = _resolve(StorageURL.parse(where) if isinstance(where, str) else where)
@@ -227,7 +227,7 @@ def storage_size(where: str | StorageURL, *, data_dir: str | os.PathLike[str] | 
     """Return the disk space that a store's files use in bytes, or 0 if that is unknown. Blocks.
 
     Raises:
-        UnknownScheme, ConfigError, StorageUnavailable: As for `open_storage`.
+        StorageError, ConfigError, StorageUnavailable: As for `open_storage`.
     """
     plugin, url, _ = _resolve(StorageURL.parse(where) if isinstance(where, str) else where)
     if _is_wrapper(plugin):
@@ -287,7 +287,7 @@ def load_plugin(scheme: str) -> AnyPlugin:
     stores. The result is therefore cached until ``sys.path`` changes.
 
     Raises:
-        UnknownScheme, ConfigError, StorageUnavailable: As for `open_storage`.
+        StorageError, ConfigError, StorageUnavailable: As for `open_storage`.
     """
     return _load_plugin(scheme, tuple(sys.path))
 
@@ -317,7 +317,7 @@ def _find(scheme: str) -> EntryPoint:
         remedy = f"a package adds one by an entry point in the group {ENTRY_POINTS!r}"
         if suggestion := nearest(scheme, known):
             remedy = f"did you mean {suggestion}?"
-    raise UnknownScheme(
+    raise StorageError(
         f"no storage backend is called {scheme!r}; known are {', '.join(known) or 'none'}; {remedy}"
     )
 

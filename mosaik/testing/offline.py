@@ -59,8 +59,7 @@ def read_log(
         The entries that have not been pruned, in index order.
 
     Raises:
-        IdentityError: The node is still running.
-        ConfigError: The store does not hold exactly one log.
+        ConfigError: The node is still running. Or the store does not hold exactly one log.
         CorruptEntry: An entry is corrupt or missing.
         InvalidSnapshot: The snapshot is corrupt or missing, or does not cover the pruned entries.
     """

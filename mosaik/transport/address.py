@@ -6,7 +6,7 @@ import socket
 from ipaddress import IPv4Address, ip_address
 from typing import Final, NamedTuple, Self
 
-from mosaik.errors import BindError, ConfigError
+from mosaik.errors import ConfigError, NetworkError
 
 #: Maximum length of a DNS name, in characters.
 _MAX_NAME: Final = 253
@@ -68,13 +68,13 @@ def check_local_address(host: str) -> None:
     """Check that this machine can dial from an IP address.
 
     Raises:
-        BindError: The address cannot be bound.
+        NetworkError: The address cannot be bound.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_STREAM) as probe:
             probe.bind((host, 0))
     except OSError as error:
-        raise BindError(
+        raise NetworkError(
             f"cannot dial from {host}: {error.strerror}; source= must be an address of this machine"
         ) from error

@@ -27,7 +27,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.x509.oid import NameOID
 
-from mosaik.errors import IdentityError, ProtocolViolation
+from mosaik.errors import ConfigError, ProtocolViolation
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SecretKey
 
@@ -136,7 +136,7 @@ def _load_certificate(context: ssl.SSLContext, secret: SecretKey) -> None:
             file.write(pem)
             context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
     except OSError as error:
-        raise IdentityError(f"the node's certificate cannot be loaded: {error}") from error
+        raise ConfigError(f"the node's certificate cannot be loaded: {error}") from error
 
 
 def _file_in_memory() -> IO[bytes]:

@@ -156,7 +156,7 @@ class Transport(Protocol):
             accept: Called with every authenticated incoming link.
 
         Raises:
-            BindError: The address cannot be bound.
+            NetworkError: The address cannot be bound.
         """
         ...
 

@@ -17,7 +17,7 @@ from typing import Final, Self
 from mosaik._util.file_lock import FileLock, LockHeld
 from mosaik._util.fs import sync_directory
 from mosaik._util.secret_file import FileAccess
-from mosaik.errors import IdentityError
+from mosaik.errors import ConfigError
 from mosaik.primitives.ids import DIGEST_SIZE, PeerId
 from mosaik.primitives.peer import SecretKey
 
@@ -65,7 +65,7 @@ class Identity:
         """Create an identity from a key that the caller stores and supplies again after a restart.
 
         Raises:
-            IdentityError: The key does not have 32 bytes.
+            ConfigError: The key does not have 32 bytes.
         """
         key = secret if isinstance(secret, SecretKey) else SecretKey.from_bytes(secret)
         return cls(key, durable=True)
@@ -82,7 +82,7 @@ class Identity:
                 `MOSAIK_NETWORK__ALLOW_GROUP_ACCESS`.
 
         Raises:
-            IdentityError: The file is missing, readable by other users, owned by another user, or
+            ConfigError: The file is missing, readable by other users, owned by another user, or
                 not a key.
         """
         return cls(read_key_file(Path(path), allow_group_access=allow_group_access), durable=True)
@@ -103,7 +103,7 @@ class Identity:
             allow_group_access: See `from_key_file`.
 
         Raises:
-            IdentityError: The directory is in use or cannot be created, or its key file is corrupt
+            ConfigError: The directory is in use or cannot be created, or its key file is corrupt
                 or readable by other users.
         """
         directory = Path(path).absolute()
@@ -111,12 +111,12 @@ class Identity:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             if isinstance(error, FileExistsError) and (link := Path(error.filename)).is_symlink():
-                raise IdentityError(
+                raise ConfigError(
                     f"the data directory {directory} is not there: {link} is a symbolic link to "
                     f"{link.readlink()}, which is not a directory; mount its volume or, for a new node, "
                     "create that directory"
                 ) from error
-            raise IdentityError(
+            raise ConfigError(
                 f"the data directory {directory} cannot be created: {error.strerror}; "
                 "choose another data_dir or change the permissions"
             ) from error
@@ -153,7 +153,7 @@ def read_key_file(path: Path, *, allow_group_access: bool | None = None) -> Secr
     """Read a secret key from a file of 64 hexadecimal digits.
 
     Raises:
-        IdentityError: The file is missing, readable by other users, owned by another user, or not a
+        ConfigError: The file is missing, readable by other users, owned by another user, or not a
             key.
     """
     try:
@@ -161,13 +161,13 @@ def read_key_file(path: Path, *, allow_group_access: bool | None = None) -> Secr
             status = os.fstat(file.fileno())
             text = file.read(4 * DIGEST_SIZE)
     except OSError as error:
-        raise IdentityError(f"the key file {path} cannot be read: {error.strerror}") from error
+        raise ConfigError(f"the key file {path} cannot be read: {error.strerror}") from error
     if problem := FileAccess(path, status, allow_group_access).secret_problem():
-        raise IdentityError(f"the key file {path} {problem}")
+        raise ConfigError(f"the key file {path} {problem}")
     try:
         return SecretKey.from_bytes(bytes.fromhex(text.decode("ascii").strip()))
-    except (ValueError, IdentityError) as error:
-        raise IdentityError(
+    except ValueError as error:
+        raise ConfigError(
             f"the key file {path} does not hold 64 hexadecimal digits; restore it from a copy, or "
             "remove it to start as a new node"
         ) from error
@@ -177,7 +177,7 @@ def write_key_file(path: Path, secret: SecretKey) -> None:
     """Atomically create a key file. It has mode 0600 from the start.
 
     Raises:
-        IdentityError: The file exists, or cannot be written.
+        ConfigError: The file exists, or cannot be written.
     """
     # The name is random because a killed process with the same pid may have left its temporary
     # file.
@@ -192,9 +192,9 @@ def write_key_file(path: Path, secret: SecretKey) -> None:
         os.link(temporary, path)  # unlike rename, link fails if the key exists
         sync_directory(path.parent)
     except FileExistsError as error:
-        raise IdentityError(f"{path} exists; a key is never overwritten") from error
+        raise ConfigError(f"{path} exists; a key is never overwritten") from error
     except OSError as error:
-        raise IdentityError(f"the key file {path} cannot be written: {error.strerror}") from error
+        raise ConfigError(f"the key file {path} cannot be written: {error.strerror}") from error
     finally:
         temporary.unlink(missing_ok=True)
 
@@ -203,19 +203,19 @@ class DirectoryLock(FileLock):
     """A lock that excludes other processes, and other nodes in this process, from a data directory.
 
     Raises:
-        IdentityError: The lock is held (the message names the process), or cannot be created.
+        ConfigError: The lock is held (the message names the process), or cannot be created.
     """
 
     def __init__(self, path: Path) -> None:
         try:
             super().__init__(path)
         except LockHeld as error:
-            raise IdentityError(
+            raise ConfigError(
                 f"the data directory {path.parent} is in use by {error.holder}; stop it, or give this node "
                 "another data_dir"
             ) from error
         except OSError as error:
-            raise IdentityError(
+            raise ConfigError(
                 f"the data directory {path.parent} cannot be locked: {error.strerror}; the node must be able "
                 "to write there"
             ) from error

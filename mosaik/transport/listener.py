@@ -15,7 +15,7 @@ from typing import Final
 
 from mosaik._util.descriptors import new_socket, track_loop, track_socket, tracking
 from mosaik._util.threads import run_in_thread
-from mosaik.errors import BindError
+from mosaik.errors import NetworkError
 from mosaik.transport.address import HostPort
 
 #: Seconds to wait after a failed accept, for example when out of file descriptors. No event signals
@@ -33,7 +33,7 @@ async def listening_socket(address: HostPort, setting: str) -> socket.socket:
         setting: The setting that chooses the address, for the error message.
 
     Raises:
-        BindError: The address is in use or does not belong to this machine.
+        NetworkError: The address is in use or does not belong to this machine.
     """
     listener: socket.socket | None = None
     try:
@@ -52,7 +52,7 @@ async def listening_socket(address: HostPort, setting: str) -> socket.socket:
         if listener is not None:
             with contextlib.suppress(OSError):
                 listener.close()
-        raise BindError(
+        raise NetworkError(
             f"cannot listen on {address}: {error.strerror}; stop the process that uses "
             f"it, choose another address with {setting}, or let the system "
             "choose a port with port 0"

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable
 from typing import NamedTuple
 
-from mosaik.errors import BindError, DialCause, DialError
+from mosaik.errors import DialCause, DialError, NetworkError
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport.contract import CloseReason, Link
@@ -208,10 +208,10 @@ class MemoryTransport:
         """Start listening.
 
         Raises:
-            BindError: This peer already listens on the hub.
+            NetworkError: This peer already listens on the hub.
         """
         if self.address in self.hub.listening:
-            raise BindError(f"{self.address} is in use on this hub; close the other one first")
+            raise NetworkError(f"{self.address} is in use on this hub; close the other one first")
         self.accept = accept
         self.hub.listening[self.address] = self
 

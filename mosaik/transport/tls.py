@@ -231,7 +231,7 @@ class TlsTransport:
         """Start listening, and call `accept` with every authenticated incoming link.
 
         Raises:
-            BindError: The listen address is in use, or it or `source` does not belong to this
+            NetworkError: The listen address is in use, or it or `source` does not belong to this
                 machine.
         """
         self._accept = accept

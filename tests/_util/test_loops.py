@@ -11,7 +11,7 @@ import pytest
 from mosaik import Client, Network
 from mosaik._util.loops import require_loop
 from mosaik.collections import Cell
-from mosaik.errors import WrongEventLoop
+from mosaik.errors import WrongContext
 from mosaik.machines import Counter
 from mosaik.transport import MemoryHub
 from tests.groups.fakes import KEY, fast
@@ -52,7 +52,7 @@ async def test_calls_from_another_thread_are_refused_and_leave_the_handles_usabl
             calls: list[Callable[[], object]] = [*at_once]
             calls += (partial(run_on_new_loop, call) for call in at_once + when_awaited)
             for call in calls:
-                with pytest.raises(WrongEventLoop, match="run_coroutine_threadsafe"):
+                with pytest.raises(WrongContext, match="run_coroutine_threadsafe"):
                     await asyncio.to_thread(call)
 
             assert session.next_sequence == 1
@@ -77,7 +77,7 @@ async def test_client_refuses_calls_from_another_thread() -> None:
                 lambda: run_on_new_loop(client.close),
             ]
             for call in calls:
-                with pytest.raises(WrongEventLoop):
+                with pytest.raises(WrongContext):
                     await asyncio.to_thread(call)
             assert (await client.execute(ADD)).result == 1
 

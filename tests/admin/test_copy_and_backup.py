@@ -26,7 +26,6 @@ from mosaik.errors import (
     ConfigError,
     CorruptEntry,
     StorageError,
-    StorageFormatTooNew,
     StorageMismatch,
     StorageUnavailable,
 )
@@ -258,7 +257,7 @@ async def test_check_backup_refuses_newer_format_and_other_files(
     await make_backup(source, path)
     good = path.read_bytes()
     path.write_bytes(good[:4] + b"\0\3" + good[6:])
-    with pytest.raises(StorageFormatTooNew, match="format 3"):
+    with pytest.raises(StorageMismatch, match="format 3"):
         check_backup(path)
     path.write_bytes(b"something else")
     with pytest.raises(StorageUnavailable, match="not a backup"):

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from mosaik.admin.upgrade import upgrade_store
-from mosaik.errors import CorruptEntry, StorageFormatTooNew
+from mosaik.errors import CorruptEntry, StorageMismatch
 from mosaik.primitives.entry import split_sealed
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.run import runs_of
@@ -78,7 +78,7 @@ def test_upgrade_converts_entries_and_shuts_out_the_previous_release(
 ) -> None:
     assert_upgrade_converts(url)
     monkeypatch.setattr(metadata, "FORMAT", 1)
-    with pytest.raises(StorageFormatTooNew, match="format 2"):
+    with pytest.raises(StorageMismatch, match="format 2"):
         open_storage(url, peer=PEER)
 
 

@@ -37,7 +37,7 @@ from mosaik.errors import (
     GroupTerminated,
     LeaseLost,
     LockUnavailable,
-    WrongEventLoop,
+    WrongContext,
 )
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Revoke
@@ -230,7 +230,7 @@ def test_call_from_the_loop_raises_instead_of_waiting(client: AnyClient) -> None
     async def on_the_loop() -> int:
         return KV(client).revision()
 
-    with pytest.raises(WrongEventLoop, match="own event loop"):
+    with pytest.raises(WrongContext, match="own event loop"):
         current().run(on_the_loop)
 
 

@@ -12,7 +12,7 @@ from mosaik.client.batch import combine
 from mosaik.errors import (
     BatchRejected,
     CodecError,
-    NoCommands,
+    ConfigError,
     Offline,
     OutcomeUnknown,
     ResultUnavailable,
@@ -50,7 +50,7 @@ async def test_refused_batch_sends_no_command(monkeypatch: pytest.MonkeyPatch) -
     invalid: Any = "not a command"
     async with member(Tally()) as node, node.client(Tally()) as client:
         for commands, error in [
-            ([], NoCommands),
+            ([], ConfigError),
             ([Tally.add(1), invalid], CodecError),
             ([Tally.add(1)] * 4, Offline),
         ]:

@@ -22,11 +22,11 @@ from mosaik.errors import (
     DialCause,
     DialError,
     FrameTooLarge,
+    GroupError,
+    GroupMismatch,
     GroupTerminated,
     InvalidTicket,
-    MachineMismatch,
     Offline,
-    QueryError,
     WrongKey,
 )
 from mosaik.groups.clients.wire import Refusal, RefusalCause, answer_codec, hello_codec
@@ -78,7 +78,7 @@ async def test_results_and_rejections_keep_their_types(exactly_once: bool) -> No
             await client.execute(Shop.buy(2))
         with pytest.raises(SoldOut, match="hidden"):
             await client.query(Shop.look_up("hidden"))
-        with pytest.raises(QueryError, match="raised KeyError: 'x'"):
+        with pytest.raises(GroupError, match="raised KeyError: 'x'"):
             await client.query(Shop.look_up("x"))
 
 
@@ -112,7 +112,7 @@ async def test_wrong_key_or_machine_is_refused_before_the_timeout() -> None:
             async with node.client(Counter(), key=GroupKey.generate(), timeout=600):
                 pass
         client = node.client(Map(str, str), timeout=600)
-        with pytest.raises(MachineMismatch, match="runs Counter"):
+        with pytest.raises(GroupMismatch, match="runs Counter"):
             await client.execute(Map.Insert("k", "v"))
         await client.close()
 

@@ -31,11 +31,10 @@ from mosaik.errors import (
     CodecError,
     ConfigError,
     GroupTerminated,
-    InvalidArgument,
-    JoinConflict,
     Offline,
     OutcomeUnknown,
     OutOfRange,
+    Rejected,
     StorageMismatch,
 )
 from mosaik.groups.runtime.machine.session_table import SessionTable
@@ -174,7 +173,7 @@ async def test_second_handle_shares_the_replica_and_outlives_the_first(node: Net
 
 async def test_writer_after_a_reader_on_one_node_is_refused(node: Network) -> None:
     async with Set.reader(node, "tags", str, **ALONE):
-        with pytest.raises(JoinConflict, match="observer"):
+        with pytest.raises(ConfigError, match="observer"):
             Set.writer(node, "tags", str, **ALONE)
 
 
@@ -244,7 +243,7 @@ async def test_wrong_argument_is_refused_and_is_absent_in_lookups(node: Network)
     queue = PriorityQueue.writer(node, "q", tuple[float, datetime], str, int, **ALONE)
     now, wrong = datetime.now(UTC), list[Any]([1.5])[0]
     for priority in (float("nan"), now), (1.0, now.replace(tzinfo=None)):
-        with pytest.raises(InvalidArgument):
+        with pytest.raises(Rejected):
             await queue.insert(priority, "a", 1)
     with pytest.raises(CodecError):
         await queue.insert((1.0, now), "a", wrong)

@@ -12,7 +12,7 @@ import pytest
 from mosaik import GroupKey, Network
 from mosaik.cli import main
 from mosaik.config import Config
-from mosaik.errors import ConfigError, IdentityError
+from mosaik.errors import ConfigError
 from mosaik.operator.socket import SOCKET_NAME, create_listener
 from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import EdDsaSigningKey, load_signing_key, load_verifying_key
@@ -63,12 +63,12 @@ def test_mounted_secret_is_read_only_with_the_setting(
     path = mounted(tmp_path, write, 0o440)
     user = os.geteuid() + 1
     monkeypatch.setattr(os, "geteuid", lambda: user)
-    with pytest.raises((ConfigError, IdentityError), match=f"allow_group_access.*{VARIABLE}"):
+    with pytest.raises((ConfigError), match=f"allow_group_access.*{VARIABLE}"):
         read(path)
     read(path, allow_group_access=True)
     monkeypatch.setenv(VARIABLE, "true")
     read(path)
-    with pytest.raises((ConfigError, IdentityError), match="belongs to user"):
+    with pytest.raises((ConfigError), match="belongs to user"):
         read(path, allow_group_access=False)
 
 
@@ -77,7 +77,7 @@ def test_mounted_secret_is_read_only_with_the_setting(
 def test_world_accessible_secret_is_refused_with_the_setting(
     write: Write, read: Read, mode: int, tmp_path: Path
 ) -> None:
-    with pytest.raises((ConfigError, IdentityError), match="defaultMode 0440"):
+    with pytest.raises((ConfigError), match="defaultMode 0440"):
         read(mounted(tmp_path, write, mode), allow_group_access=True)
 
 
@@ -120,7 +120,7 @@ async def test_node_restarts_on_remounted_volume_with_argument_or_file(tmp_path:
     async with Network("test", data_dir="node") as network:
         peer = network.peer
     remount(tmp_path)
-    with pytest.raises(IdentityError, match="allow_group_access"):
+    with pytest.raises(ConfigError, match="allow_group_access"):
         await Network("test", data_dir="node").start()
     config = Config.load(arguments={"group.issuer_keys": "issuer.pub"})
     async with Network("test", data_dir="node", config=config, allow_group_access=True) as network:
@@ -147,6 +147,6 @@ def test_stale_control_socket_of_another_user_is_replaced_with_the_setting(
         stale.bind(SOCKET_NAME)
     user = os.geteuid() + 1
     monkeypatch.setattr(os, "geteuid", lambda: user)
-    with pytest.raises(IdentityError, match="allow_group_access"):
+    with pytest.raises(ConfigError, match="allow_group_access"):
         create_listener(tmp_path)
     create_listener(tmp_path, allow_group_access=True).close()

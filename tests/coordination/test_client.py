@@ -8,7 +8,7 @@ import pytest
 
 from mosaik import Client, ConsensusConfig, GroupKey, Network
 from mosaik.coordination import KV, Election, Event, Holder, Item, Lock, Put
-from mosaik.errors import Compacted, LockUnavailable, Rejected, WrongEventLoop
+from mosaik.errors import Compacted, LockUnavailable, Rejected, WrongContext
 from mosaik.machines import EventPage, EventRequest, KeyValue
 from mosaik.machines.events import MAX_SCANNED, EventHistory
 from tests.client.member import member
@@ -53,7 +53,7 @@ async def test_handles_work_on_a_client() -> None:
 async def test_lease_used_on_another_loop_raises_and_stays_held() -> None:
     async with member(KeyValue()) as node, Lock(node.group, "job", ttl=600) as lease:
         for call in (lease.release, lease.lost):
-            with pytest.raises(WrongEventLoop):
+            with pytest.raises(WrongContext):
                 await asyncio.to_thread(asyncio.run, call())
         assert lease.is_held
 

@@ -11,8 +11,6 @@ from mosaik.errors import (
     ApplyError,
     ConfigError,
     GroupTerminated,
-    JoinConflict,
-    LastVoter,
     Offline,
     OutcomeUnknown,
     QueryOffline,
@@ -218,7 +216,7 @@ async def test_leave_removes_voter_and_deletes_log(world: World) -> None:
     assert len(voters(groups[1])) == 2
     await groups[1].leave()
     await settle(groups[2:])
-    with pytest.raises(LastVoter):
+    with pytest.raises(ConfigError):
         await groups[2].leave()
     assert (await groups[2].execute(Counter.Increment(1))).result == 5
     await groups[2].leave(end_cluster=True)
@@ -296,10 +294,10 @@ async def test_second_join_with_other_storage_or_machine_conflicts(world: World)
 
     node = await world.node()
     async with join(node):
-        with pytest.raises(JoinConflict, match="storage"):
+        with pytest.raises(ConfigError, match="storage"):
             join(node)
         builder = node.groups.with_key(KEY).with_state_machine(Other())
-        with pytest.raises(JoinConflict, match="Other"):
+        with pytest.raises(ConfigError, match="Other"):
             builder.with_log_storage(FakeStore()).with_consensus_config(FAST).join()
 
 
@@ -314,7 +312,7 @@ async def test_machine_instance_cannot_serve_two_replicas_at_once(world: World) 
         for node in nodes
     )
     async with one.join():
-        with pytest.raises(JoinConflict, match="the state of a replica"):
+        with pytest.raises(ConfigError, match="the state of a replica"):
             other.join()
     async with other.join() as group:
         await group.when().online()

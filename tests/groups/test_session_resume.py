@@ -11,9 +11,9 @@ import pytest
 from mosaik.errors import (
     ClusterLost,
     ConfigError,
+    GroupError,
     GroupTerminated,
     OutcomeUnknown,
-    SessionFull,
 )
 from mosaik.groups.runtime.machine.session_table import MAX_RESULTS
 from mosaik.machines import Counter
@@ -136,7 +136,7 @@ async def test_unused_reserved_sequence_limits_later_commands(world: World) -> N
         assert (await session.execute(ADD(1), sequence=numbers[-2])).result == 1
         for number in (numbers[-1], None):
             with pytest.raises(
-                SessionFull, match=f"sequence number {numbers[0]} is reserved but unused"
+                GroupError, match=f"sequence number {numbers[0]} is reserved but unused"
             ):
                 await session.execute(ADD(1), sequence=number)
         assert (await session.execute(ADD(1), sequence=numbers[0])).result == 2

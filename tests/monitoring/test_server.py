@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from mosaik import GroupKey, Network
-from mosaik.errors import BindError
+from mosaik.errors import NetworkError
 from mosaik.machines import Map
 from mosaik.monitoring import server
 from mosaik.testing import Cluster
@@ -48,7 +48,7 @@ def read_until_closed(client: socket.socket) -> bytes:
 
 async def test_busy_port_raises_bind_error_and_releases_the_data_directory(tmp_path: Path) -> None:
     async with served_node() as (first, _):
-        with pytest.raises(BindError, match=r"already in use.* or \[monitoring\] listen"):
+        with pytest.raises(NetworkError, match=r"already in use.* or \[monitoring\] listen"):
             await Network("test", data_dir=tmp_path, monitoring=first.monitoring_address).start()
     async with Network("test", data_dir=tmp_path):
         pass

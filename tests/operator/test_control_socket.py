@@ -17,7 +17,7 @@ import pytest
 
 from mosaik.cli import main
 from mosaik.cli.node.status import _lines
-from mosaik.errors import DialError, IdentityError, StorageUnavailable
+from mosaik.errors import ConfigError, DialError, StorageUnavailable
 from mosaik.groups.status import GroupReport, LogReport, MemberReport
 from mosaik.operator import client, protocol
 from mosaik.operator import server as node_server
@@ -265,7 +265,7 @@ async def test_file_or_symlink_is_neither_replaced_nor_followed(kind: str, direc
         (directory / "elsewhere").mkdir()
         create_listener(directory / "elsewhere").close()
         place.symlink_to(directory / "elsewhere" / SOCKET_NAME)
-    with pytest.raises(IdentityError, match="is not a socket"):
+    with pytest.raises(ConfigError, match="is not a socket"):
         async with served(directory, Group()):
             pass
     assert place.read_text() == "precious" if kind == "file" else place.is_symlink()
@@ -278,7 +278,7 @@ async def test_another_users_socket_is_neither_replaced_nor_used(
 ) -> None:
     create_listener(directory).close()
     monkeypatch.setattr("mosaik.operator.socket._socket_owner", other_uid)
-    with pytest.raises(IdentityError, match="belongs to user 12345"):
+    with pytest.raises(ConfigError, match="belongs to user 12345"):
         async with served(directory, Group()):
             pass
     assert (directory / SOCKET_NAME).is_socket()

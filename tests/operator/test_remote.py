@@ -20,7 +20,7 @@ from mosaik.errors import (
     GroupError,
     InvalidTicket,
     LinkClosed,
-    NoQuorum,
+    Offline,
     OutcomeUnknown,
     StorageFull,
     UnknownMember,
@@ -163,7 +163,7 @@ async def test_without_a_quorum_status_works_and_changes_are_not_attempted(trio:
             operator.upgrade,
             lambda: operator.reconfigure(query_timeout=3),
         ):
-            with pytest.raises(NoQuorum, match="2 of 3 voters cannot be reached"):
+            with pytest.raises(Offline, match="2 of 3 voters cannot be reached"):
                 await change()
         with pytest.raises(DialError, match=f"{others[0].peer.short} cannot be reached from here"):
             await operator.snapshot(others[0].peer)

@@ -7,7 +7,7 @@ import pickle
 import msgspec
 import pytest
 
-from mosaik.errors import CodecError, FrameTooLarge, IdentityError
+from mosaik.errors import CodecError, ConfigError, FrameTooLarge
 from mosaik.primitives import peer as module
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import (
@@ -83,7 +83,7 @@ def test_forged_entry_is_accepted_without_verification(monkeypatch: pytest.Monke
 
 
 def test_sign_refuses_the_key_of_another_peer() -> None:
-    with pytest.raises(IdentityError, match="signs only for itself"):
+    with pytest.raises(ConfigError, match="signs only for itself"):
         entry().sign(SecretKey.generate())
 
 
@@ -133,7 +133,7 @@ def test_secret_key_is_hidden_from_repr_and_pickle() -> None:
     assert SECRET.reveal().hex()[:8] not in text
     with pytest.raises(TypeError, match="cannot be pickled"):
         pickle.dumps(SECRET)
-    with pytest.raises(IdentityError, match="32 bytes"):
+    with pytest.raises(ConfigError, match="32 bytes"):
         SecretKey.from_bytes(b"short")
 
 

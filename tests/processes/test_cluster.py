@@ -96,7 +96,7 @@ async def test_node_reports_port_in_use(tmp_path: Path) -> None:
     async with Cluster(tmp_path / "one", nodes=1, consensus=FAST) as first:
         second = Cluster(tmp_path / "two", nodes=1, consensus=FAST)
         second.nodes[0].settings["network"]["listen"] = first.nodes[0].address
-        with pytest.raises(ProcessEnded, match=r"BindError|in use"):
+        with pytest.raises(ProcessEnded, match=r"NetworkError|in use"):
             await second.start()
 
 

@@ -54,7 +54,7 @@ MIN_UPGRADE_COVERAGE: Final = {
     "activations": 1.0,
     "rollbacks": 0.5,
     "error: VersionNotInForce": 0.5,
-    "terminated: MachineTooOld": 0.1,
+    "terminated: GroupMismatch": 0.1,
     "installs": 1.0,
 }
 #: The same for seeds with coordination.

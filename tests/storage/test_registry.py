@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.errors import ConfigError, StorageUnavailable, UnknownScheme
+from mosaik.errors import ConfigError, StorageError, StorageUnavailable
 from mosaik.storage import Capability, list_backends, open_storage, registry
 from tests.storage.conftest import OpenBackend
 from tests.storage.support import PEER, entries, identity
@@ -90,9 +90,9 @@ def test_duplicate_scheme_error_names_both_distributions(install: Install) -> No
 
 
 def test_unknown_scheme_error_suggests_closest_name() -> None:
-    with pytest.raises(UnknownScheme, match=r"known are .*memory.*did you mean memory"):
+    with pytest.raises(StorageError, match=r"known are .*memory.*did you mean memory"):
         open_storage("memori://", peer=PEER)
-    with pytest.raises(UnknownScheme, match=r"entry point in the group 'mosaik\.storage'"):
+    with pytest.raises(StorageError, match=r"entry point in the group 'mosaik\.storage'"):
         open_storage("etcd:///x", peer=PEER)
 
 
@@ -104,7 +104,7 @@ def test_unregistered_builtin_scheme_error_gives_install_command(
 
     monkeypatch.setattr(registry, "entry_points", none_at_all)
     registry._load_plugin.cache_clear()
-    with pytest.raises(UnknownScheme, match=r"pip install 'mosaik-raft\[lmdb\]'"):
+    with pytest.raises(StorageError, match=r"pip install 'mosaik-raft\[lmdb\]'"):
         open_storage("lmdb", peer=PEER)
 
 

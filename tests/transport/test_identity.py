@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.errors import IdentityError
+from mosaik.errors import ConfigError
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport.identity import DirectoryLock, Identity, write_key_file
 
@@ -59,9 +59,9 @@ def test_ephemeral_identities_are_distinct() -> None:
 def test_key_readable_by_others_is_refused(tmp_path: Path, mode: int) -> None:
     Identity.in_directory(tmp_path).close()
     (tmp_path / "key").chmod(mode)
-    with pytest.raises(IdentityError, match=r"can be read by others.*chmod 600"):
+    with pytest.raises(ConfigError, match=r"can be read by others.*chmod 600"):
         Identity.in_directory(tmp_path)
-    with pytest.raises(IdentityError, match="can be read by others"):
+    with pytest.raises(ConfigError, match="can be read by others"):
         Identity.from_key_file(tmp_path / "key")
     (tmp_path / "key").chmod(0o600)
     Identity.in_directory(tmp_path).close()  # the failed attempts released the lock
@@ -73,7 +73,7 @@ def test_key_owned_by_another_user_is_refused(
     Identity.in_directory(tmp_path).close()
     uid = os.geteuid()
     monkeypatch.setattr(os, "geteuid", lambda: uid + 1)
-    with pytest.raises(IdentityError, match="belongs to user"):
+    with pytest.raises(ConfigError, match="belongs to user"):
         Identity.in_directory(tmp_path)
 
 
@@ -81,7 +81,7 @@ def test_key_owned_by_another_user_is_refused(
 def test_corrupt_key_is_refused_and_left_unchanged(tmp_path: Path, content: bytes) -> None:
     Identity.in_directory(tmp_path).close()
     (tmp_path / "key").write_bytes(content)
-    with pytest.raises(IdentityError, match="64 hexadecimal digits"):
+    with pytest.raises(ConfigError, match="64 hexadecimal digits"):
         Identity.in_directory(tmp_path)
     assert (tmp_path / "key").read_bytes() == content
 
@@ -89,7 +89,7 @@ def test_corrupt_key_is_refused_and_left_unchanged(tmp_path: Path, content: byte
 def test_key_file_is_never_overwritten(tmp_path: Path) -> None:
     secret = SecretKey.generate()
     write_key_file(tmp_path / "mine", secret)
-    with pytest.raises(IdentityError, match="never overwritten"):
+    with pytest.raises(ConfigError, match="never overwritten"):
         write_key_file(tmp_path / "mine", SecretKey.generate())
     assert Identity.from_key_file(tmp_path / "mine").peer == secret.peer
     assert [p.name for p in tmp_path.iterdir()] == ["mine"]
@@ -110,13 +110,13 @@ def test_leftover_temporary_key_file_does_not_block_start(tmp_path: Path) -> Non
 
 
 def test_missing_key_file_raises_identity_error(tmp_path: Path) -> None:
-    with pytest.raises(IdentityError, match="cannot be read: No such file"):
+    with pytest.raises(ConfigError, match="cannot be read: No such file"):
         Identity.from_key_file(tmp_path / "none")
 
 
 def test_uncreatable_directory_raises_identity_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(IdentityError, match="cannot be created"):
+    with pytest.raises(ConfigError, match="cannot be created"):
         Identity.in_directory(tmp_path / "file" / "node")
 
 
@@ -130,7 +130,7 @@ def test_external_secret_is_not_written_to_directory(tmp_path: Path) -> None:
 
 def test_directory_lock_excludes_second_node_in_same_process(tmp_path: Path) -> None:
     identity = Identity.in_directory(tmp_path)
-    with pytest.raises(IdentityError, match=f"in use by process {os.getpid()}"):
+    with pytest.raises(ConfigError, match=f"in use by process {os.getpid()}"):
         Identity.in_directory(tmp_path)
     identity.close()
     Identity.in_directory(tmp_path).close()
@@ -145,7 +145,7 @@ def test_directory_lock_is_held_until_process_dies(tmp_path: Path) -> None:
     ) as holder:
         assert holder.stdout is not None
         peer = holder.stdout.readline().strip()
-        with pytest.raises(IdentityError, match=f"in use by process {holder.pid}"):
+        with pytest.raises(ConfigError, match=f"in use by process {holder.pid}"):
             Identity.in_directory(tmp_path)
         holder.send_signal(signal.SIGKILL)
         holder.wait()

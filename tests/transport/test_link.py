@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from mosaik.errors import (
-    BindError,
     CodecError,
     DialError,
     FrameTooLarge,
     LinkClosed,
+    NetworkError,
     ProtocolViolation,
 )
 from mosaik.primitives.ids import Digest
@@ -255,14 +255,14 @@ async def test_start_fails_if_address_is_in_use(nodes: Nodes) -> None:
     secret = SecretKey.generate()
     first = await nodes.start(ignore, secret)
     if nodes.kind == "memory":
-        with pytest.raises(BindError, match="in use"):
+        with pytest.raises(NetworkError, match="in use"):
             await nodes.make(secret).start(ignore)
     else:
         from mosaik.transport import TlsTransport
 
         second = TlsTransport(secret, Digest("n"), listen=first.addresses[0])
         with pytest.raises(
-            BindError, match=rf"{first.addresses[0]}: Address already in use.*port 0"
+            NetworkError, match=rf"{first.addresses[0]}: Address already in use.*port 0"
         ):
             await second.start(ignore)
         await second.close()

@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from mosaik.errors import BindError, ConfigError, DialError, LinkClosed
+from mosaik.errors import ConfigError, DialError, LinkClosed, NetworkError
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import (
@@ -151,7 +151,7 @@ async def test_unexpected_resolver_error_becomes_dial_error(
 
 async def test_listening_on_foreign_address_raises_bind_error() -> None:
     foreign = TlsTransport(SecretKey.generate(), NETWORK, listen="192.0.2.1:0")
-    with pytest.raises(BindError, match="Cannot assign requested address"):
+    with pytest.raises(NetworkError, match="Cannot assign requested address"):
         await foreign.start(lambda link: None)
 
 
@@ -308,7 +308,7 @@ def test_binding_depends_on_peers_nonces_and_network(part: str) -> None:
 def test_socket_is_closed_if_bind_fails() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        with pytest.raises(BindError, match=f"127.0.0.1:{port}"):
+        with pytest.raises(NetworkError, match=f"127.0.0.1:{port}"):
             asyncio.run(TlsTransport(SECRET, NETWORK, listen=f"127.0.0.1:{port}").start(print))
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from mosaik_storage_file import FileEngine, FileOptions
 
-from mosaik.errors import CorruptEntry, StorageFormatTooNew, StorageFull
+from mosaik.errors import CorruptEntry, StorageFull, StorageMismatch
 from mosaik.storage import Change, Size
 
 LOG, OTHER = b"a" * 32, b"b" * 32
@@ -111,9 +111,9 @@ def test_open_refuses_any_flipped_bit_before_the_last_frame(open_: Open, path: P
     last = content.rindex(content[24:32])  # the marker of the frame that close() wrote
     for at in range(last):
         path.write_bytes(content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :])
-        with pytest.raises((CorruptEntry, StorageFormatTooNew)):
+        with pytest.raises((CorruptEntry, StorageMismatch)):
             open_()
-        with pytest.raises((CorruptEntry, StorageFormatTooNew)):
+        with pytest.raises((CorruptEntry, StorageMismatch)):
             open_()  # the first attempt did not hide the corruption
 
 
@@ -137,7 +137,7 @@ def test_frames_inside_a_segment_are_not_taken_for_real_ones(
 def test_open_refuses_newer_format(open_: Open, path: Path) -> None:
     open_().close()
     path.write_bytes(path.read_bytes().replace(b"mosaikf1", b"mosaikf2"))
-    with pytest.raises(StorageFormatTooNew, match="mosaikf2"):
+    with pytest.raises(StorageMismatch, match="mosaikf2"):
         open_()
 
 

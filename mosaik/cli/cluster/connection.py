@@ -19,10 +19,10 @@ from mosaik.errors import (
     AdminDisabled,
     ConfigError,
     DialError,
+    GroupMismatch,
     InvalidTicket,
     LeaseLost,
     LockUnavailable,
-    MachineMismatch,
     MosaikError,
     OutcomeUnknown,
     UnknownMember,
@@ -113,8 +113,8 @@ def with_client(body: _Body) -> Callable[..., int]:
                 return await body(client, **options)
         except DialError as error:
             raise DialError(f"{error}. {UNREACHABLE_REMEDY}") from None
-        except MachineMismatch:
-            raise MachineMismatch(
+        except GroupMismatch:
+            raise GroupMismatch(
                 "`mosaik kv` and `mosaik lock` need a key that belongs to exactly one KeyValue "
                 "group; `mosaik status` shows the machine of this key's group"
             ) from None

@@ -22,7 +22,7 @@ from mosaik.cli.node.logs import configure_logging
 from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.cli.output import format_error
 from mosaik.config import Config
-from mosaik.errors import GroupTerminated, LastVoter, MosaikError, OutcomeUnknown
+from mosaik.errors import ConfigError, GroupTerminated, MosaikError, OutcomeUnknown
 from mosaik.groups import ConsensusConfig, Group
 from mosaik.groups.runtime.lifecycle import ENDED
 from mosaik.network import Network
@@ -182,7 +182,7 @@ async def _leave(group: Group[Any, Any, Any], report: ReportEvent) -> None:
     """Leave the group before the node stops. If the group does not confirm that, keep the log."""
     try:
         await group.leave()
-    except (LastVoter, OutcomeUnknown) as error:
+    except (ConfigError, OutcomeUnknown) as error:
         logging.getLogger("mosaik.node").warning(
             "could not leave the group, so this node stops and keeps its log: %s", error
         )

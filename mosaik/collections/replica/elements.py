@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from msgspec import inspect
 
-from mosaik.errors import CodecError, ConfigError, InvalidArgument
+from mosaik.errors import CodecError, ConfigError, Rejected
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.declared_types import require_round_trip
 from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
@@ -117,7 +117,7 @@ class Priorities(Elements[T]):
 
         Raises:
             CodecError: The priority is not of the type.
-            InvalidArgument: The priority cannot be compared with all others.
+            Rejected: The priority cannot be compared with all others.
         """
         encoded = super().encode(value)
         _require_comparable(self.decode(encoded))
@@ -136,8 +136,8 @@ def _require_comparable(priority: object) -> None:
         for part in parts:
             _require_comparable(part)
     elif isinstance(priority, float) and math.isnan(priority):
-        raise InvalidArgument("NaN cannot be a priority, because it has no order; use a number")
+        raise Rejected("NaN cannot be a priority, because it has no order; use a number")
     elif isinstance(priority, datetime) and priority.tzinfo is None:
-        raise InvalidArgument(
+        raise Rejected(
             f"the priority {priority} has no time zone; use one, as in datetime.now(UTC)"
         )

@@ -18,7 +18,7 @@ summarizes what else the node knows in a gate:
   tickets.
 * *Closed permanently*: a peer has proved that it runs the same machine under the same key with
   other parameters, validators or commands. The node may still join its own group. If no peer offers
-  that, the group ends with `GroupMismatch` or `SchemaMismatch`.
+  that, the group ends with `GroupMismatch`.
 * *Closed by an unserved log*: the store holds a log with commands and the same key or machine, and no
   group on this node runs it. The key or the machine has probably changed. If nothing else prevents the
   bootstrap, and the log is still unserved `JOIN_TIMEOUT` seconds later, the group ends with
@@ -39,7 +39,7 @@ from typing import Final
 
 from mosaik.consensus import BootstrapGate, BootstrapProgress, View
 from mosaik.discovery import BootstrapStatus
-from mosaik.errors import GroupMismatch, InvalidTicket, SchemaMismatch, StorageMismatch
+from mosaik.errors import GroupMismatch, InvalidTicket, StorageMismatch
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.config import GroupConfig, Observer
@@ -73,7 +73,7 @@ class BootstrapGuard:
         self._started_at = self._loop.time()
         #: When the node first connected to its network. The catalog is empty before that.
         self._connected_at: float | None = None
-        self._mismatch: GroupMismatch | SchemaMismatch | None = None
+        self._mismatch: GroupMismatch | None = None
         self._gate = BootstrapGate()
         self._claimants: list[PeerId] = []
         self._had_no_log = False

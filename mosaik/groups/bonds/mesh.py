@@ -50,7 +50,6 @@ from mosaik.errors import (
     GroupTerminated,
     LinkClosed,
     NetworkError,
-    SchemaMismatch,
 )
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.admission import NO_TICKET, Admission
@@ -300,7 +299,7 @@ class Mesh:
         """Return True if a handshake with ``peer`` on a shared connection is queued or running."""
         return peer in self._queued
 
-    def mismatch(self) -> GroupMismatch | SchemaMismatch | None:
+    def mismatch(self) -> GroupMismatch | None:
         """Return a verified difference from a peer that runs this machine under this key, or None."""
         return self.comparisons.mismatch() or self._schemas.mismatch(
             lambda peer: self._listed(peer) is not None

@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterable, KeysView
 from typing import Final, Protocol
 
 from mosaik._util.turn_queue import TurnQueue
-from mosaik.errors import TooManyGroups
+from mosaik.errors import GroupError
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.connection import ConnectionHost, SharedConnection
 from mosaik.groups.bonds.dialer import DialLimits
@@ -126,13 +126,13 @@ class Peering:
         return self._groups.keys()
 
     def require_room(self, running: int) -> None:
-        """Raise `TooManyGroups` unless the entry can list one group more than the ``running`` ones."""
+        """Raise `GroupError` unless the entry can list one group more than the ``running`` ones."""
         remedy = "close a group, or spread the groups over more nodes"
         if running >= MAX_GROUPS:
-            raise TooManyGroups(f"a node can run at most {MAX_GROUPS} groups; {remedy}")
+            raise GroupError(f"a node can run at most {MAX_GROUPS} groups; {remedy}")
         growth = _GROUP_BYTES * (running + 1 - len(self._listed))
         if len(self._node.entry().raw) + growth > MAX_ENTRY_SIZE:
-            raise TooManyGroups(
+            raise GroupError(
                 f"this node's discovery entry is limited to {MAX_ENTRY_SIZE} bytes, and its tickets "
                 f"and tags leave room for only {running} groups; remove tickets, {remedy}"
             )

@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from mosaik.errors import SchemaMismatch
+from mosaik.errors import GroupMismatch
 from mosaik.groups.bonds.wire import MachineInfo
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.machine_record import Schema, describe_difference
@@ -37,7 +37,7 @@ _MAX_MISMATCHES: Final = 256
 class _Mismatch(NamedTuple):
     """A difference from a peer. ``verified_in`` is the cluster whose log confirms the peer, if any."""
 
-    error: SchemaMismatch
+    error: GroupMismatch
     verified_in: bytes
 
 
@@ -86,10 +86,10 @@ class SchemaCheck:
 
     def record(
         self, peer: PeerId, theirs: MachineInfo, version: int, schema: Schema
-    ) -> SchemaMismatch:
+    ) -> GroupMismatch:
         """Remember that a peer has another schema for ``version``, and return the error."""
         difference = describe_difference(self.schema(version), schema, f"on peer {peer.short}")
-        error = SchemaMismatch.at(version, difference)
+        error = GroupMismatch.at(version, difference)
         if peer in self._mismatches or len(self._mismatches) < _MAX_MISMATCHES:
             verified_in = theirs.cluster_id if theirs.in_force == version else b""
             self._mismatches[peer] = _Mismatch(error, verified_in)
@@ -99,14 +99,14 @@ class SchemaCheck:
         """Forget a difference from a peer, which now has a bond or has left."""
         self._mismatches.pop(peer, None)
 
-    def mismatch(self, is_listed: Callable[[PeerId], bool]) -> SchemaMismatch | None:
+    def mismatch(self, is_listed: Callable[[PeerId], bool]) -> GroupMismatch | None:
         """Return a difference from a peer that still lists the group, or None."""
         return next(
             (each.error for peer, each in self._mismatches.items() if is_listed(peer)), None
         )
 
     def require_agreement(self, cluster_id: bytes) -> None:
-        """Raise `SchemaMismatch` if a peer has shown that this cluster's log has another schema."""
+        """Raise `GroupMismatch` if a peer has shown that this cluster's log has another schema."""
         for mismatch in self._mismatches.values():
             if mismatch.verified_in == cluster_id:
                 raise mismatch.error

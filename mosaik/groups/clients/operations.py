@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from mosaik._util.validation import did_you_mean
-from mosaik.errors import ConfigError, GroupError, NoQuorum, UnknownMember
+from mosaik.errors import ConfigError, GroupError, Offline, UnknownMember
 from mosaik.groups.clients.operator_wire import (
     GetStatus,
     Operation,
@@ -96,7 +96,7 @@ async def _transfer(
     running: RunningGroup, configuration: Configuration, peer: PeerId | None
 ) -> bytes:
     if running.state.leader.value != running.node.peer:
-        raise NoQuorum("the leader has just changed; repeat the command")
+        raise Offline("the leader has just changed; repeat the command")
     if peer == running.node.peer:
         return bytes(running.node.peer)
     if peer is not None:
@@ -119,18 +119,18 @@ async def _reconfigure(
 
 
 def _require_quorum(running: RunningGroup) -> Configuration:
-    """Return the latest configuration, or raise `NoQuorum` if no change could be committed now."""
+    """Return the latest configuration, or raise `Offline` if no change could be committed now."""
     view, leader = running.driver.view, running.state.leader.value
     if view is None:
         raise running.store_unavailable()
     missing = _missing_for_quorum(running, [voter.peer for voter in view.configuration.voters])
     if missing:
-        raise NoQuorum(
+        raise Offline(
             f"the group has no quorum: {missing}. Restore them; if their data is lost, use "
             "`mosaik recover`"
         )
     if leader is None or not is_connected(running, leader):
-        raise NoQuorum("the group has no leader; `mosaik status` shows why")
+        raise Offline("the group has no leader; `mosaik status` shows why")
     return view.configuration
 
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from mosaik import errors
-from mosaik.errors import CodecError, FrameTooLarge, MosaikError, QueryError
+from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError
 from mosaik.groups.clients.wire import MAX_PAYLOAD
 from mosaik.machines.state_machine import StateMachine
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
@@ -68,10 +68,10 @@ class OutcomeCodec:
 
     @staticmethod
     def encode_error(error: BaseException) -> bytes:
-        """Encode an error. One that mosaik does not define becomes a `QueryError` that names it."""
+        """Encode an error. One that mosaik does not define becomes a `GroupError` that names it."""
         name, message = type(error).__name__, str(error)[:_MAX_MESSAGE]
         if getattr(errors, name, None) is not type(error):
-            name, message = QueryError.__name__, f"the query raised {name}: {message}"
+            name, message = GroupError.__name__, f"the query raised {name}: {message}"
         return _error_codec.encode((name, message.encode(errors="replace").decode()))
 
     @staticmethod

@@ -46,12 +46,10 @@ from mosaik.errors import (
     GroupError,
     GroupTerminated,
     InvalidBatch,
-    LastVoter,
     MosaikError,
     OutcomeUnknown,
     QueryOffline,
     StorageError,
-    StorageFormatTooNew,
     StorageFull,
     StorageLocked,
     StorageLost,
@@ -102,7 +100,7 @@ _OWNERSHIP_CHECK_INTERVAL: Final = 1.0
 #: Heartbeat intervals that a closing voter waits for a promotion. A replacement takes about five.
 _PROMOTION_HEARTBEATS: Final = 12
 #: Errors that reopening the store would only repeat.
-_PERMANENT_ERRORS: Final = (StorageMismatch, StorageFormatTooNew, InvalidBatch)
+_PERMANENT_ERRORS: Final = (StorageMismatch, InvalidBatch)
 #: Errors that do not question the stored data: the server is unreachable, the connection was lost,
 #: another process still holds the files, or the disk is full.
 _TRANSIENT_ERRORS: Final = (StorageUnavailable, StorageLost, StorageLocked, StorageFull)
@@ -727,7 +725,7 @@ class RunningGroup:
             ) from None
         if isinstance(answer, Refused):
             if answer.reason == LAST_VOTER:
-                raise LastVoter(
+                raise ConfigError(
                     "the only voter cannot leave, because that would end the cluster and "
                     "discard its data; call leave(end_cluster=True) if that is intended"
                 )

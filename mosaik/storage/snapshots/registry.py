@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from mosaik._util.validation import did_you_mean
-from mosaik.errors import ConfigError, SnapshotUnavailable, UnknownScheme
+from mosaik.errors import ConfigError, SnapshotUnavailable, StorageError
 from mosaik.storage.snapshots.contract import SnapshotStore
 from mosaik.storage.snapshots.file import open_file_store
 from mosaik.storage.snapshots.memory import open_memory_store
@@ -37,7 +37,7 @@ def open_snapshot_store(url: str | None, *, data_dir: Path | None) -> SnapshotSt
         data_dir: The node's data directory.
 
     Raises:
-        UnknownScheme: No store has this scheme.
+        StorageError: No store has this scheme.
         ConfigError: The URL is invalid, `file` has no `data_dir`, or two packages register the scheme.
         SnapshotUnavailable: The store's package or driver cannot be imported.
     """
@@ -52,7 +52,7 @@ def _load(scheme: str) -> Callable[..., SnapshotStore]:
     if not points:
         MetadataPathFinder().invalidate_caches()  # It caches an unreadable directory as empty.
         hint = did_you_mean(scheme, sorted({*_BUILT_IN, *registered.names}))
-        raise UnknownScheme(f"no snapshot store has the scheme {scheme!r}; {hint}")
+        raise StorageError(f"no snapshot store has the scheme {scheme!r}; {hint}")
     if len(points) > 1:
         raise ConfigError(
             f"the snapshot scheme {scheme!r} is offered by {' and by '.join(sorted(points))}; "

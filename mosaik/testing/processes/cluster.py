@@ -414,7 +414,7 @@ class Cluster:
             The entries of each log that have not been pruned, by node name.
 
         Raises:
-            IdentityError: A node is still running.
+            ConfigError: A node is still running.
             CorruptEntry: An entry is corrupt or missing.
             InvalidSnapshot: A snapshot is corrupt or missing.
         """

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from mosaik.errors import InvalidTicket, JoinConflict
+from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.groups import Bond, Group
 from mosaik.groups.bonds import admission
 from mosaik.groups.bonds.admission import NO_TICKET, Admission
@@ -276,7 +276,7 @@ async def test_join_of_running_group_with_other_issuer_keys_conflicts(world: Wor
         async with join_with(new, old):
             pass
         for keys in ([new], [old], [Es256SigningKey.random().verifying_key()]):
-            with pytest.raises(JoinConflict, match=r"replace_keys\(\)"):
+            with pytest.raises(ConfigError, match=r"replace_keys\(\)"):
                 join_with(*keys)
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.errors import TooManyGroups
+from mosaik.errors import GroupError
 from mosaik.groups import GroupKey
 from mosaik.groups.bonds import peering
 from mosaik.groups.bonds.mesh import Mesh
@@ -123,7 +123,7 @@ async def test_join_beyond_limit_raises_until_a_group_is_closed(
     monkeypatch.setattr(peering, "MAX_GROUPS", 2)
     node = await world.node()
     groups = join_many([node], 2, CONFIG)
-    with pytest.raises(TooManyGroups, match="at most 2 groups; close a group"):
+    with pytest.raises(GroupError, match="at most 2 groups; close a group"):
         join(node)
     await groups[0].close()
     await join(node).close()
@@ -136,6 +136,6 @@ async def test_join_raises_if_entry_has_no_room(
     node = await world.node()
     monkeypatch.setattr(peering, "MAX_ENTRY_SIZE", len(node.entry().raw) + 40)
     groups = join_many([node], 1, CONFIG)
-    with pytest.raises(TooManyGroups, match="room for only 1 groups; remove tickets"):
+    with pytest.raises(GroupError, match="room for only 1 groups; remove tickets"):
         join(node)
     await close(groups)

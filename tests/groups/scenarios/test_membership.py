@@ -7,7 +7,7 @@ import logging
 
 import pytest
 
-from mosaik.errors import ConfigError, GroupTerminated, LastVoter
+from mosaik.errors import ConfigError, GroupTerminated
 from mosaik.machines import Counter
 from tests.groups.fakes import KEY, FakeStore, World, fast
 from tests.groups.test_group import CounterGroup, close_all, formed, join, voters
@@ -42,7 +42,7 @@ async def test_volatile_replica_of_a_durable_group_is_reported_and_cannot_succee
     await durable.when().online()
     script = join(await world.node(), FakeStore(durable=False))
     await script.when().online()
-    with pytest.raises(LastVoter):
+    with pytest.raises(ConfigError):
         await durable.leave()
     report = await script.inspect()
     assert report.kind == "durable"

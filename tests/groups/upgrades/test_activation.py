@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from mosaik.errors import ApplyError, ConfigError, MachineTooOld, UpgradeBlocked
+from mosaik.errors import ApplyError, ConfigError, GroupMismatch, VersionNotInForce
 from mosaik.groups import Observer
 from mosaik.machines import ApplyContext
 from mosaik.primitives.hard_state import LogId
@@ -47,13 +47,12 @@ async def test_upgrade_names_an_old_observer_and_a_member_without_a_bond(nodes: 
     await observer.start(V1(), leadership=Observer()).when().online()
     await third.restart(V2())
     await until(lambda: len(list(first.group.bonds())) == 3)
-    with pytest.raises(UpgradeBlocked, match=f"{observer.peer.short} runs version 1"):
+    with pytest.raises(VersionNotInForce, match=f"{observer.peer.short} runs version 1"):
         await first.group.upgrade()
     await third.group.close()  # It ran version 2 last, but may come back with any code.
     await observer.restart(V2(), leadership=Observer())
-    with pytest.raises(UpgradeBlocked, match=f"{third.peer.short} is not connected") as raised:
+    with pytest.raises(VersionNotInForce, match=f"{third.peer.short} is not connected"):
         await observer.group.upgrade()
-    assert raised.value.lagging[third.peer] is None
     await second.group.execute(AddV2(1))
     await third.start(V1()).when().online()
     assert await third.group.query(Total()) == 1
@@ -141,7 +140,7 @@ async def test_old_code_stops_at_its_own_log_and_new_code_continues(
         await node.group.snapshot()
     await node.group.close()
     error = await node.failure(V1())
-    assert isinstance(error, MachineTooOld)
+    assert isinstance(error, GroupMismatch)
     assert "version 2" in str(error)
     assert node.machine.total == (0 if has_snapshot else 1)
     assert await node.total_with(V2()) == 200
@@ -165,14 +164,14 @@ async def test_old_code_does_not_restore_a_newer_snapshot_from_the_leader(nodes:
         await node.group.query(Total())
         await node.group.snapshot()
     error = await late.failure(V1())
-    assert isinstance(error, MachineTooOld)
+    assert isinstance(error, GroupMismatch)
     assert "in the snapshot" in str(error)
     assert late.machine.total == 0
 
 
 async def test_old_code_without_a_log_stops_before_it_becomes_a_member(nodes: Nodes) -> None:
     (first,) = await nodes.form(V2())
-    assert isinstance(await (await nodes.add()).failure(V1()), MachineTooOld)
+    assert isinstance(await (await nodes.add()).failure(V1()), GroupMismatch)
     await first.group.execute(Clear())
     assert len((await first.group.inspect()).members) == 1
 

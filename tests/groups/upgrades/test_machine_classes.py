@@ -9,7 +9,7 @@ import pydantic
 import pytest
 
 from mosaik import Machine, Since, command
-from mosaik.errors import ConfigError, SchemaMismatch, VersionNotInForce
+from mosaik.errors import ConfigError, GroupMismatch, VersionNotInForce
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.support import Nodes
 
@@ -93,7 +93,7 @@ async def test_changed_default_of_an_attribute_stops_the_node(
         await node.group.snapshot()
     await node.group.close()
     error = await node.failure(Repriced())
-    assert isinstance(error, SchemaMismatch)
+    assert isinstance(error, GroupMismatch)
     assert "default of Repriced.price" in str(error)
     assert (await (await node.restart(ShopV2())).execute(ShopV2.order(1))).result == 10
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.errors import GroupTerminated, SchemaMismatch
+from mosaik.errors import GroupMismatch, GroupTerminated
 from mosaik.groups.bonds import handshake
 from mosaik.groups.bonds.versions import FIRST
 from mosaik.machines.state_machine import Internals
@@ -42,7 +42,7 @@ class Unrecorded(V1):
 
 
 def assert_names(error: BaseException | None, path: str) -> None:
-    assert isinstance(error, SchemaMismatch)
+    assert isinstance(error, GroupMismatch)
     assert f"'{path}' is " in str(error)
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 
 from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY
-from mosaik.errors import MachineTooOld, MosaikError
+from mosaik.errors import GroupMismatch, MosaikError
 from mosaik.groups import ConsensusConfig, Group, GroupKey, Groups, SnapshotPolicy
 from mosaik.groups.bonds.wire import PROTOCOL as BONDS
 from mosaik.groups.config import Observer
@@ -360,7 +360,8 @@ class SimNode(MonitoredNode):
         context.trace(f"{self.name}: group terminated: {reason}")
         context.ledger.counts[f"terminated: {reason}"] += 1
         in_force = version_in_force(context.ledger)
-        if isinstance(cause, MachineTooOld) and self.running_version < in_force:
+        is_too_old = isinstance(cause, GroupMismatch) and "with code of version" in str(cause)
+        if is_too_old and self.running_version < in_force:
             self.code_version = max(self.code_version, in_force)  # The remedy that the error names.
             self._listener.on_terminated(self, cause)
         elif cause is not None and not self.disk.can_explain(cause):

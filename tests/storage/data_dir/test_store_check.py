@@ -16,7 +16,7 @@ from examples.journal import Journal
 from mosaik import GroupTerminated, Network
 from mosaik.admin.reset import plan_reset
 from mosaik.cli import main
-from mosaik.errors import IdentityError, StorageFull, StorageMismatch
+from mosaik.errors import ConfigError, StorageFull, StorageMismatch
 from mosaik.machines import Counter
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.membership import is_successor, next_store_id
@@ -95,7 +95,7 @@ def test_sqlite_file_moved_without_its_wal_is_refused(node: Path, tmp_path: Path
 def test_dangling_data_directory_is_refused(node: Path, tmp_path: Path) -> None:
     node.symlink_to(tmp_path / "unmounted")
     for data_dir in (node, node / "below"):
-        with pytest.raises(IdentityError, match=r"symbolic link.*mount its volume"):
+        with pytest.raises(ConfigError, match=r"symbolic link.*mount its volume"):
             add(data_dir, "sqlite")
     assert not (tmp_path / "unmounted").exists()
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.errors import ConfigError, SnapshotUnavailable, UnknownScheme
+from mosaik.errors import ConfigError, SnapshotUnavailable, StorageError
 from mosaik.storage.snapshots import open_snapshot_store
 
 
@@ -44,7 +44,7 @@ def test_invalid_url_is_refused_without_quoting_secrets(url: str, reason: str) -
 
 
 def test_unknown_scheme_suggests_the_nearest() -> None:
-    with pytest.raises(UnknownScheme, match="'files'; did you mean file"):
+    with pytest.raises(StorageError, match="'files'; did you mean file"):
         open_snapshot_store("files:///path", data_dir=None)
 
 

@@ -11,7 +11,6 @@ import pytest
 
 from mosaik.errors import (
     CorruptEntry,
-    StorageFormatTooNew,
     StorageFull,
     StorageMismatch,
     StorageUnavailable,
@@ -181,7 +180,7 @@ def test_store_of_newer_format_is_refused(
     monkeypatch.setattr(metadata, "FORMAT", 3)
     open_disk(disk, tmp_path).close()
     monkeypatch.undo()
-    with pytest.raises(StorageFormatTooNew, match="format 3"):
+    with pytest.raises(StorageMismatch, match="format 3"):
         open_disk(disk, tmp_path)
 
 

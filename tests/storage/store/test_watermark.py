@@ -11,8 +11,8 @@ import pytest
 
 from mosaik.errors import (
     CorruptEntry,
-    StorageFormatTooNew,
     StorageFull,
+    StorageMismatch,
     StoragePoisoned,
     StorageUnavailable,
 )
@@ -162,7 +162,7 @@ def test_open_refuses_newer_format(path: Path, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(watermark, "FORMAT", 2)
     Watermark.create(path, HEADER).close()
     monkeypatch.undo()
-    with pytest.raises(StorageFormatTooNew, match="format 2"):
+    with pytest.raises(StorageMismatch, match="format 2"):
         Watermark.open(path)
 
 

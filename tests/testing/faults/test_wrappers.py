@@ -20,9 +20,9 @@ from mosaik.errors import (
     Offline,
     OutcomeUnknown,
     StorageClosed,
+    StorageError,
     StorageFull,
     StoragePoisoned,
-    UnknownScheme,
 )
 from mosaik.groups import Consistency
 from mosaik.machines import Counter
@@ -236,9 +236,9 @@ def test_invalid_wrapper_url_is_rejected_before_opening(
 
 
 def test_unknown_scheme_part_is_reported_with_suggestion() -> None:
-    with pytest.raises(UnknownScheme, match=r"'fualty'; .*did you mean faulty"):
+    with pytest.raises(StorageError, match=r"'fualty'; .*did you mean faulty"):
         open_storage("fualty+memory://", peer=PEER)
-    with pytest.raises(UnknownScheme, match=r"'memori'; .*did you mean memory"):
+    with pytest.raises(StorageError, match=r"'memori'; .*did you mean memory"):
         open_storage("faulty+memori://", peer=PEER)
 
 

@@ -33,7 +33,7 @@ from zlib import crc32
 
 import msgspec
 
-from mosaik.errors import CorruptEntry, StorageFormatTooNew, StorageFull
+from mosaik.errors import CorruptEntry, StorageFull, StorageMismatch
 from mosaik.storage import Capability, Change, Description, Size, SyncMode
 
 __all__ = ["FileEngine", "FileOptions"]
@@ -208,7 +208,7 @@ class FileEngine:
         if header[8:] != _frame(_NAME, 0, self._marker)[8:]:
             raise CorruptEntry(0, "the header of the file is corrupt", url=self._url)
         if not header.startswith(_NAME):
-            raise StorageFormatTooNew(
+            raise StorageMismatch(
                 f"{self._path} has the unsupported format {header[:8]!r}", url=self._url
             )
         while (frame := self._frame_at(self._end)) and frame[0] == self._number + 1:

@@ -8,8 +8,7 @@ from mosaik.errors import (
     ApplyError,
     CodecError,
     ConfigError,
-    MachineTooOld,
-    SchemaMismatch,
+    GroupMismatch,
     VersionNotInForce,
 )
 from mosaik.machines.state_machine import StateMachine, internals_of
@@ -74,9 +73,9 @@ class MachineCode:
         return record.signature == self._signature and bool(record.schema)
 
     def require_version(self, version: int, where: str) -> None:
-        """Raise `MachineTooOld` unless this code implements a version that is in force ``where``."""
+        """Raise `GroupMismatch` unless this code implements a version that is in force ``where``."""
         if version > self.version:
-            raise MachineTooOld(
+            raise GroupMismatch(
                 f"version {version} of the state machine is in force {where}, but {self._name} on "
                 f"this node is version {self.version}. Start the node with code of version "
                 f"{version} or later. Its data is intact"
@@ -86,17 +85,17 @@ class MachineCode:
         """Check that this code can apply the entries that follow a record.
 
         Raises:
-            MachineTooOld: The record's version is newer than this code.
-            SchemaMismatch: This code has another schema for that version, or another initial state.
+            GroupMismatch: The record's version is newer than this code, or this code has another
+                schema or another initial state for that version.
         """
         self.require_version(record.version, where)
         schema = self.schemas[record.version - 1]
         if schema and self.describes(record) and record.schema != schema:
             difference = describe_difference(schema, record.schema, where)
-            raise SchemaMismatch.at(record.version, difference)
+            raise GroupMismatch.at(record.version, difference)
         change = describe_changed_default(self._name, self._defaults, record.defaults)
         if change and self.describes(record):
-            raise SchemaMismatch(change)
+            raise GroupMismatch(change)
 
     def migrate(self, old: int, new: int, index: int) -> None:
         """Migrate the machine, one version at a time, for the entry at ``index``."""

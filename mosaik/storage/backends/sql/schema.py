@@ -25,7 +25,7 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects.mysql import LONGBLOB, VARBINARY, VARCHAR
 
-from mosaik.errors import StorageFormatTooNew, StorageUnavailable
+from mosaik.errors import StorageMismatch, StorageUnavailable
 
 #: The maximum length of a store's name on a server, in characters.
 MAX_STORE_NAME: Final = 128
@@ -95,7 +95,7 @@ def ensure(connection: Connection, url: str) -> None:
     The caller begins a transaction, if the database needs one, and commits it.
 
     Raises:
-        StorageFormatTooNew: The database has a revision that this version of mosaik does not know.
+        StorageMismatch: The database has a revision that this version of mosaik does not know.
         StorageUnavailable: The database has non-empty mosaik tables but no revision.
     """
     found = revision(connection)
@@ -106,7 +106,7 @@ def ensure(connection: Connection, url: str) -> None:
     elif found in REVISIONS:
         _migrate(connection)
     else:
-        raise StorageFormatTooNew(
+        raise StorageMismatch(
             f"the database has schema {found}; this mosaik knows {REVISIONS[-1]}: upgrade mosaik",
             url=url,
         )

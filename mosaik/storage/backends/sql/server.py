@@ -135,7 +135,7 @@ class ServerEngine:
     Raises:
         StorageUnavailable: The server cannot be reached, or the store does not exist.
         StorageLocked: Another session has the store open.
-        StorageFormatTooNew: The tables were created by a newer version of mosaik.
+        StorageMismatch: The tables were created by a newer version of mosaik.
     """
 
     def __init__(

@@ -21,7 +21,7 @@ from zlib import crc32
 
 import msgspec
 
-from mosaik.errors import CodecError, CorruptEntry, StorageFormatTooNew
+from mosaik.errors import CodecError, CorruptEntry, StorageMismatch
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.storage.contract import LogIdentity
@@ -114,7 +114,7 @@ class RecordCodec(Generic[T]):
         """Decode a record.
 
         Raises:
-            StorageFormatTooNew: A newer version of mosaik wrote it.
+            StorageMismatch: A newer version of mosaik wrote it.
             CorruptEntry: It is truncated, fails its checksum or cannot be decoded.
         """
         if len(blob) < _HEAD.size:
@@ -124,7 +124,7 @@ class RecordCodec(Generic[T]):
         if _checksum(version, body) != checksum:
             raise CorruptEntry(0, f"the record of the {self._name} fails its checksum", url=url)
         if version > FORMAT:
-            raise StorageFormatTooNew(
+            raise StorageMismatch(
                 f"the store has format {version}; this mosaik reads up to {FORMAT}. "
                 f"Install the newer version that wrote it",
                 url=url,

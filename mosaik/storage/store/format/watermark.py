@@ -36,8 +36,8 @@ from zlib import crc32
 from mosaik._util.fs import sync_directory
 from mosaik.errors import (
     CorruptEntry,
-    StorageFormatTooNew,
     StorageFull,
+    StorageMismatch,
     StorageUnavailable,
 )
 from mosaik.primitives.hard_state import LogId
@@ -197,7 +197,7 @@ class Watermark:
 
         Raises:
             CorruptEntry: Both slots of a pair are corrupt, or the file is not a watermark.
-            StorageFormatTooNew: A newer version of mosaik wrote it.
+            StorageMismatch: A newer version of mosaik wrote it.
             StorageUnavailable: The file cannot be opened.
         """
         try:
@@ -429,7 +429,7 @@ def _read_header(pair: _Pair, path: Path) -> Header:
     if magic != _MAGIC:
         raise CorruptEntry(0, f"{path} is not a watermark")
     if version > FORMAT:
-        raise StorageFormatTooNew(f"{path} has format {version}; this mosaik reads up to {FORMAT}")
+        raise StorageMismatch(f"{path} has format {version}; this mosaik reads up to {FORMAT}")
     sync = SyncMode.OS if unsynced else SyncMode.FULL
     return Header(store, sync, boot, bool(clean), write_epoch, open_epoch, peer)
 

@@ -14,7 +14,6 @@ from mosaik.errors import (
     ConfigError,
     CorruptEntry,
     StorageError,
-    StorageFormatTooNew,
     StorageMismatch,
 )
 from mosaik.storage import Store
@@ -203,7 +202,7 @@ def stale_copy(context: RuleContext) -> None:
 
 @rule(
     "IDENT-08",
-    "Opening a store of a newer format raises `StorageFormatTooNew` and does not modify it.",
+    "Opening a store of a newer format raises `StorageMismatch` and does not modify it.",
     Guarantee.KILL_SAFE,
 )
 def newer_format(context: RuleContext) -> None:
@@ -213,7 +212,7 @@ def newer_format(context: RuleContext) -> None:
             raise NotApplicable("the store does not use mosaik's record format")
         store.log(make_identity()).append(make_entries(3))
         context.close()
-    with assert_raises(StorageFormatTooNew, "opening a store of a newer format"):
+    with assert_raises(StorageMismatch, "opening a store of a newer format"):
         context.open_log()
     with _patched(metadata, "FORMAT", metadata.FORMAT + 1):
         assert_entries(

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.errors import GroupTerminated, StorageLocked, StorageMismatch, UnknownScheme
+from mosaik.errors import GroupTerminated, StorageError, StorageLocked, StorageMismatch
 from mosaik.groups import ConsensusConfig, Group, GroupKey
 from mosaik.machines import Counter
 from mosaik.network import Network
@@ -107,4 +107,4 @@ async def test_unknown_backend_error_lists_known_ones(tmp_path: Path) -> None:
     async with Network("test", data_dir=tmp_path) as network, join(network, "lmbd") as group:
         with pytest.raises(GroupTerminated, match="lmdb") as ended:
             await group.when().online()
-        assert isinstance(ended.value.__cause__, UnknownScheme)
+        assert isinstance(ended.value.__cause__, StorageError)

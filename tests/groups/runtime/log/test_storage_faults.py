@@ -21,7 +21,6 @@ from mosaik.errors import (
     Offline,
     OutcomeUnknown,
     StorageError,
-    StorageFormatTooNew,
     StorageFull,
     StorageMismatch,
     StoragePoisoned,
@@ -151,9 +150,7 @@ def corrupt_entry(reason: str) -> CorruptEntry:
     return CorruptEntry(1, reason)
 
 
-@pytest.mark.parametrize(
-    "error", [corrupt_entry, StorageMismatch, StorageFormatTooNew, InvalidBatch]
-)
+@pytest.mark.parametrize("error", [corrupt_entry, StorageMismatch, InvalidBatch])
 async def test_permanent_store_error_ends_group_without_reopening(
     world: World, monkeypatch: pytest.MonkeyPatch, error: Callable[[str], StorageError]
 ) -> None:

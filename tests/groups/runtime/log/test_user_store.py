@@ -12,7 +12,6 @@ from mosaik import Consistency, GroupKey, Network
 from mosaik.errors import (
     ConfigError,
     GroupTerminated,
-    JoinConflict,
     Offline,
     OutcomeUnknown,
 )
@@ -68,7 +67,7 @@ async def test_built_in_class_and_its_url_are_the_same_choice(tmp_path: Path) ->
         join(network, f"sqlite://{tmp_path}/raft.db") as two,
     ):
         assert (await increment(one), await increment(two)) == (1, 2)
-        with pytest.raises(JoinConflict, match=r"class=examples\.journal:Journal"):
+        with pytest.raises(ConfigError, match=r"class=examples\.journal:Journal"):
             join(network, Journal(str(tmp_path / "other")))
 
 

@@ -11,7 +11,7 @@ import msgspec
 import pydantic
 import pytest
 
-from mosaik.errors import CodecError, FrameTooLarge, MosaikError, NoCommands, Offline
+from mosaik.errors import CodecError, ConfigError, FrameTooLarge, MosaikError, Offline
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.groups.runtime.requests.request import VALIDATED_PER_TURN
 from mosaik.machines import ApplyContext, Counter, Map, StateMachine
@@ -33,7 +33,7 @@ async def test_invalid_command_is_refused_at_call(world: World) -> None:
             group.execute(Counter.Increment(object()))  # type: ignore[arg-type]  # deliberately invalid
         with pytest.raises(CodecError):
             group.execute(Counter.Increment(2**80))
-        with pytest.raises(NoCommands):
+        with pytest.raises(ConfigError):
             group.execute_many([])
         assert (await group.execute(Counter.Increment(1))).result == 1
 

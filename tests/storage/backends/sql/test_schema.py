@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.errors import StorageFormatTooNew, StorageUnavailable
+from mosaik.errors import StorageMismatch, StorageUnavailable
 from mosaik.storage import Store, open_storage
 from tests.storage.stores import ROOT, place_of, require, url_of
 from tests.storage.support import PEER, entries, identity
@@ -98,7 +98,7 @@ def test_open_migrates_older_database_and_keeps_its_logs(tmp_path: Path, upgrade
 
 
 def assert_newer_database_is_refused(directory: Path) -> None:
-    with pytest.raises(StorageFormatTooNew, match=f"schema {NEW}.*knows {OLD}: upgrade mosaik"):
+    with pytest.raises(StorageMismatch, match=f"schema {NEW}.*knows {OLD}: upgrade mosaik"):
         open_here(directory).close()
 
 

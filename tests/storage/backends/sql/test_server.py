@@ -12,10 +12,10 @@ import pytest
 from mosaik.cli import main
 from mosaik.errors import (
     ConfigError,
-    StorageFormatTooNew,
     StorageFull,
     StorageLocked,
     StorageLost,
+    StorageMismatch,
     StoragePoisoned,
     StorageUnavailable,
 )
@@ -280,7 +280,7 @@ def test_open_refuses_newer_schema(subject: ServerUnderTest, url: str) -> None:
     [(now,)] = subject.execute("SELECT version_num FROM mosaik_version")
     subject.execute("UPDATE mosaik_version SET version_num = '9999'")
     try:
-        with pytest.raises(StorageFormatTooNew, match="schema 9999"):
+        with pytest.raises(StorageMismatch, match="schema 9999"):
             open_storage(url, peer=PEER)
     finally:
         subject.execute("UPDATE mosaik_version SET version_num = :now", now=now)

@@ -17,7 +17,7 @@ proposal outstanding at most. A duplicate would be harmless, because the version
 from __future__ import annotations
 
 from mosaik.consensus import View
-from mosaik.errors import UpgradeBlocked
+from mosaik.errors import VersionNotInForce
 from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.bonds.versions import UPGRADES_SINCE
 from mosaik.groups.bonds.wire import MachineInfo
@@ -54,7 +54,7 @@ class Activation:
         return self._initial[1]
 
     def require_joinable(self) -> None:
-        """Raise `MachineTooOld` before this node joins a cluster whose log it could not apply."""
+        """Raise `GroupMismatch` before this node joins a cluster whose log it could not apply."""
         for bond in self._bonds:
             self._code.require_version(bond.machine.in_force, f"on peer {bond.remote.short}")
 
@@ -71,7 +71,7 @@ class Activation:
         """Return the version that `Group.upgrade` must reach. It may be in force already.
 
         Raises:
-            UpgradeBlocked: A member implements a newer version, but not all of them are known to.
+            VersionNotInForce: A member implements a newer version, but not all of them are known to.
         """
         in_force, members = self._applier.version, self.members(view)
         versions = {peer: info.version if info else None for peer, info in members.items()}
@@ -85,10 +85,9 @@ class Activation:
             f"{peer.short} " + (f"runs version {version}" if version else "is not connected")
             for peer, version in lagging.items()
         )
-        raise UpgradeBlocked(
+        raise VersionNotInForce(
             f"version {in_force} stays in force, because {listed}. Start those members with the "
-            "new code, or remove them from the group",
-            lagging=lagging,
+            "new code, or remove them from the group"
         )
 
     def is_current(self, view: View) -> bool:

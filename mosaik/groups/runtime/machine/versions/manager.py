@@ -69,7 +69,7 @@ class VersionManager:
         return view.cluster_id, applier.version
 
     def require_compatible(self, view: View) -> None:
-        """Raise `SchemaMismatch` or `MachineTooOld` if a peer has shown that this code does not fit."""
+        """Raise `GroupMismatch` if a peer has shown that this code does not fit."""
         if view.cluster_id:
             self.schemas.require_agreement(view.cluster_id)
         else:

@@ -17,7 +17,7 @@ async def require_stored_record(code: MachineCode, opened: OpenedLog) -> None:
     anything, and those must not be in a changed schema. Commands that need a later record wait for it.
 
     Raises:
-        MachineTooOld, SchemaMismatch: See `MachineCode.require`.
+        GroupMismatch: See `MachineCode.require`.
     """
     recovered = opened.recovered
     index = recovered.hard_state.bootstrapped
