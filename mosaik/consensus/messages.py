@@ -9,17 +9,14 @@ Messages are encoded by tag and field position. Never renumber a tag or reorder 
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import msgspec
-from msgspec.structs import replace
 
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.entry import join_sealed
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.membership import BootstrapProposal, GroupSettings, Member, Replica, Timeouts
 from mosaik.primitives.position import Count, Cursor
-from mosaik.primitives.run import Entries, decode_runs
 
 #: A cluster id that must not be empty. An empty one would sort below all others and win every
 #: tie-break.
@@ -343,13 +340,6 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     sender: Replica
     target: Target
     body: AnyBody
-
-    def without_runs(self) -> Envelope:
-        """Return the same message with single sealed entries, for a peer that cannot read runs."""
-        if not isinstance(self.body, AppendEntries):
-            return self
-        entries = join_sealed(Entries[Any](decode_runs(self.body.entries)))
-        return replace(self, body=replace(self.body, entries=entries))
 
 
 #: The maximum size of an encoded envelope in bytes. It fits one entry of the maximum size.

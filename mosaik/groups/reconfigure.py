@@ -12,8 +12,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from mosaik.consensus import ChangeSettings
-from mosaik.errors import ConfigError, GroupError, OutcomeUnknown
-from mosaik.groups.bonds.versions import SETTINGS_SINCE
+from mosaik.errors import ConfigError, OutcomeUnknown
 from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.primitives.membership import Configuration
@@ -48,7 +47,7 @@ async def _attempt(running: RunningGroup, changes: Mapping[str, Any]) -> Consens
         wanted = current.with_changes(changes)
         if wanted == current:
             return current
-        _require_feasible(running, configuration, wanted)
+        _require_feasible(configuration, wanted)
         _require_reversible(wanted, known=(declared, current))
         driver.change_settings(ChangeSettings(index, wanted.settings()))
     with suppress(TimeoutError):
@@ -57,19 +56,12 @@ async def _attempt(running: RunningGroup, changes: Mapping[str, Any]) -> Consens
     return None
 
 
-def _require_feasible(
-    running: RunningGroup, configuration: Configuration, wanted: ConsensusConfig
-) -> None:
+def _require_feasible(configuration: Configuration, wanted: ConsensusConfig) -> None:
     voters = len(configuration.voters)
     if wanted.max_voters < voters:
         raise ConfigError(
             f"max_voters ({wanted.max_voters}) is below the number of voters ({voters}). Stop and "
             "remove() the surplus voters first; started again afterwards, they join as learners"
-        )
-    old = [bond.remote.short for bond in running.bonds if bond.protocol_version < SETTINGS_SINCE]
-    if old:
-        raise GroupError(
-            f"reconfigure: {', '.join(old)} would ignore the change; upgrade mosaik there first"
         )
 
 

@@ -8,7 +8,7 @@ per entry. An `Entry` is built only on request.
 
 Every entry keeps its index and its chained checksum, exactly as `mosaik.primitives.entry` defines
 them. A log is therefore the same log however it is divided into runs. A run can be split anywhere,
-and converted to single sealed entries for an older store or peer.
+and converted to single sealed entries.
 
 ```text
 offset  size  field

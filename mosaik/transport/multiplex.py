@@ -1,4 +1,4 @@
-"""Many streams over one link. Each stream is itself a `Link`.
+"""Many streams over one link. Each is a `Substream`, which is itself a `Link`.
 
 Theory of operation
 -------------------
@@ -62,10 +62,10 @@ _MIN_POLL: Final = 0.001
 _MAX_POLL: Final = 0.05
 
 
-class StreamOwner(Protocol):
+class SubstreamOwner(Protocol):
     """The consumer of a multiplexer's events."""
 
-    def on_stream(self, stream: Stream) -> None:
+    def on_stream(self, stream: Substream) -> None:
         """Take over a stream that the peer has opened."""
         ...
 
@@ -89,35 +89,35 @@ class Multiplexer:
         receiving: The streams with a partly received frame.
     """
 
-    def __init__(self, link: Link, owner: StreamOwner) -> None:
+    def __init__(self, link: Link, owner: SubstreamOwner) -> None:
         self.link: Final = link
         self._owner = owner
         self._loop = asyncio.get_running_loop()
-        self._streams: dict[int, Stream] = {}
+        self._streams: dict[int, Substream] = {}
         self._next_id, self._last_remote_id = (3, 0) if link.initiator else (2, 1)
         #: The streams with queued frames, in the order of their turns.
-        self._waiting: deque[Stream] = deque()
+        self._waiting: deque[Substream] = deque()
         self._queued = 0
         #: The bytes that may be sent before the link's backlog must be checked again.
         self._credit = 0
         self._poll = _MIN_POLL
         self.last_heard = self._loop.time()
         self.has_sent = True
-        self.receiving: Final[dict[Stream, None]] = {}
+        self.receiving: Final[dict[Substream, None]] = {}
         self._partial_bytes = 0
         self.first: Final = self._add(1, initiator=link.initiator)
         link.on_close = self._on_link_closed
         link.on_frame = self._on_frame
 
-    def open(self) -> Stream:
+    def open(self) -> Substream:
         """Open a stream. The link must be open."""
         stream = self._add(self._next_id, initiator=True)
         self._next_id += 2
         self.link.send(HEADER.pack(_OPEN, stream.id))
         return stream
 
-    def _add(self, id_: int, *, initiator: bool) -> Stream:
-        stream = self._streams[id_] = Stream(self, id_, initiator=initiator)
+    def _add(self, id_: int, *, initiator: bool) -> Substream:
+        stream = self._streams[id_] = Substream(self, id_, initiator=initiator)
         return stream
 
     def close(self, code: int, reason: str) -> None:
@@ -142,7 +142,7 @@ class Multiplexer:
         self.has_sent = True
         self.link.send(HEADER.pack(_CONTROL, 0) + frame)
 
-    def send(self, stream: Stream, piece: bytes) -> None:
+    def send(self, stream: Substream, piece: bytes) -> None:
         """Send one frame of the link for a stream, now or in the stream's turn."""
         self.has_sent = True
         if not self._waiting:
@@ -187,7 +187,7 @@ class Multiplexer:
             self._loop.call_later(self._poll, self._send_waiting)
             self._poll = min(2 * self._poll, _MAX_POLL)
 
-    def _drop_queue(self, stream: Stream) -> None:
+    def _drop_queue(self, stream: Substream) -> None:
         """Close a stream whose queue is too long. Its close frame replaces the queue."""
         _limited_log.warning("%s is too slow; a stream was closed", self.link.remote.short)
         close = HEADER.pack(_CLOSE, stream.id) + close_body(CloseReason.TOO_MANY, "too slow")
@@ -196,7 +196,7 @@ class Multiplexer:
         self.forget(stream)
         stream.stop(CloseReason.TOO_MANY, "the peer is too slow")
 
-    def forget(self, stream: Stream) -> None:
+    def forget(self, stream: Substream) -> None:
         """Ignore further frames for a stream that has closed. Its queue is still sent."""
         self._streams.pop(stream.id, None)
         self._take_fragments(stream)
@@ -239,7 +239,7 @@ class Multiplexer:
         else:
             self._owner.on_stream(stream)
 
-    def _on_fragment(self, stream: Stream, body: bytes, *, is_last: bool) -> None:
+    def _on_fragment(self, stream: Substream, body: bytes, *, is_last: bool) -> None:
         stream.fragments += body
         self._partial_bytes += len(body)
         self.receiving[stream] = None
@@ -248,14 +248,14 @@ class Multiplexer:
         elif self._partial_bytes > _MAX_BUFFERED:
             stream.close(CloseReason.TOO_MANY, "too many large messages at once")
 
-    def _take_fragments(self, stream: Stream) -> bytes:
+    def _take_fragments(self, stream: Substream) -> bytes:
         frame, stream.fragments = bytes(stream.fragments), bytearray()
         self._partial_bytes -= len(frame)
         self.receiving.pop(stream, None)
         return frame
 
 
-class Stream(BaseLink):
+class Substream(BaseLink):
     """One stream of a `Multiplexer`. It has its own channel binding, frame limit and close.
 
     Attributes:

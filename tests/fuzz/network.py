@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 from mosaik.consensus import envelope_codec
 from mosaik.discovery import wire as discovery
 from mosaik.errors import LinkClosed, ProtocolViolation
-from mosaik.groups.bonds.wire import bond_codec, end_codec, start_codec
+from mosaik.groups.bonds.wire import bond_codec, control_codec, end_codec, start_codec
 from mosaik.primitives import peer as peers
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerVersion, SecretKey, SignedPeerEntry
@@ -207,7 +207,11 @@ def tokens() -> Iterator[bytes]:
 CODEC: Final = ("mosaik.primitives.encoding.codec", "mosaik.primitives.ids")
 
 TARGETS: Final = {
-    "bond": Target(lambda: encodings(bond_codec), (round_trip(bond_codec),), CODEC),
+    "bond": Target(
+        lambda: [*encodings(bond_codec), *encodings(control_codec)],
+        (round_trip(bond_codec), round_trip(control_codec)),
+        CODEC,
+    ),
     "handshake": Target(
         lambda: [*encodings(start_codec), *encodings(end_codec)],
         (round_trip(start_codec), round_trip(end_codec)),

@@ -12,8 +12,7 @@ import pytest
 from mosaik import __version__
 from mosaik.errors import GroupTerminated, Offline, OutcomeUnknown, StorageFull, StorageUnavailable
 from mosaik.groups import GroupReport
-from mosaik.groups.bonds import handshake, statuses
-from mosaik.groups.bonds.versions import VersionRange
+from mosaik.groups.bonds import statuses
 from mosaik.groups.runtime import state
 from mosaik.groups.runtime.activity import MAX_EVENTS, Activity
 from mosaik.machines import ApplyContext, Counter
@@ -171,17 +170,6 @@ async def test_silent_member_delays_one_call_and_becomes_unreachable(
     exchange.asked_at -= 60
     assert node.peer.hex() in [each.peer for each in (await leader.inspect()).problems]
     await close_all([leader, silent, other])
-
-
-async def test_member_of_previous_release_is_not_asked(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(handshake, "SUPPORTED", VersionRange(1, 2))
-    replicas = await three(world)
-    report = await replicas[1][2].inspect()
-    assert [m.version for m in report.members if m.peer != report.peer] == [None, None]
-    assert (report.has_quorum, report.problems) == (True, ())
-    await close_all([group for _, _, group in replicas])
 
 
 async def test_node_waiting_for_bootstrap_says_how_many_nodes_have_met(world: World) -> None:

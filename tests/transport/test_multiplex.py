@@ -12,7 +12,7 @@ from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import CloseReason, Link, MemoryHub, multiplex
 from mosaik.transport.contract import MAX_FIRST_FRAME
-from mosaik.transport.multiplex import FRAGMENT, HEADER, WINDOW, Multiplexer, Stream
+from mosaik.transport.multiplex import FRAGMENT, HEADER, WINDOW, Multiplexer, Substream
 from tests.waiting import until
 
 
@@ -21,12 +21,12 @@ class End:
 
     def __init__(self, link: Link) -> None:
         self.streams = Multiplexer(link, self)
-        self.accepted: list[Stream] = []
+        self.accepted: list[Substream] = []
         self.events: list[tuple[int, bytes | int]] = []
         self.listens = True
         self.listen(self.streams.first)
 
-    def listen(self, stream: Stream) -> None:
+    def listen(self, stream: Substream) -> None:
         def on_frame(frame: bytes) -> None:
             if frame == b"invalid":
                 raise ProtocolViolation("planted by the test")
@@ -38,7 +38,7 @@ class End:
         link: Link = stream
         link.on_frame, link.on_close = on_frame, on_close
 
-    def on_stream(self, stream: Stream) -> None:
+    def on_stream(self, stream: Substream) -> None:
         self.accepted.append(stream)
         if self.listens:
             self.listen(stream)

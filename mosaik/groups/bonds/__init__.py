@@ -13,5 +13,5 @@ group requires tickets, hold valid ones. Each pair of members has one bond per g
 * `schemas` detects peers whose commands differ.
 * `statuses` asks the peers for their status, for reports.
 * `bootstrap_guard` keeps a new node from bootstrapping a second cluster.
-* `bond` is an established bond with its heartbeat, and `wire` defines the messages.
+* `bond` is an established bond, and `wire` defines the messages.
 """

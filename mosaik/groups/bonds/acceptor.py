@@ -14,7 +14,7 @@ from mosaik.groups.bonds.handshake import HandshakeFailed, read_start
 from mosaik.groups.bonds.mesh import HANDSHAKE_TIMEOUT, Mesh
 from mosaik.primitives.ids import Digest
 from mosaik.transport.contract import CloseReason, Link
-from mosaik.transport.multiplex import Stream
+from mosaik.transport.multiplex import Substream
 
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 
@@ -56,7 +56,9 @@ class Acceptor:
 
     def _enforce_limits(self, link: Link) -> None:
         same_peer = [task for task, other in self._half_open.items() if other.remote == link.remote]
-        per_peer = _MAX_HALF_OPEN_STREAMS if isinstance(link, Stream) else _MAX_HALF_OPEN_PER_PEER
+        per_peer = (
+            _MAX_HALF_OPEN_STREAMS if isinstance(link, Substream) else _MAX_HALF_OPEN_PER_PEER
+        )
         limits = ((same_peer, per_peer), (list(self._half_open), _MAX_HALF_OPEN))
         for tasks, limit in limits:
             if len(tasks) >= limit:

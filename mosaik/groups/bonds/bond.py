@@ -1,9 +1,8 @@
-"""An established bond, its heartbeat, and the table of a group's bonds."""
+"""An established bond, and the table of a group's bonds."""
 
 from __future__ import annotations
 
 import asyncio
-import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
@@ -11,15 +10,11 @@ from typing import NamedTuple
 from mosaik.consensus import Outgoing
 from mosaik.errors import GroupTerminated
 from mosaik.groups.bonds.connection import SharedConnection
-from mosaik.groups.bonds.versions import RUNS_SINCE
 from mosaik.groups.bonds.wire import (
-    BondFormed,
     BondMessage,
     Goodbye,
     MachineInfo,
     PeerBonded,
-    Ping,
-    Pong,
     Raft,
     Receiving,
     bond_codec,
@@ -29,79 +24,6 @@ from mosaik.groups.results import Pending, Watch
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
-
-
-class Heartbeat:
-    """The failure detector of a bond with a link of its own, to a peer of an earlier release.
-
-    It ticks once per heartbeat interval, minus random jitter.
-    An interval in which nothing was received is a miss, and ``max_missed_heartbeats`` consecutive
-    misses end the bond. After an interval in which nothing was sent, it sends a ping. Every message
-    counts, so a busy bond needs no pings.
-
-    Args:
-        config: The interval, the jitter and the number of misses.
-        on_tick: Called at the start of each tick, and may set `received`.
-        ping: Sends a ping.
-        on_timeout: Called once, when the peer has been silent for too long.
-    """
-
-    __slots__ = (
-        "_config",
-        "_loop",
-        "_missed",
-        "_on_tick",
-        "_on_timeout",
-        "_ping",
-        "_timer",
-        "received",
-        "sent",
-    )
-
-    def __init__(
-        self,
-        config: ConsensusConfig,
-        on_tick: Callable[[], None],
-        ping: Callable[[], None],
-        on_timeout: Callable[[], None],
-    ) -> None:
-        self._config = config
-        self._on_tick = on_tick
-        self._ping = ping
-        self._on_timeout = on_timeout
-        self._loop = asyncio.get_running_loop()
-        self._missed = 0
-        self.received = True
-        """True if something was received since the last tick. The bond sets it."""
-        self.sent = True
-        """True if something was sent since the last tick. The bond sets it."""
-        self._timer = self._schedule()
-
-    def _schedule(self) -> asyncio.TimerHandle:
-        # The jitter spreads the pings of many bonds. It is not a security measure.
-        jitter = random.random() * self._config.heartbeat_jitter  # noqa: S311
-        return self._loop.call_later(self._config.heartbeat_interval - jitter, self._tick)
-
-    def _tick(self) -> None:
-        self._on_tick()
-        self._missed = 0 if self.received else self._missed + 1
-        if self._missed >= self._config.max_missed_heartbeats:
-            self._on_timeout()
-            return
-        if not self.sent:
-            self._ping()
-        self.received = self.sent = False
-        self._timer = self._schedule()
-
-    def reconfigure(self, config: ConsensusConfig) -> None:
-        """Continue with another interval, jitter and number of misses."""
-        self._config, self._missed = config, 0
-        self._timer.cancel()
-        self._timer = self._schedule()
-
-    def stop(self) -> None:
-        """Stop ticking."""
-        self._timer.cancel()
 
 
 class PartialMessage(NamedTuple):
@@ -149,10 +71,7 @@ class Bond:
 
     __slots__ = (
         "__weakref__",
-        "_awaited",
-        "_config",
         "_entry",
-        "_heartbeat",
         "_link",
         "_loop",
         "_on_message",
@@ -168,7 +87,7 @@ class Bond:
     def __init__(
         self,
         link: Link,
-        shared: SharedConnection | None,
+        shared: SharedConnection,
         entry: SignedPeerEntry,
         protocol_version: int,
         machine: MachineInfo,
@@ -186,21 +105,14 @@ class Bond:
         self.formed_at = self._loop.time()
         self.protocol_version = protocol_version
         self.machine = machine
-        self._awaited = 0
-        self._config = config
         self._shared = shared
-        self._heartbeat: Heartbeat | None = None
-        if shared is None:
-            self._heartbeat = Heartbeat(config, self._tick, self._ping, self.on_timeout)
-        else:
-            shared.monitor(link, self, config)
+        shared.monitor(link, self, config)
 
         def closed(code: int, reason: str, died: bool) -> None:
             self._finish(
                 BondTermination(code, reason, died or code == CloseReason.GRACEFUL_SHUTDOWN)
             )
-            if shared is not None:
-                shared.release(link)
+            shared.release(link)
             on_end(self, self._termination or BondTermination(code, reason, died))
 
         link.on_close = closed
@@ -213,7 +125,7 @@ class Bond:
 
     def peer(self) -> SignedPeerEntry:
         """Return the peer's newest signed entry, with its addresses, tags and tickets."""
-        if self._shared is not None and self._shared.entry.entry.is_newer_than(self._entry.entry):
+        if self._shared.entry.entry.is_newer_than(self._entry.entry):
             return self._shared.entry
         return self._entry
 
@@ -226,37 +138,22 @@ class Bond:
 
     def reconfigure(self, config: ConsensusConfig) -> None:
         """Apply the group's changed settings to the heartbeat."""
-        self._config = config
-        if self.is_terminated:
-            return
-        if self._shared is not None:
+        if not self.is_terminated:
             self._shared.monitor(self._link, self, config)
-        elif self._heartbeat is not None:
-            self._heartbeat.reconfigure(config)
-
-    @property
-    def is_shared(self) -> bool:
-        """True if the bond is a stream of a connection that all groups share with the peer."""
-        return self._shared is not None
 
     def watch_silence(self, timeout: float, on_silence: Callable[[], None]) -> None:
         """Call ``on_silence`` when the shared connection has been silent for ``timeout`` seconds."""
-        assert self._shared is not None
         self._shared.watch(self._link, timeout, on_silence)
 
     def unwatch_silence(self) -> float:
         """Undo `watch_silence`. Return the event loop's time at which the peer was last heard."""
-        assert self._shared is not None
         self._shared.unwatch(self._link)
         return self._shared.streams.last_heard
 
     def introduce(self, other: SignedPeerEntry) -> None:
         """Tell the peer about another member with which this node has a bond."""
-        if self._shared is None:
-            self.send(BondFormed(other.raw))
-        else:
-            self._shared.introduce(other)
-            self.send(PeerBonded(other.entry.peer))
+        self._shared.introduce(other)
+        self.send(PeerBonded(other.entry.peer))
 
     @property
     def backlog(self) -> int:
@@ -265,44 +162,24 @@ class Bond:
 
     def send(self, message: BondMessage) -> None:
         """Queue a protocol message. Do nothing if the bond has ended."""
-        if self._heartbeat is not None:
-            self._heartbeat.sent = True
         self._link.send(bond_codec.encode(message))
 
     def _on_frame(self, frame: bytes) -> None:
-        if self._heartbeat is not None:
-            self._heartbeat.received = True
         message = bond_codec.decode(frame)
-        if isinstance(message, Ping):
-            self.send(Pong())
-        elif isinstance(message, Goodbye):
+        if isinstance(message, Goodbye):
             self._finish(
                 BondTermination(
                     CloseReason.GRACEFUL_SHUTDOWN, message.reason, died=True, departed=True
                 )
             )
             self._link.close(CloseReason.SUCCESS, "goodbye")
-        elif not isinstance(message, Pong):
+        else:
             self._on_message(self, message)
-
-    def _tick(self) -> None:
-        """Count progress on a large frame as a sign of liveness, and report it to the sender.
-
-        If either end timed out instead, the whole frame would be sent again, possibly forever.
-        """
-        assert self._heartbeat is not None
-        before, self._awaited = self._awaited, self._link.missing_bytes
-        if not self._heartbeat.received and self._awaited not in (0, before):
-            self._heartbeat.received = True
-            self.on_partial_message()
 
     def on_partial_message(self) -> None:
         """Tell the peer and the group that a large message is arriving."""
         self.send(Receiving())
         self._on_message(self, PartialMessage())
-
-    def _ping(self) -> None:
-        self.send(Ping())
 
     def on_timeout(self) -> None:
         """End the bond, because the peer has been silent for too long."""
@@ -324,8 +201,6 @@ class Bond:
 
     def end(self, code: CloseReason, reason: str) -> None:
         """Close the link with a close code. The link's callback then completes the termination."""
-        if self._heartbeat is not None:
-            self._heartbeat.stop()
         self._link.close(code, reason)
 
     def depart(self, reason: str) -> None:
@@ -347,8 +222,6 @@ class Bond:
         return ended
 
     def _finish(self, termination: BondTermination) -> None:
-        if self._heartbeat is not None:
-            self._heartbeat.stop()
         if self._termination is not None:
             return
         self._termination = termination
@@ -431,8 +304,7 @@ class BondTable(Bonds):
         for outgoing in messages:
             bond = self._by_peer.get(outgoing.peer)
             if bond is not None:
-                envelope, has_runs = outgoing.envelope, bond.protocol_version >= RUNS_SINCE
-                bond.send(Raft(envelope if has_runs else envelope.without_runs()))
+                bond.send(Raft(outgoing.envelope))
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
         """Fail the waiters of `changed`, because the group has ended."""

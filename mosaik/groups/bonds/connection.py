@@ -2,8 +2,8 @@
 
 Theory of operation
 -------------------
-The first bond with a peer is made on a link of its own. If both sides speak a version with shared
-connections, that link then becomes a `SharedConnection`, and the bond continues on its first stream.
+The first handshake with a peer runs on a newly dialled link. That link then becomes a
+`SharedConnection`, and the bond continues on its first stream.
 Every later bond opens another stream, and handshakes on it as it would on a link: each group proves its
 own key, bound to that stream, and checks its own tickets. The connection closes with its last bond, so
 only a peer that is admitted to some group can open streams.
@@ -28,12 +28,12 @@ from typing import Final, NamedTuple, Protocol
 
 from mosaik._util.turn_queue import TurnQueue
 from mosaik.errors import ProtocolViolation
-from mosaik.groups.bonds.wire import BondFormed, EntryUpdate, Ping, Pong, bond_codec
+from mosaik.groups.bonds.wire import BondFormed, EntryUpdate, Ping, Pong, control_codec
 from mosaik.groups.config import ConsensusConfig
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerVersion, SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
-from mosaik.transport.multiplex import Multiplexer, Stream
+from mosaik.transport.multiplex import Multiplexer, Substream
 
 #: The most concurrent outgoing handshakes on one connection.
 MAX_HANDSHAKES: Final = 32
@@ -45,8 +45,8 @@ _MAX_REMEMBERED: Final = 1024
 #: Seconds by which a timer may fire early. uvloop rounds to milliseconds.
 _TIMER_SLACK: Final = 0.002
 
-_PING: Final = bond_codec.encode(Ping())
-_PONG: Final = bond_codec.encode(Pong())
+_PING: Final = control_codec.encode(Ping())
+_PONG: Final = control_codec.encode(Pong())
 
 
 class MonitoredBond(Protocol):
@@ -126,7 +126,7 @@ class SharedConnection:
         self._silence = 0.0
         #: At the last tick: the bytes missing from the link's frame, and those of each stream's.
         self._missing_bytes = 0
-        self._partial: dict[Stream, int] = {}
+        self._partial: dict[Substream, int] = {}
 
     @property
     def is_usable(self) -> bool:
@@ -139,12 +139,12 @@ class SharedConnection:
     def announce(self, own: SignedPeerEntry) -> None:
         """Send this node's entry, unless the peer has this version."""
         if self._is_new(own):
-            self.streams.send_control(bond_codec.encode(EntryUpdate(own.raw)))
+            self.streams.send_control(control_codec.encode(EntryUpdate(own.raw)))
 
     def introduce(self, other: SignedPeerEntry) -> None:
         """Send the entry of a third node, unless this version was sent before."""
         if self._is_new(other):
-            self.streams.send_control(bond_codec.encode(BondFormed(other.raw)))
+            self.streams.send_control(control_codec.encode(BondFormed(other.raw)))
 
     def _is_new(self, signed: SignedPeerEntry) -> bool:
         peer, version = signed.entry.peer, signed.entry.version
@@ -156,16 +156,14 @@ class SharedConnection:
         return True
 
     def on_control(self, frame: bytes) -> None:
-        """Handle a control frame; see `StreamOwner`."""
-        message = bond_codec.decode(frame)
+        """Handle a control frame; see `SubstreamOwner`."""
+        message = control_codec.decode(frame)
         if isinstance(message, Ping):
             self.streams.send_control(_PONG)
         elif isinstance(message, EntryUpdate):
             self._on_entry(message.entry)
         elif isinstance(message, BondFormed):
             self._host.learn(message.entry)
-        elif not isinstance(message, Pong):
-            raise ProtocolViolation(f"{type(message).__name__} is not a control message")
 
     def _on_entry(self, raw: bytes) -> None:
         if raw == self.entry.raw:
@@ -178,8 +176,8 @@ class SharedConnection:
 
     # -- bonds --------------------------------------------------------------------------------------
 
-    def on_stream(self, stream: Stream) -> None:
-        """Pass a stream that the peer has opened to the handshake; see `StreamOwner`."""
+    def on_stream(self, stream: Substream) -> None:
+        """Pass a stream that the peer has opened to the handshake; see `SubstreamOwner`."""
         self._host.accept(stream)
 
     def monitor(self, stream: Link, bond: MonitoredBond, config: ConsensusConfig) -> None:
@@ -202,7 +200,7 @@ class SharedConnection:
             self._timings -= Counter([known[1]])
 
     def on_closed(self) -> None:
-        """Stop the timer; see `StreamOwner`."""
+        """Stop the timer; see `SubstreamOwner`."""
         if self._timer is not None:
             self._timer.cancel()
         self._host.on_closed(self)

@@ -104,11 +104,7 @@ class Handshake:
     async def initiate(
         self, link: Link, entry: SignedPeerEntry, machine: MachineInfo, timeout: float
     ) -> tuple[SignedPeerEntry, HandshakeEnd]:
-        """Send this node's proof to a dialled peer, and verify the reply.
-
-        Returns:
-            The acceptor's entry, and its reply. The caller verifies the reply's entries of bonded
-            peers a few at a time, because checking many signatures is slow.
+        """Send this node's proof to a dialled peer. Return the peer's entry and its verified reply.
 
         Raises:
             HandshakeFailed: The acceptor does not know the key, or sent an invalid frame.
@@ -137,26 +133,11 @@ class Handshake:
         return self._entry_of(link, start.entry)
 
     def answer(
-        self,
-        link: Link,
-        entry: SignedPeerEntry,
-        bonds: list[SignedPeerEntry],
-        machine: MachineInfo = _NO_MACHINE,
-        schema: Schema = (),
+        self, link: Link, entry: SignedPeerEntry, machine: MachineInfo, schema: Schema = ()
     ) -> None:
-        """Send this node's proof to an initiator that `verify` has accepted.
-
-        The reply includes as many entries of bonded peers as fit. Discovery supplies the others.
-        """
+        """Send this node's proof to an initiator that `verify` has accepted."""
         proof = self.proof(link, by_initiator=False)
-        end = HandshakeEnd(
-            proof,
-            self._present(link, entry),
-            _fitting(entry, bonds),
-            self._versions,
-            machine,
-            schema,
-        )
+        end = HandshakeEnd(proof, self._present(link, entry), self._versions, machine, schema)
         link.send(end_codec.encode(end))
 
     def negotiate(self, link: Link, theirs: VersionRange) -> int:
@@ -201,17 +182,6 @@ class Handshake:
                 "the entry belongs to another peer or another network",
             )
         return entry
-
-
-def _fitting(entry: SignedPeerEntry, bonds: list[SignedPeerEntry]) -> tuple[bytes, ...]:
-    space = MAX_HANDSHAKE - len(entry.raw) - 1024
-    fitting: list[bytes] = []
-    for bond in bonds[:256]:
-        space -= len(bond.raw) + 8
-        if space < 0:
-            break
-        fitting.append(bond.raw)
-    return tuple(fitting)
 
 
 async def read_start(link: Link, timeout: float) -> HandshakeStart:

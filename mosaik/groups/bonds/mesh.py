@@ -45,7 +45,6 @@ from typing import Final, Protocol
 from mosaik._util.logging import RateLimitedLog
 from mosaik.consensus import View
 from mosaik.errors import (
-    CodecError,
     GroupMismatch,
     GroupTerminated,
     LinkClosed,
@@ -61,10 +60,7 @@ from mosaik.groups.bonds.handshake import Handshake, HandshakeFailed
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.statuses import PeerStatuses
-from mosaik.groups.bonds.versions import SHARING_SINCE
 from mosaik.groups.bonds.wire import (
-    BondFormed,
-    EntryUpdate,
     HandshakeEnd,
     HandshakeStart,
     MachineInfo,
@@ -177,8 +173,6 @@ class Mesh:
         self._has_unchecked = False
         """True if some known peers still wait for a ticket check."""
         self._started = self._stopped = False
-        #: True once there has been a bond with a peer of an earlier release.
-        self._has_own_links = False
         self.bonds = bonds
 
     def start(self) -> None:
@@ -190,13 +184,6 @@ class Mesh:
         self.reconcile()
 
     # -- outgoing links -----------------------------------------------------------------------------
-
-    def announce(self, own: SignedPeerEntry) -> None:
-        """Send this node's changed entry on the bonds that have a link of their own."""
-        if self._has_own_links:
-            for bond in self.bonds:
-                if not bond.is_shared:
-                    bond.send(EntryUpdate(own.raw))
 
     def reconcile(self) -> None:
         """End the bonds of peers that are no longer admitted, and redial known peers without a bond.
@@ -432,7 +419,6 @@ class Mesh:
                 link.close(CloseReason.NOT_ALLOWED, NO_TICKET)
             else:
                 self._form_bond(link, entry, version, end.machine)
-                await self._learn_peers(link, end.bonds)
         finally:
             self._handshaking.discard(peer)
         return self.bonds.contains_peer(peer)
@@ -495,12 +481,10 @@ class Mesh:
         ours = self._schemas.info()
         differing = self._schemas.first_difference(ours, theirs)
         if not differing:
-            # A shared connection sends each entry only once; see `_form_bond`.
-            bonded = [bond.peer() for bond in self.bonds if version < SHARING_SINCE]
-            self._handshake.answer(link, self._node.entry(), bonded, ours)
+            self._handshake.answer(link, self._node.entry(), ours)
             self._form_bond(link, entry, version, theirs)
             return
-        self._handshake.answer(link, self._node.entry(), [], ours, self._schemas.schema(differing))
+        self._handshake.answer(link, self._node.entry(), ours, self._schemas.schema(differing))
         reason = f"its commands of machine version {differing} differ"
         _limited_log.warning("%s: refused %s: %s", self._config, link.remote.short, reason)
         self.bonds.refused[CloseReason.SCHEMA_MISMATCH.name] += 1
@@ -549,10 +533,9 @@ class Mesh:
             link.close(CloseReason.CANCELLED, "the group was closed")
             return
         shared = self.peering.connection_of(link)
-        if shared is None and version >= SHARING_SINCE:
+        if shared is None:
             shared = self.peering.share(link, entry)
             link = shared.streams.first
-        self._has_own_links |= shared is None
         bond = Bond(
             link,
             shared,
@@ -565,8 +548,7 @@ class Mesh:
         )
         for other in self.bonds:
             other.introduce(entry)
-            if shared is not None:
-                bond.introduce(other.peer())
+            bond.introduce(other.peer())
         self.bonds.add(bond)
         self._pacer.on_bonded(bond.remote)
         self._schemas.forget(bond.remote)
@@ -599,31 +581,13 @@ class Mesh:
     def _on_message(self, bond: Bond, message: BondEvent) -> None:
         if self.bonds.get(bond.remote) is not bond:
             return  # The bond was replaced in the turn in which this message was read.
-        if isinstance(message, EntryUpdate):
-            self._on_entry_update(bond, message.entry)
-        elif isinstance(message, BondFormed):
-            self._learn_peer(message.entry)
-        elif isinstance(message, StatusRequest | StatusReply):
+        if isinstance(message, StatusRequest | StatusReply):
             self.statuses.on_message(bond, message)
         elif isinstance(message, PeerBonded):
             self._mark_known(PeerId.from_bytes(message.peer))
         else:
             self._pacer.unheard.discard(bond.remote)
             self._listener.on_message(bond, message)
-
-    def _on_entry_update(self, bond: Bond, raw: bytes) -> None:
-        """Take a bonded peer's updated entry. Ignore an entry of any other peer."""
-        peeked = SignedPeerEntry.peek(raw)
-        if peeked.peer != bond.remote or not peeked.is_newer_than(bond.peer().entry):
-            return
-        entry = SignedPeerEntry.decode(raw)
-        self._node.feed(entry)
-        if bond.update(entry):
-            self.reconcile()
-
-    def _learn_peer(self, raw: bytes) -> None:
-        self.peering.learn(raw)
-        self._mark_known(SignedPeerEntry.peek(raw).peer)
 
     def _mark_known(self, peer: PeerId) -> None:
         """Mark a peer as known, because a bonded peer has reported a bond with it."""
@@ -632,15 +596,6 @@ class Mesh:
         if self._missing(peer) is not None:
             self._pacer.exempt(peer)
             self._start_redial(peer, 0.0, _MIN_BACKOFF)
-
-    async def _learn_peers(self, link: Link, raws: Iterable[bytes]) -> None:
-        """Process one entry per turn of the loop, so that signature checks do not delay heartbeats."""
-        try:
-            for raw in raws:
-                self._learn_peer(raw)
-                await asyncio.sleep(0)  # Yield to the event loop.
-        except CodecError as error:
-            link.close(CloseReason.PROTOCOL_VIOLATION, str(error)[:200])
 
     async def stop(self, reason: str, error: Callable[[], GroupTerminated]) -> None:
         """Stop dialling, and end every bond with a goodbye."""

@@ -33,7 +33,7 @@ from mosaik.groups.config import FAMILY_SIZE, GroupConfig
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import MAX_ENTRY_SIZE, MAX_GROUPS, PeerEntry, SignedPeerEntry
 from mosaik.transport.contract import Link
-from mosaik.transport.multiplex import Multiplexer, Stream
+from mosaik.transport.multiplex import Multiplexer, Substream
 
 #: Seconds, per listed group, between two changes of the groups in this node's entry.
 _PAUSE_PER_GROUP: Final = 0.001
@@ -49,10 +49,6 @@ _CROSSING_WINDOW: Final = 2.0
 
 class PeeredGroup(Protocol):
     """A group's mesh, as `Peering` sees it."""
-
-    def announce(self, own: SignedPeerEntry) -> None:
-        """Send this node's changed entry on the bonds that have a link of their own."""
-        ...
 
     def reconcile(self) -> None:
         """Examine the catalog again, because a change concerns this group."""
@@ -74,7 +70,9 @@ class Peering:
 
     def __init__(self, node: HostNode, accept: Callable[[Link], None]) -> None:
         self._node = node
-        self._host: Final = ConnectionHost(accept, self.learn, self._on_peer_entry, self._on_closed)
+        self._host: Final = ConnectionHost(
+            accept, self._learn, self._on_peer_entry, self._on_closed
+        )
         self.dial_limits: Final = DialLimits()
         self.failovers: Final = TurnQueue(_MAX_FAILOVERS)
         self.elections: Final = TurnQueue(_MAX_ELECTIONS)
@@ -84,7 +82,6 @@ class Peering:
         self._unwatch: Callable[[], None] | None = None
         #: The entries as of the last notification of the groups.
         self._seen: dict[PeerId, SignedPeerEntry] = {}
-        self._own: SignedPeerEntry | None = None
         #: The groups that this node's entry lists, and the timer of the pause after its last change.
         self._listed: set[Digest] = set()
         self._pause: asyncio.TimerHandle | None = None
@@ -98,7 +95,7 @@ class Peering:
 
     def connection_of(self, link: Link) -> SharedConnection | None:
         """Return the open connection of which ``link`` is a stream, if it is one."""
-        return self._connections.get(link.multiplexer) if isinstance(link, Stream) else None
+        return self._connections.get(link.multiplexer) if isinstance(link, Substream) else None
 
     def share(self, link: Link, entry: SignedPeerEntry) -> SharedConnection:
         """Turn a link into a shared connection, after the handshake in which the peer sent ``entry``."""
@@ -170,7 +167,7 @@ class Peering:
 
     # -- other entries ------------------------------------------------------------------------------
 
-    def learn(self, raw: bytes) -> None:
+    def _learn(self, raw: bytes) -> None:
         """Add an encoded entry that a bonded peer has sent to the catalog, if it is new.
 
         Raises:
@@ -200,13 +197,10 @@ class Peering:
         for peer in before.keys() - self._seen.keys():
             concerned.update(before[peer].entry.groups)
         families = {group[-FAMILY_SIZE:] for group in concerned}
-        own, announced = self._node.entry(), self._own
-        self._own, is_changed = own, own != announced
+        own = self._node.entry()
         for connection in self._connections.values():
             connection.announce(own)
         for config, group in list(self._groups.values()):
-            if is_changed:
-                group.announce(own)
             if config.auth or config.family in families:
                 group.reconcile()
 

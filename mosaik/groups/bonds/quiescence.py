@@ -145,14 +145,14 @@ class Quiescence:
         self._peering.failovers.remove(self._request_step)
 
     def _is_worthwhile(self) -> bool:
-        return len(self._peering.group_ids()) > 1 and all(bond.is_shared for bond in self._bonds)
+        return len(self._peering.group_ids()) > 1
 
     def _follow(
         self, core: Consensus, config: ConsensusConfig, bond: Bond, offer: Quiesce
     ) -> float | None:
         view = core.view
         is_from_leader = view.leader is not None and view.leader.peer == bond.remote
-        is_current = is_from_leader and bond.is_shared and offer == _position(view)
+        is_current = is_from_leader and offer == _position(view)
         until = core.idle_until() if is_current else None
         if until is None:
             self._decline()

@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from mosaik.groups.bonds.bond import Bond, Bonds
-from mosaik.groups.bonds.versions import STATUS_SINCE
 from mosaik.groups.bonds.wire import StatusReply, StatusRequest
 
 #: Seconds for which callers wait for the reply to a request.
@@ -62,7 +61,7 @@ class PeerStatuses:
         now = self._loop.time()
         for bond in self._bonds:
             exchange = self._exchanges.get(bond.remote)
-            if bond.protocol_version < STATUS_SINCE or (exchange and not exchange.answered.done()):
+            if exchange and not exchange.answered.done():
                 continue
             if exchange is None:
                 self._exchanges[bond.remote] = _Exchange(now, self._loop.create_future())

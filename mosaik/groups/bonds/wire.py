@@ -31,7 +31,6 @@ _Id = Annotated[bytes, Meta(min_length=32, max_length=32)]
 _Entry = Annotated[bytes, Meta(max_length=128 * 1024)]
 #: Limited to printable ASCII, because it appears in log lines.
 _Text = Annotated[str, Meta(max_length=64, pattern=r"\A[ -~]*\Z")]
-_Entries = Annotated[tuple[_Entry, ...], Meta(max_length=256)]
 
 
 class MachineInfo(msgspec.Struct, frozen=True, array_like=True):
@@ -77,15 +76,14 @@ class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HandshakeEnd(msgspec.Struct, frozen=True, array_like=True):
-    """The acceptor's reply: its proof, its entry, the entries of its bonded peers, and its versions.
+    """The acceptor's reply: its proof, its entry and its versions.
 
     ``schema`` is its command schema of the first machine version in which the two differ, if any.
     """
 
     proof: _Id
     entry: _Entry
-    bonds: _Entries = ()
-    versions: VersionRange = FIRST
+    versions: VersionRange
     machine: MachineInfo = MachineInfo()
     schema: Schema = ()
 
@@ -104,11 +102,11 @@ class Comparison(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Message(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """The base class of the messages on an established bond."""
+    """The base class of the messages on an established bond, and on its shared connection."""
 
 
 class Ping(_Message, frozen=True, tag=1):
-    """A heartbeat on an idle bond."""
+    """A heartbeat on an idle connection."""
 
 
 class Pong(_Message, frozen=True, tag=2):
@@ -134,7 +132,7 @@ class BondFormed(_Message, frozen=True, tag=5):
 
 
 class PeerBonded(_Message, frozen=True, tag=50):
-    """A `BondFormed` on a shared connection, where the entry travels separately."""
+    """The id of a peer that the sender has just bonded with. A `BondFormed` has carried its entry."""
 
     peer: _Id
 
@@ -303,12 +301,11 @@ SnapshotMessage = (
     | SnapshotAvailable
 )
 
+#: The messages of a shared connection itself, which belong to no group.
+ControlMessage = Ping | Pong | EntryUpdate | BondFormed
+
 BondMessage = (
-    Ping
-    | Pong
-    | Goodbye
-    | EntryUpdate
-    | BondFormed
+    Goodbye
     | PeerBonded
     | Quiesce
     | Wake
@@ -328,6 +325,7 @@ BondMessage = (
 )
 
 bond_codec: Codec[BondMessage] = Codec(BondMessage, limit=_MAX_MESSAGE)
+control_codec: Codec[ControlMessage] = Codec(ControlMessage, limit=MAX_HANDSHAKE)
 start_codec: Codec[HandshakeStart] = Codec(HandshakeStart, limit=MAX_HANDSHAKE)
 comparison_codec: Codec[Comparison] = Codec(Comparison, limit=MAX_HANDSHAKE)
 end_codec: Codec[HandshakeEnd] = Codec(HandshakeEnd, limit=MAX_HANDSHAKE)

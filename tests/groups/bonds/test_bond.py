@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -16,6 +17,7 @@ from mosaik.groups import Bond, Group, GroupConfig, GroupKey
 from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.bonds.handshake import Handshake
 from mosaik.groups.bonds.mesh import HANDSHAKE_TIMEOUT
+from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.bonds.wire import (
     BondFormed,
     EntryUpdate,
@@ -25,6 +27,7 @@ from mosaik.groups.bonds.wire import (
     HandshakeStart,
     Raft,
     bond_codec,
+    control_codec,
     end_codec,
     start_codec,
 )
@@ -32,6 +35,7 @@ from mosaik.machines import NoOp
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.membership import Replica
 from mosaik.transport import CloseReason, Link
+from mosaik.transport.multiplex import Multiplexer
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
 from tests.waiting import leave_time, until
 
@@ -82,8 +86,17 @@ def start(node: FakeNode, link: Link, key: GroupKey = KEY, **changes: Any) -> by
         "group": GROUP.group_id,
         "proof": proof,
         "entry": node.entry().raw,
+        "versions": SUPPORTED,
     }
     return start_codec.encode(HandshakeStart(**{**fields, **changes}))
+
+
+async def bond_by_hand(world: World, target: FakeNode) -> tuple[FakeNode, Multiplexer]:
+    """Handshake with ``target`` from a new node. The bond is the first stream of the result."""
+    outsider, link = await dial(world, target)
+    link.send(start(outsider, link))
+    await link.receive(1.0)
+    return outsider, Multiplexer(link, Mock())
 
 
 # -- the handshake ----------------------------------------------------------------------------------
@@ -252,9 +265,8 @@ async def test_bond_ends_when_peer_forges_sender(world: World) -> None:
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        outsider, link = await dial(world, node)
-        link.send(start(outsider, link))
-        await link.receive(1.0)
+        _, streams = await bond_by_hand(world, node)
+        link = streams.first
         liar = Replica(node.peer, bytes(16), 0)
         envelope = Envelope(bytes(32), liar, Target(b"", 0), TimeoutNow(1))
         link.send(bond_codec.encode(Raft(envelope)))
@@ -266,29 +278,26 @@ async def test_bond_ends_on_undecodable_frame(world: World) -> None:
     async with join(node) as group:
         await group.when().online()
         for garbage in (b"", b"\x00", b"\x93\x63\x01\x02", b"\xff" * 50):
-            outsider, link = await dial(world, node)
-            link.send(start(outsider, link))
-            await link.receive(1.0)
+            _, streams = await bond_by_hand(world, node)
+            link = streams.first
             link.send(garbage)
             assert await closed(link) == CloseReason.PROTOCOL_VIOLATION
         await group.execute(None)
 
 
-async def test_entry_update_for_another_peer_is_ignored(world: World) -> None:
+async def test_entry_update_is_taken_only_for_the_peer_itself(world: World) -> None:
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        outsider, link = await dial(world, node)
-        link.send(start(outsider, link))
-        await link.receive(1.0)
+        outsider, streams = await bond_by_hand(world, node)
         bond = group.bonds().get(outsider.peer)
         assert bond is not None
-        victim = await world.node()
-        victim.add_groups(Digest("something"))
-        link.send(bond_codec.encode(EntryUpdate(victim.entry().raw)))
         outsider.add_groups(Digest("mine"))
-        link.send(bond_codec.encode(EntryUpdate(outsider.entry().raw)))
+        streams.send_control(control_codec.encode(EntryUpdate(outsider.entry().raw)))
         await until(lambda: Digest("mine") in bond.peer().entry.groups)
+        victim = await world.node()
+        streams.send_control(control_codec.encode(EntryUpdate(victim.entry().raw)))
+        assert await closed(streams.first) == CloseReason.PROTOCOL_VIOLATION
         assert bond.peer().entry.peer == outsider.peer
 
 
@@ -298,9 +307,8 @@ async def test_leader_accepts_forward_only_for_its_term_and_cluster(
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        outsider, link = await dial(world, node)
-        link.send(start(outsider, link))
-        await link.receive(1.0)
+        _, streams = await bond_by_hand(world, node)
+        link = streams.first
         term, view = group.log_position.term, group._running.driver.view
         assert view is not None
 
@@ -325,13 +333,11 @@ async def test_entry_in_bond_formed_message_enters_catalog(world: World) -> None
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        outsider, link = await dial(world, node)
-        link.send(start(outsider, link))
-        await link.receive(1.0)
+        _, streams = await bond_by_hand(world, node)
         third = await world.node()
         third.add_groups(GROUP.group_id)
         world.entries.pop(third.peer)
-        link.send(bond_codec.encode(BondFormed(third.entry().raw)))
+        streams.send_control(control_codec.encode(BondFormed(third.entry().raw)))
         await until(lambda: third.peer in world.entries)
 
 

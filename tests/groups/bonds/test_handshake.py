@@ -6,17 +6,16 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-import msgspec
 import pytest
 
 from mosaik.groups import GroupKey
 from mosaik.groups.bonds.handshake import Handshake
-from mosaik.groups.bonds.wire import MAX_HANDSHAKE, PROTOCOL, HandshakeEnd, end_codec, start_codec
+from mosaik.groups.bonds.versions import SUPPORTED
+from mosaik.groups.bonds.wire import PROTOCOL, HandshakeEnd, end_codec, start_codec
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 from tests.groups.bonds.test_bond import GROUP, AnyGroup, closed, dial, join
 from tests.groups.fakes import KEY, FakeNode, World
-from tests.waiting import until
 
 
 class FakeAcceptor:
@@ -52,7 +51,7 @@ def handshake_reply(node: FakeNode, link: Link, key: GroupKey, entry: FakeNode) 
         network=node.network_id,
         group=GROUP.group_id,
     )
-    return end_codec.encode(HandshakeEnd(proof, entry.entry().raw, ()))
+    return end_codec.encode(HandshakeEnd(proof, entry.entry().raw, SUPPORTED))
 
 
 async def outcome(world: World, answer: Callable[[FakeNode, Link], bytes]) -> tuple[int, AnyGroup]:
@@ -75,7 +74,7 @@ async def test_acceptor_without_key_is_refused(world: World) -> None:
 async def test_no_signature_is_checked_for_acceptor_without_key(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It could send hundreds of entries repeatedly, and verifying them would stall the loop."""
+    """A peer without the key must not be able to cause expensive work."""
     decoded: list[bytes] = []
     decode = SignedPeerEntry.decode
 
@@ -84,51 +83,14 @@ async def test_no_signature_is_checked_for_acceptor_without_key(
         return decode(raw)
 
     monkeypatch.setattr(SignedPeerEntry, "decode", counting)
-    entry = (await world.node()).entry().raw
 
-    def flood(node: FakeNode, link: Link) -> bytes:
-        return end_codec.encode(HandshakeEnd(bytes(32), node.entry().raw, (entry,) * 256))
+    def unproven(node: FakeNode, link: Link) -> bytes:
+        return end_codec.encode(HandshakeEnd(bytes(32), node.entry().raw, SUPPORTED))
 
-    code, group = await outcome(world, flood)
+    code, group = await outcome(world, unproven)
     assert code == CloseReason.INVALID_PROOF
     assert decoded == []
     await group.close()
-
-
-@pytest.mark.parametrize("good", [True, False])
-async def test_entries_in_handshake_reply_are_learned_or_close_link(
-    world: World, good: bool
-) -> None:
-    third = await world.node()
-    third.add_groups(GROUP.group_id)
-    entry = third.entry().raw
-    world.entries.pop(third.peer)
-
-    def answer(node: FakeNode, link: Link) -> bytes:
-        end = end_codec.decode(handshake_reply(node, link, KEY, node))
-        bonds = (entry,) if good else (b"no entry",)
-        return end_codec.encode(msgspec.structs.replace(end, bonds=bonds))
-
-    honest, other = await world.node(), await world.node()
-    acceptor = FakeAcceptor(other, answer)
-    group = join(honest)
-    if good:
-        await until(lambda: third.peer in world.entries, 5)
-        assert group.bonds().contains_peer(other.peer)
-    else:
-        assert await asyncio.wait_for(acceptor.code, 5) == CloseReason.PROTOCOL_VIOLATION
-    await group.close()
-
-
-async def test_handshake_reply_is_limited_to_frame_size(world: World) -> None:
-    node = await world.node()
-    arrived: list[Link] = []
-    node._handlers[PROTOCOL] = arrived.append
-    _, link = await dial(world, node)
-    fat = SignedPeerEntry(node.entry().entry, bytes(60_000))
-    Handshake(GROUP, node.peer, world.network).answer(arrived[0], fat, [fat] * 300)
-    end = end_codec.decode(await link.receive(1.0))
-    assert 10 < len(end.bonds) < MAX_HANDSHAKE // 60_000
 
 
 async def test_acceptor_with_entry_of_another_peer_is_refused(world: World) -> None:

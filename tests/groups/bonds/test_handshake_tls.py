@@ -10,6 +10,7 @@ import pytest
 
 from mosaik.groups import ConsensusConfig, Group, GroupKey
 from mosaik.groups.bonds import mesh
+from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.bonds.wire import PROTOCOL, HandshakeEnd, end_codec, start_codec
 from mosaik.groups.config import GroupConfig
 from mosaik.machines import Counter
@@ -49,7 +50,7 @@ def reflect(node: Network, link: Link, frame: bytes) -> None:
     """Send the initiator's own proof back to it."""
     proof = start_codec.decode(frame).proof
     entry = node.discovery().catalog().local()
-    link.send(end_codec.encode(HandshakeEnd(proof, entry.raw)))
+    link.send(end_codec.encode(HandshakeEnd(proof, entry.raw, SUPPORTED)))
 
 
 async def test_reflected_proof_is_refused() -> None:

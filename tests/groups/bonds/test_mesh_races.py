@@ -9,9 +9,11 @@ import pytest
 
 from mosaik.groups import Bond
 from mosaik.groups.bonds.bond import BondEvent
+from mosaik.groups.bonds.mesh import HANDSHAKE_TIMEOUT
 from mosaik.groups.bonds.wire import PROTOCOL, MachineInfo, RepairRequest, bond_codec
 from mosaik.groups.runtime.driver import Driver
 from mosaik.transport import CloseReason, Link
+from mosaik.transport.multiplex import HEADER, WHOLE
 from tests.groups.bonds.test_bond import GROUP, join, start
 from tests.groups.bonds.test_handshake import handshake_reply
 from tests.groups.fakes import KEY, FakeNode, World
@@ -69,6 +71,7 @@ async def test_message_on_replaced_bond_is_dropped(
 
     def note_bond(driver: Driver, bond: Bond) -> None:
         formed.append(bond)
+        bond.formed_at -= HANDSHAKE_TIMEOUT  # A younger bond would not be replaced.
         on_bonded(driver, bond)
 
     def note_message(driver: Driver, bond: Bond, message: BondEvent) -> None:
@@ -82,7 +85,7 @@ async def test_message_on_replaced_bond_is_dropped(
     def cross(link: Link) -> None:
         if links:
             agree(other, link)
-            link.send(bond_codec.encode(RepairRequest(77)))
+            link.send(HEADER.pack(WHOLE, 1) + bond_codec.encode(RepairRequest(77)))
             link.close(CloseReason.TIMEOUT, "planted by the test")
             links[0].send(start(other, links.pop()))
 
@@ -104,6 +107,6 @@ async def test_stopped_mesh_forms_no_bond(world: World) -> None:
     mesh = group._running.mesh
     await group.close()
     link = await node.dial(other.transport.address, other.peer, 1.0)
-    mesh._form_bond(link, other.entry(), 1, MachineInfo())
+    mesh._form_bond(link, other.entry(), 3, MachineInfo())
     assert link.closed
     assert not list(mesh.bonds)

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
 
 import msgspec
 import pytest
 
 from mosaik._util.logging import RateLimitedLog
-from mosaik.consensus.raft import follower
 from mosaik.groups.bonds import handshake, mesh
 from mosaik.groups.bonds.versions import FIRST, SUPPORTED, VersionRange
 from mosaik.groups.bonds.wire import HandshakeEnd, HandshakeStart, end_codec, start_codec
-from mosaik.primitives.entry import split_sealed
-from mosaik.primitives.run import Run, runs_of
 from tests.groups.bonds.test_bond import AnyGroup, join
 from tests.groups.fakes import FakeNode, World
 from tests.waiting import until
@@ -28,9 +24,7 @@ def join_speaking(node: FakeNode, versions: VersionRange) -> AnyGroup:
         return join(node)
 
 
-@pytest.mark.parametrize(
-    ("one", "other", "expected"), [((1, 2), (1, 1), 1), ((1, 2), (1, 2), 2), ((1, 3), (2, 9), 3)]
-)
+@pytest.mark.parametrize(("one", "other", "expected"), [((3, 4), (3, 3), 3), ((3, 5), (4, 9), 5)])
 async def test_bond_uses_highest_common_version(
     world: World, one: tuple[int, int], other: tuple[int, int], expected: int
 ) -> None:
@@ -41,32 +35,15 @@ async def test_bond_uses_highest_common_version(
         await group.close()
 
 
-async def test_leader_sends_single_sealed_entries_over_version_2(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def decode_as_previous_release(blob: bytes, *, first: int) -> Sequence[Run]:
-        return runs_of(split_sealed(blob, first=first))
-
-    monkeypatch.setattr(follower, "decode_runs", decode_as_previous_release)
-    groups = [join_speaking(await world.node(), VersionRange(1, 2)) for _ in range(2)]
-    await until(lambda: all(group.bonds() for group in groups))
-    for group in groups:
-        await group.when().online()
-    await groups[0].execute_many([None] * 3)
-    await until(lambda: groups[0].committed == groups[1].committed)
-    for group in groups:
-        await group.close()
-
-
 async def test_peers_without_common_version_log_both_ranges_and_stay_claimants(
     world: World, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mesh, "_limited_log", RateLimitedLog(logging.getLogger("mosaik.groups")))
     old, new = await world.node(), await world.node()
-    groups = [join_speaking(old, VersionRange(1, 2)), join_speaking(new, VersionRange(3, 4))]
+    groups = [join_speaking(old, VersionRange(1, 2)), join(new)]
     await until(lambda: all(each.bonds().refused["INCOMPATIBLE_VERSION"] > 1 for each in groups))
     assert f"{old.peer.short} speaks 1 to 2" in caplog.text
-    assert f"{new.peer.short} speaks 3 to 4" in caplog.text
+    assert f"{new.peer.short} speaks 3 to 3" in caplog.text
     assert f"upgrade mosaik on {old.peer.short}" in caplog.text
     for group in groups:
         assert group.bonds().is_empty
@@ -77,10 +54,9 @@ async def test_peers_without_common_version_log_both_ranges_and_stay_claimants(
 
 def test_handshake_without_versions_counts_as_version_1() -> None:
     assert start_codec.decode(msgspec.msgpack.encode([ID, ID, ID, b"", None])).versions == FIRST
-    assert end_codec.decode(msgspec.msgpack.encode([ID, b"", []])).versions == FIRST
 
 
 def test_handshake_with_fields_of_later_version_is_decoded() -> None:
-    start, end = HandshakeStart(ID, ID, ID, b"", None, SUPPORTED), HandshakeEnd(ID, b"")
+    start, end = HandshakeStart(ID, ID, ID, b"", None, SUPPORTED), HandshakeEnd(ID, b"", SUPPORTED)
     assert start_codec.decode(msgspec.msgpack.encode([*msgspec.structs.astuple(start), 7])) == start
     assert end_codec.decode(msgspec.msgpack.encode([*msgspec.structs.astuple(end), 7])) == end

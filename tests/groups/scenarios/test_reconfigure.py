@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from mosaik.errors import ConfigError, GroupError, OutcomeUnknown, QueryOffline, StorageMismatch
-from mosaik.groups.bonds import handshake
-from mosaik.groups.bonds.versions import FIRST
+from mosaik.groups import Group
+from mosaik.groups.bonds.connection import _Timing
 from mosaik.machines import Counter
 from tests.groups.fakes import KEY, World, fast
-from tests.groups.runtime.snapshots.harness import ONE, VALUE
+from tests.groups.runtime.snapshots.harness import VALUE
 from tests.groups.runtime.snapshots.members import Members, count_and_prune
 from tests.waiting import until
 
@@ -21,6 +21,10 @@ from tests.waiting import until
 @pytest.fixture
 def members(world: World, tmp_path: Path) -> Members:
     return Members(world, tmp_path)
+
+
+def timings(group: Group[Any, Any, Any]) -> list[_Timing]:
+    return [timing for bond in group.bonds() for timing in bond._shared._timings]
 
 
 async def test_change_from_follower_reaches_core_and_runtime_of_every_member(
@@ -38,7 +42,7 @@ async def test_change_from_follower_reaches_core_and_runtime_of_every_member(
         assert driver._core._core.parameters.election_timeout == 3
         assert (driver.pipeline.timeout, driver.reads.timeout) == (7, 8)
         assert driver.transfers.config == settings
-        assert [bond._config for bond in member.group.bonds()] == [settings] * 2
+        assert timings(member.group) == [_Timing.of(settings)] * 2
         assert (member.group.id, member.group.config.consensus) == (group_id, declared)
         assert (await member.group.inspect()).settings["election_timeout"] == 3
 
@@ -56,7 +60,7 @@ async def test_change_survives_pruning_and_restart_and_reaches_new_member(member
     second.start()
     assert await second.value() == 10
     assert second.group.settings == first.group.settings
-    assert [bond._config.heartbeat_interval for bond in first.group.bonds()] == [0.5]
+    assert [timing.interval for timing in timings(first.group)] == [0.5]
 
 
 async def test_raising_max_voters_promotes_learner_and_lowering_it_is_refused(
@@ -124,18 +128,6 @@ async def test_without_quorum_new_timeouts_apply_and_change_is_unknown(members: 
         await leader.group.reconfigure(query_timeout=5)
     with pytest.raises(QueryOffline):
         await leader.group.query(VALUE)
-
-
-async def test_change_is_refused_while_member_speaks_version_1(
-    members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    (first,) = await members.form(1)
-    monkeypatch.setattr(handshake, "SUPPORTED", FIRST)
-    old = await members.add()
-    await old.start().when().online()
-    await old.group.execute(ONE)
-    with pytest.raises(GroupError, match=f"{old.node.peer.short} would ignore"):
-        await first.group.reconfigure(query_timeout=5)
 
 
 async def test_restart_with_other_declared_timeout_names_reconfigure(members: Members) -> None:

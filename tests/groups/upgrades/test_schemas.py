@@ -8,8 +8,6 @@ from typing import Any
 import pytest
 
 from mosaik.errors import GroupMismatch, GroupTerminated
-from mosaik.groups.bonds import handshake
-from mosaik.groups.bonds.versions import FIRST
 from mosaik.machines.state_machine import Internals
 from tests.groups.upgrades.support import (
     V1,
@@ -104,15 +102,3 @@ async def test_machine_without_a_schema_is_not_compared(nodes: Nodes) -> None:
     first, second = await nodes.form(V1(), V1())
     await first.group.execute(Add(1))
     assert await second.total_with(Unrecorded()) == 1
-
-
-async def test_no_record_is_appended_while_a_member_runs_an_earlier_release(nodes: Nodes) -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(handshake, "SUPPORTED", FIRST)
-        new, old = await nodes.form(Unrecorded(), Unrecorded())
-        await new.restart(V1())
-        if not new.group.is_leader:
-            await old.group.transfer_leadership(new.peer)
-        for _ in range(3):
-            await new.group.execute(Add(1))
-        assert not new.group._driver.applier.machine_record.schema

@@ -27,7 +27,6 @@ from typing import Any, Final
 from mosaik._version import __version__
 from mosaik.consensus import View
 from mosaik.groups.bonds.bond import Bond, Bonds
-from mosaik.groups.bonds.versions import DIGESTS_SINCE
 from mosaik.groups.bonds.wire import SnapshotPoint, StateDigest
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.machines.state_machine import Hasher, StateMachine
@@ -85,9 +84,7 @@ class StateDigests:
 
     def _peers(self) -> list[Bond]:
         """Return the bonds with the members whose states can be compared with this one."""
-        if not self._is_supported:
-            return []
-        return [bond for bond in self._bonds if bond.protocol_version >= DIGESTS_SINCE]
+        return list(self._bonds) if self._is_supported else []
 
     # -- snapshot points ----------------------------------------------------------------------------
 

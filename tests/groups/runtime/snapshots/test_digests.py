@@ -12,8 +12,6 @@ import pytest
 import pytest_asyncio
 
 from mosaik import SnapshotPolicy
-from mosaik.groups.bonds import handshake
-from mosaik.groups.bonds.versions import FIRST
 from mosaik.groups.runtime.snapshots import digests
 from mosaik.machines import Counter, Map, StateMachine
 from tests.groups.fakes import KEY, World, fast
@@ -127,20 +125,6 @@ async def test_states_from_different_code_versions_are_not_compared(
     await snapshot_all(groups[::-1])
     await until(lambda: len(equal_at(caplog)) == 2)
     assert "differ" not in caplog.text
-
-
-async def test_member_that_speaks_version_1_gets_no_digests(
-    form: Form, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def machines() -> Iterable[Counter]:
-        yield from (Counter(), Counter())
-        monkeypatch.setattr(handshake, "SUPPORTED", FIRST)
-        yield Counter()
-
-    groups = await form(machines())
-    await snapshot_all(groups[::-1])
-    await until(lambda: len(equal_at(caplog)) == 2)
-    assert groups[2]._driver.digests._received == {}
 
 
 @pytest.mark.parametrize("value", [set[str], list[frozenset[str]]])

@@ -19,7 +19,6 @@ from __future__ import annotations
 from mosaik.consensus import View
 from mosaik.errors import VersionNotInForce
 from mosaik.groups.bonds.bond import Bonds
-from mosaik.groups.bonds.versions import UPGRADES_SINCE
 from mosaik.groups.bonds.wire import MachineInfo
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.primitives.ids import PeerId
@@ -114,8 +113,6 @@ class Activation:
         bonded = [info for info in members if info is not None]
         if len(bonded) < len(members):
             return None
-        if any(bond.protocol_version < UPGRADES_SINCE for bond in self._bonds):
-            return None  # That release of mosaik cannot read a VERSION entry.
         version = in_force
         if is_requested or all(info.auto_upgrade for info in bonded):
             version = max(in_force, min(info.version for info in bonded))

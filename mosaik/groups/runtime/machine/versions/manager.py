@@ -9,7 +9,6 @@ from mosaik.consensus import View
 from mosaik.errors import CodecError
 from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.bonds.schemas import SchemaCheck
-from mosaik.groups.bonds.versions import UPGRADES_SINCE
 from mosaik.groups.bonds.wire import UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.versions.activation import Activation
@@ -88,7 +87,7 @@ class VersionManager:
         """Ask the leader, which may be this node, to activate the version that all members run."""
         view = self._host.view
         bond = self._bonds.get(view.leader.peer) if view and view.leader else None
-        if bond is not None and bond.protocol_version >= UPGRADES_SINCE:
+        if bond is not None:
             bond.send(UpgradeRequest())
         else:
             self.poll(is_requested=True)
