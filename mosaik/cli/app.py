@@ -63,9 +63,7 @@ _COMMANDS: Final = {
     "status": LazyCommand(
         "mosaik.cli.cluster.status:status", "Show a group's members, their lag, and any problems."
     ),
-    "storage": LazyCommand(
-        "mosaik.cli.storage:storage", "List, test and upgrade storage backends."
-    ),
+    "storage": LazyCommand("mosaik.cli.storage:storage", "List and test storage backends."),
     "ticket": LazyCommand(
         "mosaik.cli.ticket:ticket", "Issue, inspect and verify tickets (node credentials)."
     ),

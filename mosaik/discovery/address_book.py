@@ -41,7 +41,7 @@ _Address = Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
 class _Record(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     addresses: Annotated[tuple[_Address, ...], msgspec.Meta(max_length=16)]
     seen_ms: int
-    verified: bool = msgspec.field(default=False, name="proven")
+    verified: bool = False
 
 
 _Hex = Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$")]

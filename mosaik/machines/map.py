@@ -218,19 +218,6 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
     def signature(self) -> Digest:
         return self._signature
 
-    def former_signature(self) -> Digest | None:
-        """Return the signature that earlier versions of mosaik derived from a JSON schema, or None.
-
-        A log stored under that signature is moved to the current one when it is first opened.
-        """
-        if self.signature() != self._signature:  # a subclass has its own signature
-            return None
-        try:
-            schemas = [msgspec.json.schema(each) for each in (self._key, self._value)]
-            return _SIGNATURE.derive(msgspec.json.encode(schemas, order="sorted"))
-        except (TypeError, ValueError):  # earlier versions refused such a Map
-            return None
-
     def apply(self, command: MapCommand[K, V], context: ApplyContext) -> Any:
         # The usual case needs neither the check nor the dispatch below.
         if isinstance(command, _Insert) and type(command.key) in _ALWAYS_HASHABLE:

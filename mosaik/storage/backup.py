@@ -460,7 +460,7 @@ class _Reader:
                 f"mosaik reads only up to {BACKUP_FORMAT}; upgrade mosaik"
             )
         if version < BACKUP_FORMAT:
-            raise StorageUnavailable(
+            raise StorageMismatch(
                 f"the backup {self._name} has format {version}, which no release of mosaik reads; "
                 "make a new backup"
             )

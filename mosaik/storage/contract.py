@@ -101,7 +101,7 @@ class LogIdentity(msgspec.Struct, frozen=True, kw_only=True):
     group: bytes
     peer: bytes
     key: bytes
-    # The struct is stored as a map, and existing stores have this field under the key "parts".
+    # The struct is stored as a map, so this key is part of the store format.
     components: Mapping[str, str] = msgspec.field(default={}, name="parts")
 
     @property

@@ -48,18 +48,6 @@ class Layout(StrEnum):
     NO_FILES = "no-files"
 
 
-class Schema(NamedTuple):
-    """The versions of an engine's own tables. They are independent of the store's format.
-
-    Attributes:
-        current: The version that the store has. Empty if it has none.
-        latest: The version that this release of mosaik writes. Empty if the engine has no schema.
-    """
-
-    current: str
-    latest: str
-
-
 class Probe(NamedTuple):
     """What is known about a store without opening or creating it.
 

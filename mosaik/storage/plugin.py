@@ -28,13 +28,12 @@ from typing import Any, Final, Generic, Protocol, TypeVar, runtime_checkable
 import msgspec
 
 from mosaik.storage.contract import Capability, Store
-from mosaik.storage.engine import Engine, Layout, Location, Probe, Schema
+from mosaik.storage.engine import Engine, Layout, Location, Probe
 from mosaik.storage.store.open import (
     examine_store,
     measure_store,
     open_store,
     probe_store,
-    read_store_format,
     read_store_owner,
 )
 from mosaik.storage.url import StorageURL
@@ -126,8 +125,6 @@ class EnginePlugin(Generic[O]):
             matches every file.
         inspect: Checks a closed store's files without the engine, and raises `CorruptEntry` if they
             are corrupt. Provide it if corrupt files can make the engine crash the process.
-        schema: Returns a closed store's schema versions without migrating it. Provide it if the
-            engine migrates its tables when it is opened.
     """
 
     def __init__(
@@ -143,7 +140,6 @@ class EnginePlugin(Generic[O]):
         suffix: str = "",
         files: Sequence[str] = ("*",),
         inspect: Callable[[Location], None] | None = None,
-        schema: Callable[[Location, O], Schema] | None = None,
     ) -> None:
         self.scheme: Final = scheme
         self.options: Final = options
@@ -155,7 +151,6 @@ class EnginePlugin(Generic[O]):
         self.suffix: Final = suffix
         self.files: Final = tuple(files)
         self.inspect: Final = inspect
-        self.schema: Final = schema
         self.api_version: Final = API_VERSION
 
     def open(self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes) -> Store:
@@ -202,15 +197,6 @@ class EnginePlugin(Generic[O]):
             CorruptEntry: The store's own record is missing or corrupt.
         """
         return read_store_owner(self, url, options, data_dir=data_dir)
-
-    def format(self, url: StorageURL, options: O, *, data_dir: Path | None) -> Schema:
-        """Return a closed store's schema version, and the version to which opening would migrate it.
-
-        Raises:
-            StorageUnavailable: There is no store.
-            StorageLocked: The store is open.
-        """
-        return read_store_format(self, url, options, data_dir=data_dir)
 
     def size(self, url: StorageURL, *, data_dir: Path | None) -> int:
         """Return the disk space that the store's files use, in bytes. It is 0 if there are none."""

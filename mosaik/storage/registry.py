@@ -28,7 +28,7 @@ from mosaik.storage.backends.user.plugin import (
     probe_instance,
 )
 from mosaik.storage.contract import GroupLog, Store
-from mosaik.storage.engine import Probe, Schema
+from mosaik.storage.engine import Probe
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, AnyPlugin
 from mosaik.storage.protocol import Storage
 from mosaik.storage.url import StorageURL, check_option_names, option_names, read_options
@@ -197,29 +197,6 @@ def _owner(url: StorageURL, data_dir: Path | None) -> bytes:
             url=str(url),
         )
     result: bytes = owner(url, options, data_dir=data_dir)
-    return result
-
-
-def storage_format(
-    where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None
-) -> Schema:
-    """Return a closed store's schema version, and the version to which opening migrates it. Blocks.
-
-    Raises:
-        StorageUnavailable: There is no store, or its backend cannot report the version.
-        StorageLocked: The store is open.
-        StorageError, ConfigError: As for `open_storage`.
-    """
-    directory = Path(data_dir).absolute() if data_dir is not None else None
-    plugin, url, options = _resolve(StorageURL.parse(where) if isinstance(where, str) else where)
-    if _is_wrapper(plugin):
-        return storage_format(url, data_dir=data_dir)
-    read_format = getattr(plugin, "format", None)
-    if read_format is None:
-        raise StorageUnavailable(
-            f"the backend {plugin.scheme!r} cannot report the format of a store", url=str(url)
-        )
-    result: Schema = read_format(url, options, data_dir=directory)
     return result
 
 

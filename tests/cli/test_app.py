@@ -181,7 +181,6 @@ def test_full_standard_output_is_reported_in_one_line(unbuffered: str) -> None:
         ("log", "inspect"),
         ("log", "verify"),
         ("log", "dump"),
-        ("storage", "upgrade"),
         ("recover", "plan", "-o", "plan.json"),
     ],
 )
@@ -218,7 +217,6 @@ def test_root_is_refused_on_another_users_store(
     for arguments in (
         ["log", "inspect", url],
         ["log", "verify", "sqlite", "--data-dir", str(tmp_path)],
-        ["storage", "upgrade", url],
         ["recover", "plan", url, "-o", str(tmp_path / "plan.json")],
         ["log", "copy", source, url],
     ):

@@ -12,16 +12,13 @@ import shlex
 import shutil
 import subprocess
 from collections.abc import Generator
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 import pytest
 
 from mosaik import GroupKey
-from mosaik.storage import open_storage
-from mosaik.storage.store.format import metadata
-from mosaik.transport.identity import Identity
 from tests.deploy.hosts import DEPLOY, Host, machines, wait_for
 from tests.deploy.journal import WRITERS
 from tests.docs.pages import DOCS
@@ -142,20 +139,9 @@ def site(tmp_path: Path) -> Generator[Site]:
         yield Site(hosts)
 
 
-def create_store_of_format_1(host: Host) -> None:
-    """Give a node the empty store of the previous release, whose format it then keeps."""
-    data_dir = host.path(f"{STATE}/node")
-    with closing(Identity.in_directory(data_dir)) as node, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(metadata, "FORMAT", 1)
-        open_storage("sqlite", peer=node.peer, data_dir=data_dir).close()
-    subprocess.run(["chown", "-R", f"{USER}:{USER}", data_dir], check=True)
-
-
 def test_node_is_replaced_and_cluster_upgraded_with_no_failed_request(site: Site) -> None:
     stop_old, remove, start_new = blocks("Replace a node")
-    stop, start, activate, convert = blocks("Upgrade")
-    for host in site.nodes:
-        create_store_of_format_1(host)
+    stop, start, activate = blocks("Upgrade")
     site.start(*site.nodes)
     table = site.check(site.nodes[0])
 
@@ -177,10 +163,7 @@ def test_node_is_replaced_and_cluster_upgraded_with_no_failed_request(site: Site
             table = site.check(host)
         assert "(JournalV2, version 1)" in table, "a rollback is still possible"
         site.follow(nodes[0], activate)
-        for host in nodes:
-            output = site.follow(host, convert)
-            assert ("up to date" if host is site.spare else "from format 1 to 2") in output
-            table = site.check(host)
+        table = site.check(nodes[0])
         assert "(JournalV2, version 2)" in table
 
 

@@ -113,7 +113,7 @@ def read_record_resealed(data: bytes) -> None:
 
 def in_place_of_runs(data: bytes) -> None:
     """Read the data in place of a segment's records. Each entry that is returned must be valid."""
-    [row] = segments.pack(STORED_RUNS, as_runs=True)
+    [row] = segments.pack(STORED_RUNS)
     blob = row.blob[: segments.HEAD_SIZE] + data
 
     def read(*_: int) -> list[tuple[int, bytes]]:
@@ -135,7 +135,7 @@ def in_segment(data: bytes) -> None:
     run = split_sealed(blob)
     if not run:
         return
-    [row, *_] = segments.pack(runs_of(run), as_runs=True)
+    [row, *_] = segments.pack(runs_of(run))
     read_segment(row.first, row.blob)
     read_segment(row.first, row.blob[: segments.HEAD_SIZE] + data)
 

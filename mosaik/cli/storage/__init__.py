@@ -1,4 +1,4 @@
-"""``mosaik storage``: list, test and upgrade storage backends."""
+"""``mosaik storage``: list and test storage backends."""
 
 from __future__ import annotations
 
@@ -15,12 +15,9 @@ _COMMANDS: Final = {
     "check": LazyCommand(
         "mosaik.cli.storage.check:check", "Run the conformance tests on a backend."
     ),
-    "upgrade": LazyCommand(
-        "mosaik.cli.storage.upgrade:upgrade", "Upgrade a store to the current format."
-    ),
 }
 
 
 @click.group(cls=LazyGroup, lazy=_COMMANDS)
 def storage() -> None:
-    """List, test and upgrade storage backends."""
+    """List and test storage backends."""

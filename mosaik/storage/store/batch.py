@@ -44,7 +44,7 @@ from mosaik.primitives.position import MAX_COUNT, IndexRange
 from mosaik.primitives.run import Run, runs_of
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
-from mosaik.storage.store.format.metadata import StoreRecord, log_record
+from mosaik.storage.store.format.metadata import log_record
 from mosaik.storage.store.format.segments import EntryLocation, ReadSegments, Segment, find, pack
 from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.repair import overwrite_entries, uncovered_segments
@@ -74,26 +74,18 @@ def plan_batch(
     state: LogState,
     segments: ReadSegments,
     *,
-    store: StoreRecord,
+    store: bytes,
     identity: LogIdentity,
     url: str = "",
 ) -> BatchPlan:
-    """Validate a batch and compute its effect.
-
-    Args:
-        batch: The batch.
-        state: The log's current state.
-        segments: A reader of the log's segments.
-        store: The store's own record, with its id and its format.
-        identity: The log's identity.
-        url: The store's URL, for messages.
+    """Validate a batch and compute its effect on a log of the store with the id ``store``.
 
     Raises:
         InvalidBatch: The batch does not fit the log.
         CorruptEntry: The entry at a truncation or pruning boundary is corrupt.
     """
     try:
-        draft = _Draft(state, segments, as_runs=store.has_runs)
+        draft = _Draft(state, segments)
         if batch.hard_state is not None:
             draft.replace(batch.hard_state, emptied=batch.reset_to is not None)
         if batch.reset_to is not None:
@@ -118,9 +110,7 @@ def plan_batch(
     except Corruption as corruption:
         raise CorruptEntry(corruption.index, corruption.reason, url=url) from corruption
     after = draft.state()
-    meta = (
-        None if draft.record_is_current else log_record.encode(after.record(store.store, identity))
-    )
+    meta = None if draft.record_is_current else log_record.encode(after.record(store, identity))
     cut = Mark(draft.cut, state.revision) if draft.cut is not None else None
     return BatchPlan(draft.change(identity.group, meta), after, cut)
 
@@ -133,7 +123,6 @@ class _Draft:
     """A mutable copy of a log's state, to which the fields of a batch are applied one by one."""
 
     __slots__ = (
-        "_as_runs",
         "_delete_below",
         "_delete_from",
         "_drop",
@@ -155,7 +144,7 @@ class _Draft:
         "suspect_term",
     )
 
-    def __init__(self, state: LogState, segments: ReadSegments, *, as_runs: bool) -> None:
+    def __init__(self, state: LogState, segments: ReadSegments) -> None:
         self.hard_state = state.hard_state
         self.last_pruned = state.last_pruned
         self.last_id = state.last_id
@@ -171,7 +160,6 @@ class _Draft:
         # If entries are removed from the end, the last one that remains.
         self.cut: LogId | None = None
         self._read = segments
-        self._as_runs = as_runs
         self._drop = False
         self._delete_from: int | None = None
         self._delete_below: int | None = None
@@ -254,7 +242,7 @@ class _Draft:
             self._segments += overwrite_entries(self._read, list(entries))
             self.faulty_index = last.last + 1
         else:
-            self._segments += pack(runs, as_runs=self._as_runs)
+            self._segments += pack(runs)
         self._entries = entries
         self.last_id = last_id
         self.last_time_ms = last.time_ms

@@ -29,7 +29,7 @@ from mosaik.storage.store.crash_recovery import (
 from mosaik.storage.store.format.metadata import STORE_KEY, LogRecord, log_record
 from mosaik.storage.store.format.segments import ReadSegments, find, read
 from mosaik.storage.store.format.watermark import MAX_LOGS, Mark, Watermark
-from mosaik.storage.store.ownership import check_components, is_former_identity, is_unused
+from mosaik.storage.store.ownership import check_components, is_unused
 from mosaik.storage.store.repair import has_hidden_start, pruned_record, splice, uncovered_segments
 from mosaik.storage.store.state import LogSlot, LogState, term_at
 
@@ -129,11 +129,6 @@ class LogCatalog:
             record = replace(record, faulty_index=0)
         last_segment = self._engine.last_segment(group)
         return recover(record, self.segments(group), last_segment, mark, url=self._url)
-
-    def find_former_id(self, identity: LogIdentity) -> bytes | None:
-        """Return the id under which an earlier version stored this group's log, if it did."""
-        stored = self.with_key(identity.key)
-        return next((each.group for each in stored if is_former_identity(each, identity)), None)
 
     def find_unused(self, identity: LogIdentity) -> bytes | None:
         """Return the id of an unused log with this key and machine, but other parameters or validators."""

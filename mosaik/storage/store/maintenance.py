@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from mosaik.errors import CorruptEntry, StorageMismatch, StorageUnavailable
-from mosaik.primitives.entry import Corruption, Entry
+from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.storage.contract import GroupLog, LogIdentity
 from mosaik.storage.engine import Change, Engine, Fenced
@@ -25,14 +25,12 @@ from mosaik.storage.store.crash_recovery import (
     state_from_record,
 )
 from mosaik.storage.store.format.metadata import (
-    FORMAT,
     STORE_KEY,
     LogRecord,
     StoreRecord,
     log_record,
     store_record,
 )
-from mosaik.storage.store.format.segments import all_segments, repack
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.ownership import reset_log_record
 from mosaik.storage.store.repair import pruned_record, uncovered_segments
@@ -273,7 +271,7 @@ def start_new_cluster(
         state, identity = replace(state, hard_state=hard_state, snapshot=snapshot), record.identity
         store_id, next_store_record = _successor(store, engine, group)
         plan = plan_batch(
-            batch, state, segments, store=store.record, identity=identity, url=store.url
+            batch, state, segments, store=store.record.store, identity=identity, url=store.url
         )
         state = replace(plan.new_state, revision=record.revision + 1)
         meta = log_record.encode(state.record(store_id, identity))
@@ -299,56 +297,3 @@ def _replace_log(store: EngineStore, engine: Engine, change: Change, record: Sto
         changes.append(Change(log=STORE_KEY, meta=store_record.encode(record)))
     store.transact(engine, changes)
     store.record = record
-
-
-class Repacked(NamedTuple):
-    """The outcome of one transaction of `repack_log`.
-
-    Attributes:
-        reached: The last index that has been handled.
-        converted: The number of entries in the segments that were replaced.
-        corruption: The first error of each segment that was left as it is because it is corrupt.
-    """
-
-    reached: int
-    converted: int
-    corruption: list[Corruption]
-
-
-def raise_format(store: EngineStore) -> None:
-    """Record that the store has the current format, if it has an older one."""
-    with store.exclusive() as engine:
-        if store.record.format < FORMAT:
-            record = replace(store.record, format=FORMAT)
-            store.transact(engine, [Change(log=STORE_KEY, meta=store_record.encode(record))])
-            store.record = record
-
-
-def repack_log(store: EngineStore, group: bytes) -> Iterator[Repacked]:
-    """Store a closed log's entries as runs, in transactions of about a megabyte.
-
-    Call `raise_format` first. The store is locked until the iteration ends.
-
-    Raises:
-        StorageLocked: The log is open.
-        StorageFull: There is no space for a transaction. The earlier ones remain.
-    """
-    assert store.record.has_runs, "an older release must never be shown a run"
-    with store.exclusive(group) as engine, store.translate_errors():
-        for stored in all_segments(store.catalog.segments(group)):
-            replacements: list[tuple[int, bytes]] = []
-            corruption: list[Corruption] = []
-            reached = converted = 0
-            for first, blob in stored:
-                try:
-                    segment = repack(first, blob)
-                except Corruption as error:
-                    corruption.append(error)
-                    continue
-                reached = segment.last
-                if len(segment.blob) < len(blob):
-                    replacements.append((first, segment.blob))
-                    converted += segment.last - first + 1
-            if replacements:
-                store.transact(engine, [Change(log=group, segments=replacements)])
-            yield Repacked(reached, converted, corruption)

@@ -40,7 +40,7 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.storage.contract import Store, SyncMode
-from mosaik.storage.engine import Engine, Fenced, Layout, Location, Probe, SavesCopy, Schema
+from mosaik.storage.engine import Engine, Fenced, Layout, Location, Probe, SavesCopy
 from mosaik.storage.store.crash_recovery import is_complete
 from mosaik.storage.store.fork_safety import close_engine, register_engine, store_file_matcher
 from mosaik.storage.store.format.watermark import Watermark
@@ -84,8 +84,6 @@ class EngineSpec(Protocol[O_contra]):
     def connect(self) -> Callable[[Location, O_contra], Engine]: ...
     @property
     def inspect(self) -> Callable[[Location], None] | None: ...
-    @property
-    def schema(self) -> Callable[[Location, O_contra], Schema] | None: ...
     def watermark_path(self, url: StorageURL, data_dir: Path | None) -> Path | None: ...
     def address(self, url: StorageURL) -> str: ...
 
@@ -267,34 +265,6 @@ def read_store_owner(
     spec: EngineSpec[O_contra], url: StorageURL, options: O_contra, *, data_dir: Path | None
 ) -> bytes:
     """See `EnginePlugin.owner`."""
-    with _lock_closed_store(spec, url, data_dir) as (location, display_url):
-        engine = register_engine(_connect(spec, location, options, display_url))
-        try:
-            return read_owner(engine, display_url)
-        finally:
-            close_engine(engine)
-
-
-def read_store_format(
-    spec: EngineSpec[O_contra], url: StorageURL, options: O_contra, *, data_dir: Path | None
-) -> Schema:
-    """See `EnginePlugin.format`."""
-    with _lock_closed_store(spec, url, data_dir) as (location, _):
-        if spec.schema is not None:
-            return spec.schema(location, options)
-        return Schema("", "")
-
-
-@contextmanager
-def _lock_closed_store(
-    spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None
-) -> Generator[tuple[Location, str]]:
-    """Lock an existing store without opening it, and yield its location and its URL for messages.
-
-    Raises:
-        StorageUnavailable: There is no store.
-        StorageLocked: The store is open.
-    """
     with ExitStack() as stack:
         if spec.layout is Layout.NO_FILES:
             location, display_url = Location(url=url), url.text()
@@ -314,7 +284,11 @@ def _lock_closed_store(
             stack.callback(track_files(store_file_matcher(path, spec.files)))
             require_not_invalidated(sidecars.watermark, display_url)
         try:
-            yield location, display_url
+            engine = register_engine(_connect(spec, location, options, display_url))
+            try:
+                return read_owner(engine, display_url)
+            finally:
+                close_engine(engine)
         except MosaikError:
             raise
         except Exception as error:  # A driver may raise anything.

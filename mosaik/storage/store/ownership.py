@@ -74,11 +74,6 @@ RECREATED_WARNING: Final = (
     "new store id: this node joins its groups as a new replica"
 )
 
-#: Settings that were part of the group id in stores written by earlier versions.
-_FORMER_COMPONENTS: Final = frozenset(
-    {"bootstrap_expect", "max_voters", "dead_voter_timeout", "on_lost_history"}
-)
-
 
 def claim(
     engine: Engine, peer: bytes, url: str, sync: SyncMode, path: Path | None
@@ -180,7 +175,7 @@ def is_invalidated_by_reboot(path: Path, peer: bytes, url: str) -> bool:
         return False
     if (complete := Watermark.open(path)) is not None:
         complete.close()
-    _check_peer(StoreRecord(header.store, header.peer, url), peer, url)
+    _check_peer(StoreRecord.new(header.store, header.peer, url), peer, url)
     return True
 
 
@@ -355,22 +350,6 @@ def check_identity(identity: LogIdentity, record: StoreRecord, url: str) -> None
         )
 
 
-def is_former_identity(stored: LogIdentity, requested: LogIdentity) -> bool:
-    """Return True if ``stored`` is the identity that an earlier version gave to the requested group."""
-    former = stored.components.keys() >= _FORMER_COMPONENTS
-    return (
-        former
-        and stored.key == requested.key
-        and _comparable(stored, requested) == dict(requested.components)
-    )
-
-
-def _comparable(stored: LogIdentity, requested: LogIdentity) -> dict[str, str]:
-    """Return the stored components, without those that are no longer part of the group id."""
-    dropped = _FORMER_COMPONENTS - requested.components.keys()
-    return {name: value for name, value in stored.components.items() if name not in dropped}
-
-
 def check_components(requested: LogIdentity, stored: LogIdentity, url: str) -> None:
     """Check a requested identity against a stored one.
 
@@ -389,7 +368,7 @@ def check_components(requested: LogIdentity, stored: LogIdentity, url: str) -> N
         return
     if (requested.key, requested.machine) != (stored.key, stored.machine):
         return
-    part, old, new = _difference(_comparable(stored, requested), requested.components)
+    part, old, new = _difference(stored.components, requested.components)
     online = ""
     if part in Timeouts.__struct_fields__:
         online = f" and change it in the running group with `await group.reconfigure({part}=...)`"

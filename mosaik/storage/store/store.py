@@ -137,7 +137,6 @@ class EngineStore:
             slot = self._slots.get(identity.group)
             if slot is None:
                 with self.translate_errors():
-                    self._upgrade_group_id(identity, identity)
                     slot = self._open(engine, identity)
                 self._slots[identity.group] = slot
             check_components(identity, slot.identity, self.url)
@@ -390,20 +389,6 @@ class EngineStore:
             self.acknowledge(new, mark)
             self.flush_watermark()
 
-    def upgrade_machine(self, identity: LogIdentity, former: bytes) -> None:
-        """Move a log that an earlier version stored under the machine signature ``former``.
-
-        Does nothing if there is no such log. Raises `StorageMismatch` if its parameters differ too.
-        """
-        with self._lock, self.translate_errors():
-            self._require_usable()
-            check_identity(identity, self.record, self.url)
-            identity = plain_identity(identity)
-            stored = replace(identity, components={**identity.components, "machine": former.hex()})
-            self._upgrade_group_id(identity, stored)
-            if self.catalog.find(identity.group) is None:
-                self.catalog.check_new_log(stored)
-
     def rebind_unused(
         self, identity: LogIdentity, require: Callable[[GroupLog[Any]], None] | None
     ) -> None:
@@ -437,27 +422,6 @@ class EngineStore:
             self.move_log(old, identity)
         message = "%s: the log of group %s was never used, and now is that of group %s"
         _logger.info(message, self.url, short(old), short(identity.group))
-
-    def _upgrade_group_id(self, identity: LogIdentity, stored_as: LogIdentity) -> None:
-        """Move a log that an earlier version stored under another group id to the current id."""
-        if self.catalog.find(identity.group) is not None:
-            return
-        former = self.catalog.find_former_id(stored_as)
-        if former is None:
-            return
-        try:
-            self.move_log(former, identity)
-        except CorruptEntry as error:
-            # Index 0: entries cannot be repaired from peers under an id that the log does not have yet.
-            raise CorruptEntry(
-                0,
-                f"the log of group {short(former)} cannot be moved to its new group id, because entry "
-                f"{error.index} is corrupt ({error.reason}); let the previous version of mosaik repair it, "
-                "or run `mosaik log reset` to rejoin as a new member",
-                url=self.url,
-            ) from error
-        message = "%s: moved the log of group %s to its new group id %s"
-        _logger.info(message, self.url, short(former), short(identity.group))
 
     # -- Opening a log -----------------------------------------------------------------------------
 
@@ -585,7 +549,7 @@ class EngineStore:
                     batch,
                     slot.state,
                     self.catalog.segments(group),
-                    store=self.record,
+                    store=self.record.store,
                     identity=slot.identity,
                     url=self.url,
                 )

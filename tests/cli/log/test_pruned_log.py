@@ -18,7 +18,7 @@ from mosaik.errors import (
     CorruptEntry,
     InvalidSnapshot,
     SnapshotUnavailable,
-    StorageUnavailable,
+    StorageMismatch,
 )
 from mosaik.machines import Counter
 from mosaik.primitives.entry import join_sealed
@@ -194,7 +194,7 @@ def write_without_snapshot(node: Node, version: int, *, named: bool = True) -> P
 
 
 def test_check_backup_refuses_pruned_log_without_snapshot_data(node: Node) -> None:
-    with pytest.raises(StorageUnavailable, match="has format 1"):
+    with pytest.raises(StorageMismatch, match="has format 1"):
         backup.check_backup(write_without_snapshot(node, 1))
     with pytest.raises(SnapshotUnavailable, match="has no snapshot"):
         backup.check_backup(write_without_snapshot(node, 2, named=False))

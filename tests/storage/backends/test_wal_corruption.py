@@ -20,7 +20,7 @@ from mosaik.errors import CorruptEntry, StorageFull
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_storage
 from mosaik.storage.backends.sql.sqlite_wal import SavedWal
-from mosaik.storage.registry import storage_format
+from mosaik.storage.registry import open_existing
 from mosaik.storage.store import crash_recovery
 from tests.storage.stores import ROOT, child, place_of, require, url_of
 from tests.storage.support import PEER, entries, identity
@@ -167,15 +167,7 @@ def test_saved_sqlite_wal_is_restored_after_a_kill(killed: Path, tmp_path: Path)
         assert store.log(identity()).last_id.index == COUNT
 
 
-def test_reading_the_format_preserves_corrupt_wal(killed: Path, tmp_path: Path) -> None:
-    log = copy_wal(killed, tmp_path)
-    corrupted = changed_in_the_middle(log.read_bytes())
-    log.write_bytes(corrupted)
-    storage_format(url_of(killed.name, tmp_path))
-    assert log.read_bytes() == corrupted
-
-
-@pytest.mark.parametrize("open_", [open_and_close, storage_format])
+@pytest.mark.parametrize("open_", [open_and_close, open_existing])
 @pytest.mark.parametrize("ended_by", [OSError(errno.ENOSPC, "disk full"), KeyboardInterrupt()])
 def test_sqlite_wal_survives_failure_to_copy_it(
     killed: Path,
@@ -205,7 +197,7 @@ def test_sqlite_wal_survives_failure_to_copy_it(
     assert log.read_bytes() == corrupted
 
 
-@pytest.mark.parametrize("open_", [open_and_close, storage_format])
+@pytest.mark.parametrize("open_", [open_and_close, open_existing])
 def test_sqlite_wal_without_database_is_refused_and_preserved(
     killed: Path, tmp_path: Path, open_: Callable[[str], object]
 ) -> None:

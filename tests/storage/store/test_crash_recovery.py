@@ -196,7 +196,7 @@ def test_open_refuses_corrupt_entry_at_watermark(stored: StoredLog, offset: int)
 
 def test_open_refuses_different_entry_at_watermark(stored: StoredLog) -> None:
     other = entries(2, end_of(stored.run[:4]), size=17)
-    [segment] = pack(runs_of(other), as_runs=True)
+    [segment] = pack(runs_of(other))
     stored.disk.cache[LOG, 5] = segment.blob
     with pytest.raises(CorruptEntry, match="not the entry that was acknowledged"):
         stored.open()
@@ -409,7 +409,7 @@ def test_read_detects_missing_middle_segment(stored: StoredLog) -> None:
 
 def test_read_detects_segment_from_another_branch(stored: StoredLog) -> None:
     other = entries(2, end_of(stored.run[:2]), size=18)
-    [segment] = pack(runs_of(other), as_runs=True)
+    [segment] = pack(runs_of(other))
     stored.disk.cache[LOG, 3] = segment.blob
     store, log = stored.open()
     with pytest.raises(CorruptEntry, match="does not continue") as caught:

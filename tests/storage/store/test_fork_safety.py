@@ -17,7 +17,7 @@ import pytest
 
 from mosaik.errors import StorageClosed, StorageUnavailable
 from mosaik.storage import Change, Writer, open_storage
-from mosaik.storage.registry import storage_format
+from mosaik.storage.registry import open_existing
 from mosaik.storage.store.open import open_engine_store
 from mosaik.storage.writer import Worker
 from tests.storage.stores import ROOT, require, url_of
@@ -116,7 +116,7 @@ def test_child_refuses_store_that_was_open_at_fork(durable_backend: str, tmp_pat
     def work() -> object:
         os.read(closed, 1)
         with pytest.raises(StorageUnavailable, match="forked from one that had this store open"):
-            storage_format(durable_backend, data_dir=tmp_path)
+            open_existing(durable_backend, data_dir=tmp_path)
         return open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
 
     wait_for_result = run_forked(work)

@@ -383,7 +383,7 @@ def test_recreation_deletes_log_with_unreadable_record(
 
 def test_bit_flip_in_format_version_is_reported_as_corruption() -> None:
     """The error must not tell the user to install a newer version."""
-    written = metadata.store_record.encode(StoreRecord(b"s" * 16, b"p" * 32, "disk"))
+    written = metadata.store_record.encode(StoreRecord.new(b"s" * 16, b"p" * 32, "disk"))
     for bit in range(16):
         changed = int.from_bytes(written[:2]) ^ 1 << bit
         with pytest.raises(CorruptEntry, match="checksum"):

@@ -356,7 +356,7 @@ def test_repair_needs_no_copy_of_valid_start_of_segment(tmp_path: Path) -> None:
 def test_splice_refuses_last_entry_beyond_watermark(stored: StoredLog, acknowledged: int) -> None:
     """The watermark may lag, and an in-memory store has none."""
     valid = stored.run[:8]
-    [segment] = pack(runs_of(valid), as_runs=True)
+    [segment] = pack(runs_of(valid))
     mark = end_of(valid[:acknowledged]) if acknowledged else LogId()
 
     def segments(*_: int) -> list[tuple[int, bytes]]:
@@ -400,7 +400,7 @@ def test_planted_bug_that_repairs_without_proof_is_caught(
         segments: ReadSegments, last_pruned: LogId, mark: LogId, copies: list[Entry[Any]]
     ) -> list[Segment]:
         del segments, last_pruned, mark
-        return pack(runs_of(copies[:1]), as_runs=True)
+        return pack(runs_of(copies[:1]))
 
     monkeypatch.setattr(catalog, "splice", splice_unchecked)
     with pytest.raises(AssertionError):

@@ -57,7 +57,7 @@ def sealed(*batches: list[bytes]) -> list[Run]:
 RUNS = sealed([b"a", b"b"], [b"three", b"\xc4\x00", b"", b"\xc4\x01x"], [b"y", b"z"])
 ENTRIES: list[Entry[Any]] = list(Entries[Any](RUNS))
 LATER = entries(1, end_of(ENTRIES))
-[SEGMENT] = pack(RUNS, as_runs=True)
+[SEGMENT] = pack(RUNS)
 
 
 def blamed() -> Iterator[tuple[int, set[int]]]:
@@ -155,7 +155,7 @@ def test_random_corruption_is_never_served_and_is_always_repairable(seed: int) -
     for _ in range(50):
         counts = rng.choices([1, 2, 5, 20], k=4)
         runs = sealed(*([rng.randbytes(rng.choice([0, 9, 300])) for _ in range(n)] for n in counts))
-        written, [segment] = list(Entries[Any](runs)), pack(runs, as_runs=True)
+        written, [segment] = list(Entries[Any](runs)), pack(runs)
         blob = bytearray(segment.blob)
         for _ in range(rng.randint(1, 3)):
             at = rng.randrange(HEAD_SIZE, len(blob))
@@ -182,7 +182,7 @@ def test_truncated_segment_keeps_the_complete_entries_of_its_last_run() -> None:
 
 def test_zeroed_sector_loses_only_the_entries_in_it() -> None:
     [run] = sealed([b"%03d" % number * 100 for number in range(1, 41)])
-    [segment] = pack([run], as_runs=True)
+    [segment] = pack([run])
     start = HEAD_SIZE + payload_offset(run, 10) + 200
     blob = segment.blob[:start] + bytes(512) + segment.blob[start + 512 :]
     valid = [entry.index for entry in read_valid(reader_of({1: blob}), 1, 40)]
@@ -190,7 +190,7 @@ def test_zeroed_sector_loses_only_the_entries_in_it() -> None:
 
 
 def test_segments_of_tiny_entries_fit_the_limit_when_expanded() -> None:
-    for segment in pack(sealed([b""] * 5000), as_runs=True):
+    for segment in pack(sealed([b""] * 5000)):
         assert len(expanded(segment.first, segment.blob)) <= SEGMENT_SIZE
 
 
@@ -271,7 +271,7 @@ MIXED = sealed([b"a"], [b"b", b"c", b"d"], [b"e", b"f", b"g"])
 
 
 def test_corrupt_version_of_a_single_entry_leaves_the_runs_after_it_readable() -> None:
-    [segment] = pack(MIXED, as_runs=True)
+    [segment] = pack(MIXED)
     for bit in range(8):
         segments = reader_of({1: flipped(segment.blob, HEAD_SIZE, bit)})
         assert list(read_valid(segments, 1, 7)) == Entries[Any](MIXED[1:]), bit
@@ -298,7 +298,7 @@ def test_entries_after_a_snapshot_survive_the_loss_of_an_earlier_header(
 def test_entries_after_a_snapshot_are_found_whatever_count_and_length_an_earlier_run_claims() -> (
     None
 ):
-    [segment], written = pack(MIXED, as_runs=True), list(Entries[Any](MIXED))
+    [segment], written = pack(MIXED), list(Entries[Any](MIXED))
     start = HEAD_SIZE + len(MIXED[0].encoded)
     for count, length in product(range(8), range(0, 150, 5)):
         fields = count.to_bytes(2) + length.to_bytes(4)

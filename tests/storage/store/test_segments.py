@@ -18,7 +18,7 @@ SIZES = [0, 8, 24, 60, 88]
 
 def make_segment(size: int) -> bytes:
     stored = entries(COUNT, size=size)
-    [packed] = pack(runs_of(stored), as_runs=True)
+    [packed] = pack(runs_of(stored))
     return packed.blob
 
 

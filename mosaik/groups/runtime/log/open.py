@@ -22,7 +22,7 @@ from mosaik.groups._host import HostNode
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.log.repair_fetch import EntriesCallback
 from mosaik.groups.runtime.log.storage_choice import StorageChoice, require_durable_identity
-from mosaik.machines import Map, StateMachine
+from mosaik.machines import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
@@ -384,7 +384,7 @@ async def open_log(
         choice: The resolved storage choice.
         config: The group's identity.
         node: The node that hosts the group.
-        machine: The state machine. Only its types and signatures are used.
+        machine: The state machine. Only its command type is used.
         previous: The log as this run of the group last had it open. The new one continues from it.
         corruption: A corrupt entry that could not be repaired. The log is opened without it and all
             later entries.
@@ -398,7 +398,6 @@ async def open_log(
     """
     identity = _identity_of(config, node)
     decode = Codec[Any](machine.command_type, strict=True).decode
-    former = machine.former_signature() if isinstance(machine, Map) else None
     supplied_log = choice.storage if isinstance(choice.storage, GroupLog) else None
     check = _store_check(node, identity)
     writer = await _open_writer(choice, node, check)
@@ -418,8 +417,6 @@ async def open_log(
 
     def work() -> OpenedLog:
         _require_durability(choice, node, writer.store)
-        if former is not None and isinstance(writer.shared_store, EngineStore):
-            writer.shared_store.upgrade_machine(identity, former)
         if check is not None:
             check.require_log(writer.store)
         if supplied_log is None and isinstance(writer.shared_store, EngineStore):

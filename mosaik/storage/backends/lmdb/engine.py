@@ -60,8 +60,6 @@ if TYPE_CHECKING:
 
 
 _CAPABILITIES: Final = frozenset(Capability)
-#: A key in ``meta`` that is not a log: older versions of mosaik counted opens under it.
-_LEGACY_OPEN_COUNTER: Final = b"mosaik-opened"
 #: The value of ``lmdb.open(lib_version=...)`` that selects the 0.9 file format.
 _ENGINE_0_9: Final = 0
 #: A rough upper bound, in bytes, on the tree pages that a transaction writes besides its segments.
@@ -200,8 +198,7 @@ class LmdbEngine:
 
     def logs(self) -> list[bytes]:
         with self._translate_errors(), self._environment.begin(db=self._meta_db) as transaction:
-            keys = list(transaction.cursor().iternext(keys=True, values=False))
-        return [key for key in keys if key != _LEGACY_OPEN_COUNTER]
+            return list(transaction.cursor().iternext(keys=True, values=False))
 
     def meta(self, log: bytes) -> bytes | None:
         with self._translate_errors(), self._environment.begin(db=self._meta_db) as transaction:

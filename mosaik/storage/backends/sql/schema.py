@@ -30,7 +30,7 @@ from mosaik.errors import StorageMismatch, StorageUnavailable
 #: The maximum length of a store's name on a server, in characters.
 MAX_STORE_NAME: Final = 128
 #: All schema revisions, oldest first.
-REVISIONS: Final = ("0001", "0002", "0003")
+REVISIONS: Final = ("0003",)
 
 metadata: Final = MetaData()
 
@@ -105,6 +105,11 @@ def ensure(connection: Connection, url: str) -> None:
         _create_tables(connection, url)
     elif found in REVISIONS:
         _migrate(connection)
+    elif found < REVISIONS[0]:
+        raise StorageMismatch(
+            f"the database has schema {found}, which no release of mosaik reads; use a new database",
+            url=url,
+        )
     else:
         raise StorageMismatch(
             f"the database has schema {found}; this mosaik knows {REVISIONS[-1]}: upgrade mosaik",

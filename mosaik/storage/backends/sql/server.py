@@ -47,7 +47,7 @@ from mosaik.errors import (
 from mosaik.primitives.ids import short
 from mosaik.storage.backends.sql.dialect import Dialect, ServerOptions
 from mosaik.storage.contract import Capability, Description, Store, SyncMode
-from mosaik.storage.engine import SEGMENT_SIZE, Change, Layout, Location, Probe, Schema
+from mosaik.storage.engine import SEGMENT_SIZE, Change, Layout, Location, Probe
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.url import StorageURL
 
@@ -454,23 +454,6 @@ def _batches(segments: Sequence[tuple[int, bytes]]) -> Generator[Sequence[tuple[
         yield batch
 
 
-def _schema(dialect: Dialect, url: StorageURL, options: ServerOptions) -> Schema:
-    """Read the schema revision without opening the store, which would migrate it."""
-    from sqlalchemy.exc import SQLAlchemyError
-
-    from mosaik.storage.backends.sql import schema
-
-    engine = dialect.connect(url, options, options.store)
-    try:
-        with engine.connect() as connection:
-            dialect.prepare_session(connection, url.text())
-            return Schema(schema.revision(connection) or "", schema.REVISIONS[-1])
-    except SQLAlchemyError as error:
-        raise _unavailable(error, url.text()) from error
-    finally:
-        engine.dispose()
-
-
 def _explain_missing(dialect: Dialect, url: StorageURL, options: ServerOptions) -> str:
     """Explain why the store does not exist, or return an empty string. Takes no lock and writes nothing."""
     from sqlalchemy import inspect, select
@@ -533,7 +516,6 @@ class ServerPlugin(EnginePlugin[Any]):
             capabilities=frozenset(Capability),
             drivers=("sqlalchemy", "alembic", *drivers),
             install=install,
-            schema=lambda location, parsed: _schema(dialect(), location.url, parsed),
         )
         self._dialect = dialect
 

@@ -31,7 +31,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Generator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -49,7 +49,7 @@ from mosaik.errors import (
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
 from mosaik.storage.backends.sql.sqlite_wal import SavedWal, require_database
 from mosaik.storage.contract import Capability, Description, SyncMode
-from mosaik.storage.engine import Change, Layout, Location, Schema
+from mosaik.storage.engine import Change, Layout, Location
 from mosaik.storage.plugin import EnginePlugin
 
 if TYPE_CHECKING:
@@ -487,29 +487,6 @@ def _connect(location: Location, options: SqliteOptions) -> SqliteEngine:
     return SqliteEngine(location.path, options, location.url.text())
 
 
-def _schema(location: Location, _: SqliteOptions) -> Schema:
-    """Read the schema revision without opening the engine, which would migrate it."""
-    from mosaik.storage.backends.sql import schema
-
-    if location.path is None:
-        raise ConfigError("an SQLite store needs a file")
-    saved_copy = SavedWal(location.path)
-    saved_copy.restore()
-    require_database(location.path, location.url.text())
-    saved_copy.create()
-    try:
-        with closing(_connect_driver(location.path)) as connection:
-            connection.execute("PRAGMA locking_mode=EXCLUSIVE")
-            saved_copy.keep_if_needed(_count_valid_frames(connection.cursor()))
-            try:
-                row = connection.execute("SELECT version_num FROM alembic_version").fetchone()
-            except sqlite3.OperationalError:
-                row = None  # no such table
-    finally:
-        saved_copy.restore()
-    return Schema(row[0] if row else "", schema.REVISIONS[-1])
-
-
 sqlite: Final = EnginePlugin(
     "sqlite",
     SqliteOptions,
@@ -519,5 +496,4 @@ sqlite: Final = EnginePlugin(
     drivers=("sqlalchemy", "alembic"),
     install="pip install 'mosaik-raft[sql]'",
     suffix=".db",
-    schema=_schema,
 )

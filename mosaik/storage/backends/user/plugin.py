@@ -29,7 +29,7 @@ from mosaik.storage.backends.user.adapter import RemoteStorageEngine, StorageEng
 from mosaik.storage.backends.user.builtin import LogStore, native_url
 from mosaik.storage.backends.user.thread import StoreMethodError
 from mosaik.storage.contract import Capability, Store
-from mosaik.storage.engine import Layout, Probe, Schema
+from mosaik.storage.engine import Layout, Probe
 from mosaik.storage.plugin import API_VERSION
 from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage
 from mosaik.storage.store.fork_safety import store_file_matcher
@@ -187,11 +187,6 @@ class ClassPlugin:
             return read_owner(
                 stack.enter_context(closing(StorageEngine(store, display_url))), display_url
             )
-
-    def format(self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None) -> Schema:
-        """See `EnginePlugin.format`."""
-        self.owner(url, options, data_dir=data_dir)
-        return Schema("", "")
 
     def _display_url(self, url: StorageURL, store: Storage[Any]) -> str:
         path = path_of(store)

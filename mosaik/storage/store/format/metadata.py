@@ -3,11 +3,10 @@
 A record consists of the format version (2 bytes), a CRC-32 (4 bytes) and a MessagePack body. The
 version is outside the body, so that a newer format is recognized whatever it changes. The checksum
 is needed because not every engine has its own. It is seeded with the version, so that a flipped bit
-in the version is reported as corruption and not as a newer format. For format 1 the seed is zero.
+in the version is reported as corruption and not as a newer format.
 
-The version in the store's own record is the format of the whole store, so a release that does not
-know that format refuses the store. Format 2 differs from format 1 only in that segments may hold
-runs. All other records, and the watermark, still have version 1.
+The version in the store's own record is the format of the whole store, so a release refuses a store
+in a format that it does not know. A log's record and the watermark have versions of their own.
 
 The records are encoded as arrays: never reorder their fields.
 """
@@ -26,7 +25,7 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.storage.contract import LogIdentity
 
-#: The format of new stores, and the newest that this release reads.
+#: The store format that this release reads and writes.
 FORMAT: Final = 2
 #: The log key under which the store's own record is kept. No group has this id.
 STORE_KEY: Final = bytes(32)
@@ -42,23 +41,18 @@ class StoreRecord(msgspec.Struct, frozen=True, array_like=True):
         store: The store's id: 16 random bytes, chosen when it is created.
         peer: The id of the node that owns it.
         url: The URL at which it was created. This is only informational.
-        format: The store's format. Only `mosaik storage upgrade` changes it.
+        format: The store's format.
     """
 
     store: bytes
     peer: bytes
     url: str
-    format: Annotated[int, msgspec.Meta(ge=1, le=0xFFFF)] = 1
+    format: Annotated[int, msgspec.Meta(ge=1, le=0xFFFF)]
 
     @classmethod
     def new(cls, store: bytes, peer: bytes, url: str) -> StoreRecord:
         """Return the record of a new store, which has the current format."""
         return cls(store, peer, url, FORMAT)
-
-    @property
-    def has_runs(self) -> bool:
-        """True if the store's segments may hold run records."""
-        return self.format >= 2
 
 
 class LogRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -74,7 +68,7 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
         suspect: The last index of a corrupt tail that is not yet fully overwritten, or 0.
         suspect_term: The highest term that an entry of that tail may have had.
         revision: The number of times that the record has been written. The watermark uses it to
-            detect a stale record. It is 0 in records from before this field existed.
+            detect a stale record.
         faulty_index: The index of a corrupt acknowledged entry, or 0. That entry and all later ones
             are suspect.
     """
@@ -92,29 +86,23 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RecordCodec(Generic[T]):
-    """The encoder and decoder of one type of record.
+    """The encoder and decoder of one type of record. ``name`` says what it describes, for messages."""
 
-    Args:
-        of: The type.
-        name: What the record describes, for messages.
-        version: Returns the version with which a record is written.
-    """
-
-    def __init__(self, of: type[T], name: str, version: Callable[[T], int] = lambda _: 1) -> None:
+    def __init__(self, of: type[T], name: str, version: Callable[[], int]) -> None:
         self._version = version
         self._codec: Codec[T] = Codec(of, limit=32 * 1024 * 1024)
         self._name: Final = name
 
     def encode(self, record: T) -> bytes:
         """Encode a record with its version and a checksum."""
-        version, body = self._version(record), self._codec.encode(record)
+        version, body = self._version(), self._codec.encode(record)
         return _HEAD.pack(version, _checksum(version, body)) + body
 
     def decode(self, blob: bytes, *, url: str) -> T:
         """Decode a record.
 
         Raises:
-            StorageMismatch: A newer version of mosaik wrote it.
+            StorageMismatch: It has an older or a newer format.
             CorruptEntry: It is truncated, fails its checksum or cannot be decoded.
         """
         if len(blob) < _HEAD.size:
@@ -129,6 +117,12 @@ class RecordCodec(Generic[T]):
                 f"Install the newer version that wrote it",
                 url=url,
             )
+        if version < self._version():
+            raise StorageMismatch(
+                f"the store has format {version}, which no release of mosaik reads; "
+                "move it away, and let the node join with an empty store",
+                url=url,
+            )
         try:
             return self._codec.decode(body)
         except CodecError as error:
@@ -139,5 +133,5 @@ def _checksum(version: int, body: bytes) -> int:
     return crc32(body, (version - 1) & 0xFFFFFFFF)
 
 
-store_record: Final = RecordCodec(StoreRecord, "store", lambda record: record.format)
-log_record: Final = RecordCodec(LogRecord, "log")
+store_record: Final = RecordCodec(StoreRecord, "store", lambda: FORMAT)
+log_record: Final = RecordCodec(LogRecord, "log", lambda: 1)

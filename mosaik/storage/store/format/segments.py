@@ -1,13 +1,13 @@
 """The format of a segment, and the functions that read entries from segments.
 
-A segment is a head followed by consecutive records. In format 1 every record is a single sealed
-entry. In format 2 a record may also be a run (`mosaik.primitives.run`). The head holds the last
-index, and a checksum of the first and last index. It is needed because a corrupt engine may return
-a truncated value. If that value ended on a record boundary, nothing else would reveal the loss.
+A segment is a head followed by consecutive records. A record is a single sealed entry or a run
+(`mosaik.primitives.run`). The head holds the last index, and a checksum of the first and last index.
+It is needed because a corrupt engine may return a truncated value. If that value ended on a record
+boundary, nothing else would reveal the loss.
 
 `pack` and `read_runs` handle whole runs, and do no work per entry. Every other function, and
 `read_runs` once it meets corruption, expands the segment into single entries first
-(`mosaik.storage.store.format.expansion`). What they store again is valid in both formats.
+(`mosaik.storage.store.format.expansion`).
 
 To find a record, the reader follows the length fields from the start of the segment, which costs a
 fifth of verifying each record on the way. Every entry that is returned is verified. If the walk
@@ -39,7 +39,6 @@ from mosaik.primitives.run import (
     Entries,
     Run,
     decode_run,
-    decode_runs,
     runs_of,
 )
 from mosaik.storage.engine import SEGMENT_SIZE
@@ -190,12 +189,12 @@ def _scan_for_records(blob: bytes, first: int) -> Iterator[tuple[int, Run]]:
         at += 1
 
 
-def pack(runs: Sequence[Run], *, as_runs: bool) -> list[Segment]:
+def pack(runs: Sequence[Run], *, as_runs: bool = True) -> list[Segment]:
     """Pack consecutive runs into segments, each of which fits `SEGMENT_SIZE` even when it is expanded.
 
     Args:
         runs: At least one run.
-        as_runs: Store run records, as format 2 allows. Otherwise store single entries.
+        as_runs: Store run records. Otherwise store single entries, as in an expanded segment.
     """
     segments: list[Segment] = []
     records: list[bytes] = []
@@ -212,19 +211,6 @@ def pack(runs: Sequence[Run], *, as_runs: bool) -> list[Segment]:
 
 def _make_segment(first: int, last: int, records: list[bytes]) -> Segment:
     return Segment(first, last, b"".join([_head(first, last), *records]))
-
-
-def repack(first: int, blob: bytes) -> Segment:
-    """Verify a segment, and return it with its entries in as few runs as possible.
-
-    Raises:
-        Corruption: The segment is corrupt or incomplete.
-    """
-    last, runs = _last_of(first, blob), decode_runs(blob[HEAD_SIZE:], first=first)
-    if not runs or runs[-1].last != last:
-        raise Corruption(runs[-1].last + 1 if runs else first, "it is missing")
-    merged = runs_of(list(Entries[Any](runs)))
-    return _make_segment(first, last, [run.encoded for run in merged])
 
 
 def segment_of_entry(index: int, sealed: bytes) -> bytes:

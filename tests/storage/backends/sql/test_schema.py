@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,7 @@ from mosaik.storage import Store, open_storage
 from tests.storage.stores import ROOT, place_of, require, url_of
 from tests.storage.support import PEER, entries, identity
 
-FIRST, OLD, NEW = "0001", "0003", "0004"
+OLD, NEW = "0003", "0004"
 
 #: A future revision that adds a table, and a column to an existing table.
 REVISION = f'''
@@ -43,20 +44,21 @@ def _sqlite() -> None:
     require("sqlite")
 
 
-@pytest.fixture
-def upgrade(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Upgrade:
-    """Return a function that makes this process a future mosaik with one more revision."""
+def add_revision(scratch: Path, monkeypatch: pytest.MonkeyPatch, script: str = REVISION) -> None:
+    """Make this process a future mosaik with one more revision."""
     from mosaik.storage.backends.sql import schema
 
-    def to(script: str = REVISION) -> None:
-        scripts = tmp_path / "migrations"
-        if not scripts.exists():
-            shutil.copytree(schema.migrations(), scripts)
-        (scripts / "versions" / f"{NEW}_later.py").write_text(script)
-        monkeypatch.setattr(schema, "REVISIONS", (FIRST, OLD, NEW))
-        monkeypatch.setattr(schema, "migrations", lambda: scripts)
+    scripts = scratch / "migrations"
+    if not scripts.exists():
+        shutil.copytree(schema.migrations(), scripts)
+    (scripts / "versions" / f"{NEW}_later.py").write_text(script)
+    monkeypatch.setattr(schema, "REVISIONS", (OLD, NEW))
+    monkeypatch.setattr(schema, "migrations", lambda: scripts)
 
-    return to
+
+@pytest.fixture
+def upgrade(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Upgrade:
+    return partial(add_revision, tmp_path, monkeypatch)
 
 
 def open_here(directory: Path) -> Store:
@@ -159,6 +161,15 @@ def test_planted_migration_in_two_transactions_is_caught(tmp_path: Path, upgrade
         )
 
 
+def test_open_refuses_revision_before_the_first_script(tmp_path: Path) -> None:
+    fill(tmp_path)
+    with closing(sqlite3.connect(place_of("sqlite", tmp_path))) as connection, connection:
+        connection.execute("UPDATE alembic_version SET version_num = '0001'")
+    with pytest.raises(StorageMismatch, match="schema 0001"):
+        open_here(tmp_path)
+    assert revision(tmp_path) == [("0001",)]
+
+
 def test_open_refuses_tables_without_a_revision(tmp_path: Path) -> None:
     fill(tmp_path)
     with closing(sqlite3.connect(place_of("sqlite", tmp_path))) as connection, connection:
@@ -259,7 +270,7 @@ def test_alembic_is_imported_only_for_a_migration(tmp_path: Path, upgrade: Upgra
     future_version = (
         "from pathlib import Path\n"
         "from mosaik.storage.backends.sql import schema\n"
-        f"schema.REVISIONS = {(FIRST, OLD, NEW)}\n"
+        f"schema.REVISIONS = {(OLD, NEW)}\n"
         f"schema.migrations = lambda: Path({str(scripts)!r})\n"
     )
     assert loaded(tmp_path, future_version) == "['alembic', 'mako', 'sqlalchemy']"

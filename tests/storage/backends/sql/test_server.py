@@ -21,10 +21,8 @@ from mosaik.errors import (
 )
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.storage import Capability, StorageURL, open_existing, open_storage
-from mosaik.storage.registry import storage_format
 from mosaik.testing.storage import Rule, RuleOutcome, rules, run_rule
 from mosaik.testing.storage.backend import PEER
-from tests.admin.test_upgrade import assert_upgrade_converts
 from tests.storage.support import OTHER, entries, identity
 
 pytest.importorskip("sqlalchemy")
@@ -41,6 +39,7 @@ from mosaik.storage.backends.sql.server import ServerEngine
 from mosaik.storage.store import pool
 from mosaik.storage.store.store import EngineStore
 from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
+from tests.storage.backends.sql.test_schema import add_revision
 
 
 @pytest.mark.slow
@@ -287,15 +286,16 @@ def test_open_refuses_newer_schema(subject: ServerUnderTest, url: str) -> None:
 
 
 @pytest.mark.slow_variants
-def test_open_migrates_older_schema(subject: ServerUnderTest, tmp_path: Path) -> None:
+def test_open_migrates_older_schema(
+    subject: ServerUnderTest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     fresh = ServerUnderTest(subject.kind, subject.origin)
     try:
         open_storage(fresh.url(tmp_path), peer=PEER).close()
-        fresh.execute("DROP TABLE mosaik_stores")
-        fresh.execute("UPDATE mosaik_version SET version_num = '0001'")
+        add_revision(tmp_path, monkeypatch)
         open_storage(fresh.url(tmp_path), peer=PEER).close()
         assert fresh.execute("SELECT version_num FROM mosaik_version") == [(schema.REVISIONS[-1],)]
-        assert len(fresh.execute("SELECT epoch, written FROM mosaik_stores")) == 1
+        assert fresh.execute("SELECT number FROM mosaik_later") == [(7,)]
     finally:
         fresh.close()
 
@@ -351,25 +351,6 @@ def test_long_range_is_read_in_bounded_pages(url: str, monkeypatch: pytest.Monke
     log.append(written)
     assert log.get_range(1, 64) == written
     store.close()
-
-
-def test_upgrade_converts_a_format_1_store(subject: ServerUnderTest, tmp_path: Path) -> None:
-    assert_upgrade_converts(subject.url(tmp_path), tmp_path)
-
-
-def test_storage_format_reports_revision_without_migrating(
-    subject: ServerUnderTest, tmp_path: Path
-) -> None:
-    fresh = ServerUnderTest(subject.kind, subject.origin)
-    try:
-        open_storage(fresh.url(tmp_path), peer=PEER).close()
-        newest = schema.REVISIONS[-1]
-        assert storage_format(fresh.url(tmp_path)) == (newest, newest)
-        fresh.execute("UPDATE mosaik_version SET version_num = '0001'")
-        assert storage_format(fresh.url(tmp_path)) == ("0001", newest)
-        assert fresh.execute("SELECT version_num FROM mosaik_version") == [("0001",)]
-    finally:
-        fresh.close()
 
 
 # -- tools ----------------------------------------------------------------------------------------------

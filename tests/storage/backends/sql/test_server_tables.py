@@ -14,7 +14,6 @@ from tests.storage.support import OTHER, entries, identity
 
 pytest.importorskip("sqlalchemy")
 
-from mosaik.storage.backends.sql import schema
 from mosaik.storage.backends.sql.mariadb import MariaDBDialect
 from mosaik.storage.backends.sql.postgres import PostgresDialect
 from tests.storage.backends.sql.servers import ServerUnderTest
@@ -73,16 +72,6 @@ def test_open_refuses_and_keeps_filled_tables_without_a_revision(
     with pytest.raises(StorageUnavailable, match="without a schema version"):
         open_storage(fresh.url(tmp_path), peer=PEER)
     assert fresh.execute("SELECT count(*) FROM mosaik_rows") == [(1,)]
-
-
-@pytest.mark.slow
-def test_open_repeats_interrupted_migration(fresh: ServerUnderTest, tmp_path: Path) -> None:
-    """The migration created its table but did not record its revision. The creator is still connected."""
-    creator = open_storage(f"{fresh.base}&store=maker", peer=OTHER)
-    fresh.execute("UPDATE mosaik_version SET version_num = '0001'")
-    assert_store_works(fresh, tmp_path)
-    assert fresh.execute("SELECT version_num FROM mosaik_version") == [(schema.REVISIONS[-1],)]
-    creator.close()
 
 
 @pytest.mark.slow

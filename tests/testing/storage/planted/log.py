@@ -69,15 +69,15 @@ def page_has_only_one_entry(original: Original, *args: Any, limit: int | None = 
 
 
 @caught_by("LOG-05", "it is missing", (planning, "pack"))
-def large_segments_are_dropped(original: Original, *runs: Any, as_runs: bool) -> list[Segment]:
-    return [row for row in original(*runs, as_runs=as_runs) if len(row.blob) <= SEGMENT_SIZE + 200]
+def large_segments_are_dropped(original: Original, *runs: Any, **how: bool) -> list[Segment]:
+    return [row for row in original(*runs, **how) if len(row.blob) <= SEGMENT_SIZE + 200]
 
 
 @caught_by("LOG-05", "it is too large", (planning, "pack"))
-def largest_entry_is_rejected(original: Original, runs: Sequence[Run], *, as_runs: bool) -> Any:
+def largest_entry_is_rejected(original: Original, runs: Sequence[Run], **how: bool) -> Any:
     if max(run.size for run in runs) > 1 << 20:
         raise planning._BatchError("it is too large")
-    return original(runs, as_runs=as_runs)
+    return original(runs, **how)
 
 
 @caught_by("LOG-06", "expected term_starts", (planning, "starts_before"))

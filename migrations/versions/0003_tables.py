@@ -1,21 +1,24 @@
-"""Create the tables for segments and for each log's metadata.
+"""Create the tables for segments, for each log's metadata, and for the stores of a database.
 
-Revision: 0001, the first.
+Revision: 0003, the first that was released.
 """
 
 from __future__ import annotations
 
 import sqlalchemy as sa
 from alembic import op
-from sqlalchemy.dialects.mysql import LONGBLOB, VARBINARY
+from sqlalchemy.dialects.mysql import LONGBLOB, VARBINARY, VARCHAR
 
-revision = "0001"
+revision = "0003"
 down_revision = None
 branch_labels = None
 depends_on = None
 
 
 KEY = sa.LargeBinary(32).with_variant(VARBINARY(36), "mysql", "mariadb")
+NAME = sa.String(128).with_variant(
+    VARCHAR(128, charset="utf8mb4", collation="utf8mb4_nopad_bin"), "mysql", "mariadb"
+)
 BYTES = sa.LargeBinary().with_variant(LONGBLOB(), "mysql", "mariadb")
 
 
@@ -36,4 +39,11 @@ def upgrade() -> None:
         sa.Column("log", KEY, primary_key=True),
         sa.Column("record", BYTES, nullable=False),
         sqlite_with_rowid=False,
+    )
+    op.create_table(
+        "mosaik_stores",
+        sa.Column("number", sa.Integer, primary_key=True, autoincrement=True),
+        sa.Column("name", NAME, nullable=False, unique=True),
+        sa.Column("epoch", sa.BigInteger, nullable=False),
+        sa.Column("written", sa.BigInteger, nullable=False, server_default="0"),
     )
