@@ -28,7 +28,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Generator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from shlex import quote
 from typing import Any, Final
@@ -47,11 +47,11 @@ from mosaik.primitives.membership import is_successor
 from mosaik.storage.backends.user.plugin import opens_by_url
 from mosaik.storage.contract import Capability, GroupLog, LogIdentity, Store
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
-from mosaik.storage.data_dir.unlisted_logs import check_unlisted_logs
 from mosaik.storage.engine import Probe
 from mosaik.storage.protocol import Storage
 from mosaik.storage.registry import open_storage, probe_storage
 from mosaik.storage.store.fork_safety import ForkSafeLock
+from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.pool import SharedStore
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL, is_memory_url
@@ -133,10 +133,7 @@ class StoreCheck:
         if _may_hold(store, self._identity, entry):
             return
         if entry is None:
-            with _lock_of(self._manifest.data_dir):
-                check_unlisted_logs(
-                    self._manifest, self._identity, self._url, self._probe, durable=durable
-                )
+            self._refuse_unlisted_stores()
         elif entry.reset:
             return
         elif not durable:
@@ -261,8 +258,28 @@ class StoreCheck:
         elif probe.dangling:
             raise _dangling(probe)
         else:
-            with _lock_of(self._manifest.data_dir):
-                check_unlisted_logs(self._manifest, self._identity, self._url, probe, durable=True)
+            self._refuse_unlisted_stores()
+
+    def _refuse_unlisted_stores(self) -> None:
+        """Refuse a new log if the manifest was lost, and another store may hold the real one."""
+        data_dir = self._manifest.data_dir
+        own = self._probe.watermark if self._probe is not None else None
+        with _lock_of(data_dir):
+            for path in sorted(
+                [*data_dir.glob("*.watermark"), *data_dir.glob("*/mosaik.watermark")]
+            ):
+                if own is not None and path.resolve() == own.resolve():
+                    continue
+                groups = _groups_with_entries(path)
+                if self._identity.group in groups or (groups and not self._manifest.entries()):
+                    found = f"this node is configured with {self._url}, which holds no log of this group"
+                    raise UnexpectedStore(
+                        f"{path} shows that another store holds entries that the manifest does not "
+                        f"list, but {found}. Configure that store again; `mosaik log copy` can move it. "
+                        f"To give its logs up, move that file and the store out of {data_dir}",
+                        expected=str(path),
+                        found=found,
+                    )
 
     @contextmanager
     def _naming_the_expected_store(self) -> Generator[None]:
@@ -324,6 +341,14 @@ def _dangling(probe: Probe) -> UnexpectedStore:
         expected=url,
         found=probe.missing,
     )
+
+
+def _groups_with_entries(path: Path) -> set[bytes]:
+    with suppress(StorageError):  # The error is reported when that store is opened.
+        if (watermark := Watermark.open(path)) is not None:
+            with closing(watermark):
+                return {group for group in watermark.logs if watermark.mark(group).last_id.index}
+    return set()
 
 
 def _has_location(url: str) -> bool:

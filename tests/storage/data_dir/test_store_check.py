@@ -76,7 +76,7 @@ def test_store_behind_a_link_is_accepted_and_a_dangling_link_refused(
     assert add(node, durable_backend) == 2
     target.rename(tmp_path / "away")
     assert "symbolic link" in refusal(node, durable_backend).found
-    shutil.rmtree(node / "manifest")  # As an older version would have left the directory.
+    shutil.rmtree(node / "manifest")
     assert "symbolic link" in refusal(node, durable_backend).found
     assert not target.exists()
     (tmp_path / "away").rename(target)
@@ -137,11 +137,8 @@ def test_reset_without_a_store_or_an_entry_is_an_error(node: Path) -> None:
     assert main(["log", "reset", "--data-dir", str(node), "--yes"]) != 0
 
 
-@pytest.mark.parametrize("manifest", [True, False], ids=["recorded", "older-directory"])
-def test_changed_url_is_refused_until_the_printed_copy(manifest: bool, node: Path) -> None:
+def test_changed_url_is_refused_until_the_printed_copy(node: Path) -> None:
     add(node, "sqlite")
-    if not manifest:
-        shutil.rmtree(node / "manifest")
     assert "memory" in refusal(node, None).found, "the store was removed from the configuration"
     error = refusal(node, "lmdb", heartbeat_interval=0.011)  # The group id changes too.
     assert not (node / "lmdb").exists()
@@ -153,10 +150,16 @@ def test_changed_url_is_refused_until_the_printed_copy(manifest: bool, node: Pat
     assert add(node, "lmdb") == 3
 
 
-def test_older_directory_starts_empty_after_the_printed_reset(node: Path) -> None:
+def test_directory_without_its_manifest_starts_no_empty_log(node: Path) -> None:
     add(node, "sqlite")
     shutil.rmtree(node / "manifest")
-    run_remedy(refusal(node, "lmdb"), "reset")
+    for url in (None, "lmdb"):
+        error = refusal(node, url, heartbeat_interval=0.011)  # The group id changes too.
+        assert error.expected == str(node / "sqlite.db.watermark")
+    assert add(node, "sqlite") == 2
+    shutil.rmtree(node / "manifest")
+    for path in node.glob("sqlite.db*"):
+        path.unlink()
     assert add(node, "lmdb") == 1
 
 

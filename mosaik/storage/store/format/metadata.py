@@ -88,7 +88,7 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
 class RecordCodec(Generic[T]):
     """The encoder and decoder of one type of record. ``name`` says what it describes, for messages."""
 
-    def __init__(self, of: type[T], name: str, version: Callable[[], int]) -> None:
+    def __init__(self, of: type[T], name: str, version: Callable[[], int] = lambda: 1) -> None:
         self._version = version
         self._codec: Codec[T] = Codec(of, limit=32 * 1024 * 1024)
         self._name: Final = name
@@ -134,4 +134,4 @@ def _checksum(version: int, body: bytes) -> int:
 
 
 store_record: Final = RecordCodec(StoreRecord, "store", lambda: FORMAT)
-log_record: Final = RecordCodec(LogRecord, "log", lambda: 1)
+log_record: Final = RecordCodec(LogRecord, "log")

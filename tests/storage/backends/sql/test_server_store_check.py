@@ -63,5 +63,5 @@ def test_directory_without_manifest_remembers_its_server(
 ) -> None:
     add(tmp_path, own.base)
     shutil.rmtree(tmp_path / "manifest")
-    assert "database server" in str(refusal(tmp_path, "sqlite", heartbeat_interval=0.011))
+    assert "manifest does not list" in str(refusal(tmp_path, "sqlite", heartbeat_interval=0.011))
     assert add(tmp_path, own.base) == 2
