@@ -119,9 +119,9 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):
         members: The members, sorted by peer id.
         volatile: True if volatile replicas bootstrapped the group. No configuration change alters
             it.
-        settings: Chosen at bootstrap and copied by every change of the members. None in a log that
-            an earlier version wrote, and after a new cluster was forced from one that was never
-            reconfigured; the leader then records its own settings with the next change.
+        settings: Chosen at bootstrap and copied by every change of the members. None after a new
+            cluster was forced from one that was never reconfigured; the leader then records its own
+            settings with the next change.
     """
 
     members: tuple[Member, ...] = ()
@@ -132,8 +132,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):
     def durable(self) -> bool:
         """Whether this is a durable group, in which only durable replicas may become voters.
 
-        An entry written before `volatile` existed decodes with False, so the voters decide as well: such a
-        group is durable if any of them is.
+        A configuration without a durable voter, such as the empty one, is not.
         """
         voters = (member for member in self.members if member.role is Role.VOTER)
         return not self.volatile and any(not voter.volatile for voter in voters)

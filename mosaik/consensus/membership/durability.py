@@ -11,17 +11,13 @@ group has one kind, chosen at bootstrap and stored in every configuration entry:
 * A *volatile* group is bootstrapped by volatile replicas only, and only while no bonded durable replica
   waits to bootstrap. Any replica may vote in it. A durable one that joins is warned: its disk does not make
   the group durable.
-
-Logs of earlier versions may name volatile voters beside durable ones. Such a group is durable. Its volatile
-voters count towards the quorum size, as their configuration says, until the leader has removed them by
-ordinary single-server changes.
 """
 
 from __future__ import annotations
 
 from mosaik.consensus.effects import EventKind
 from mosaik.consensus.state.core import Core
-from mosaik.primitives.membership import Configuration, Member, Replica, Role
+from mosaik.primitives.membership import Configuration, Member
 
 
 def initial_voters(core: Core, candidates: list[Member]) -> list[Member]:
@@ -38,15 +34,6 @@ def initial_voters(core: Core, candidates: list[Member]) -> list[Member]:
 def can_vote(configuration: Configuration, member: Member) -> bool:
     """Return True if the kind of the group allows ``member`` to be a voter."""
     return not (member.volatile and configuration.durable)
-
-
-def misplaced_voters(configuration: Configuration) -> list[Replica]:
-    """Return the volatile voters of a durable group. Only a log of an earlier version has any."""
-    return [
-        member.replica
-        for member in configuration.members
-        if member.role is Role.VOTER and not can_vote(configuration, member)
-    ]
 
 
 def report_mismatch(core: Core) -> None:

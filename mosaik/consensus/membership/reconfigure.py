@@ -274,7 +274,6 @@ def promote(core: Core, member: Member) -> None:
 def _due_for_removal(core: Core) -> Iterator[Replica]:
     """Yield the members to remove without waiting for a timeout, most urgent first."""
     yield from _superseded_voters(core)
-    yield from durability.misplaced_voters(core.configuration)
     # Unreachable members go first. That lowers the quorum before a live member leaves.
     for replica in sorted(core.reconfigure.removals, key=core.is_reachable):
         is_member = core.configuration.find(replica) is not None

@@ -9,7 +9,7 @@ from mosaik.consensus.membership import durability
 from mosaik.consensus.messages import AnyBody, Envelope, Phase, Status, Target
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind
-from mosaik.primitives.membership import Configuration, Member, Replica
+from mosaik.primitives.membership import Member, Replica
 from mosaik.primitives.position import Cursor
 from tests.consensus.transcript import Transcript
 from tests.simulation.core import Property
@@ -40,19 +40,15 @@ def group(*numbers: int, more: str = "", ignored: frozenset[Property] = frozense
 
 
 def mixed_group(durable: str, volatile: str) -> Transcript:
-    """Return a cluster with one command and both kinds of voters, as earlier versions allowed. n1 leads."""
+    """Return a cluster with one command and both kinds of voters, which bootstrap never allows. n1 leads."""
 
     def all_candidates(_: Core, candidates: list[Member]) -> list[Member]:
         return candidates
-
-    def none(_: Configuration) -> list[Replica]:
-        return []
 
     transcript = Transcript(frozenset({Property.DURABLE_VOTERS}))
     count = len(f"{durable} {volatile}".split())
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(durability, "initial_voters", all_candidates)
-        patch.setattr(durability, "misplaced_voters", none)
         do(transcript, f"node {durable} expect={count}", f"node {volatile} volatile", "bond all")
         do(transcript, "run 1", "submit 1 a", "run 1")
     assert len(voters(transcript, 1)) == count

@@ -10,8 +10,7 @@ from mosaik.consensus.membership import (
     merge,
     reconfigure,
 )
-from mosaik.primitives.membership import Configuration
-from tests.consensus.rules.helpers import core_of, do, group, matching, mixed_group, voters
+from tests.consensus.rules.helpers import core_of, do, group, matching, voters
 from tests.consensus.rules.registry import (
     bug,
     edits,
@@ -143,25 +142,6 @@ def dead_volatile_learners_are_removed() -> None:
     assert len(core_of(transcript, 1).configuration.learners) == 3
     do(transcript, "crash 4", "crash 5", "crash 6", "run 6")
     assert not core_of(transcript, 1).configuration.learners
-
-
-@rule(
-    "a group of an earlier version with voters of both kinds is durable, and its volatile voters are "
-    "removed",
-    bug("they remain voters", returns(durability.misplaced_voters, [])),
-    bug(
-        "the group counts as volatile",
-        edits(Configuration.durable, "any(not voter", "all(not voter"),
-    ),
-)
-def mixed_voters_of_an_old_log_are_removed() -> None:
-    transcript = mixed_group("1 2", "3")
-    committed = core_of(transcript, 1).commit_index
-    do(transcript, "crash 1", "crash 2", "crash 3", "start 1", "start 2", "bond all", "run 3")
-    assert voters(transcript, 1) == [1, 2]
-    do(transcript, "start 3", "bond all", "run 6")
-    assert voters(transcript, 3) == [1, 2]
-    assert core_of(transcript, 3).commit_index > committed
 
 
 @rule(

@@ -107,7 +107,7 @@ def corrupt_promotion_still_counts_as_voter() -> None:
 
 
 def demote(*, after: str = "tick 0") -> tuple[Transcript, int]:
-    """Demote one of four voters to a learner, as in a log of an earlier version.
+    """Demote one of four voters to a learner.
 
     The leader dies before it sends that change, or the entries before it, to any other voter.
     """
