@@ -37,17 +37,7 @@ import msgspec
 from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError
 
-__all__ = [
-    "MonitoringSection",
-    "ClientsSection",
-    "Config",
-    "ConsensusSection",
-    "GroupSection",
-    "LoggingSection",
-    "NetworkSection",
-    "SnapshotsSection",
-    "StorageSection",
-]
+__all__ = ["Config"]
 
 #: The environment variable that names the configuration file.
 PATH_VARIABLE: Final = "MOSAIK_CONFIG"

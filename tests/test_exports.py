@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from importlib import import_module
+from pathlib import Path
 
 import pytest
 
@@ -28,21 +29,17 @@ HEAVY = (
     "pytest",
     "hypothesis",
 )
-PACKAGES = (
-    "blocking",
-    "collections",
-    "consensus",
-    "coordination",
-    "discovery",
-    "groups",
-    "machines",
-    "machines.key_value",
-    "storage",
-    "storage.snapshots",
-    "testing",
-    "tickets",
-    "transport",
-)
+_PAGES = Path(__file__).parents[1].glob("docs/reference/api/*.md")
+#: `mosaik`, and the modules that the API reference shows. No other module may define `__all__`.
+PUBLIC = [
+    "mosaik",
+    *sorted(
+        name
+        for page in _PAGES
+        for name in re.findall(r"::: (\S+)", page.read_text())
+        if name.islower()
+    ),
+]
 
 
 def loaded_after(program: str) -> set[str]:
@@ -80,12 +77,9 @@ def test_unknown_name_raises_attribute_error() -> None:
         _ = mosaik.nonsense
 
 
-@pytest.mark.parametrize("package", PACKAGES)
-def test_package_defines_every_name_in_all(package: str) -> None:
-    module = import_module(f"mosaik.{package}")
-    assert module.__all__
-    for public in module.__all__:
-        assert hasattr(module, public), public
+def test_at_most_220_names_are_public_outside_testing() -> None:
+    modules = [import_module(each) for each in PUBLIC if not each.startswith("mosaik.testing")]
+    assert len({name for module in modules for name in module.__all__}) <= 220
 
 
 @pytest.mark.parametrize(

@@ -116,11 +116,12 @@ def test_every_module_has_a_docstring() -> None:
     assert [name(path) for path in library() if not ast.get_docstring(parsed(path))] == []
 
 
-def test_only_packages_and_documented_modules_define_all() -> None:
+def test_only_documented_modules_define_all() -> None:
     pages = "".join(path.read_text() for path in tracked("docs/reference/api/*.md"))
-    documented = {each.replace(".", "/") + ".py" for each in re.findall(r"::: (\S+)", pages)}
-    modules = [path for path in library() if path.name != "__init__.py"]
-    assert {name(path) for path in modules if "__all__" in assigned(parsed(path))} <= documented
+    documented = {"mosaik", *(each.replace(".", "/") for each in re.findall(r"::: (\S+)", pages))}
+    defining = {name(path) for path in library() if "__all__" in assigned(parsed(path))}
+    defining.discard("mosaik/testing/storage/rulebook/__init__.py")  # It imports only to register.
+    assert {re.sub(r"(/__init__)?\.py$", "", each) for each in defining} <= documented
 
 
 def assigned(module: ast.Module) -> set[str]:

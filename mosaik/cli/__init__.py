@@ -6,6 +6,4 @@ stopped nodes), `mosaik.operator` (running nodes), `mosaik.demo` and `mosaik.tes
 
 from __future__ import annotations
 
-from mosaik.cli.app import main
-
-__all__ = ["main"]
+from mosaik.cli.app import main as main

@@ -11,84 +11,41 @@ inputs and the time to `Consensus.step`, and carries out the `Effects` that it r
 * `state`: the data that these modules operate on.
 """
 
-from mosaik.consensus.effects import (
-    LAST_VOTER,
-    Accepted,
-    BootstrapProgress,
-    Done,
-    DownloadSnapshot,
-    Effects,
-    Event,
-    EventKind,
-    Fetch,
-    Outgoing,
-    Persist,
-    ReadReady,
-    Refused,
-    View,
-)
-from mosaik.consensus.inputs import (
-    Bonded,
-    BootstrapGate,
-    ChangeSettings,
-    Compact,
-    Fetched,
-    Input,
-    InTransit,
-    Leave,
-    Persisted,
-    ReadRequest,
-    Received,
-    RecoveredState,
-    Resumed,
-    SnapshotReceived,
-    Submit,
-    TransferLeadership,
-    Unbonded,
-    WriteRefused,
-)
-from mosaik.consensus.messages import Envelope, envelope_codec
-from mosaik.consensus.parameters import Parameters
-from mosaik.consensus.state.log_summary import advance_metadata, starts_cluster
-from mosaik.consensus.step import Consensus
-
-__all__ = [
-    "LAST_VOTER",
-    "Accepted",
-    "Bonded",
-    "BootstrapGate",
-    "BootstrapProgress",
-    "ChangeSettings",
-    "Compact",
-    "Consensus",
-    "Done",
-    "DownloadSnapshot",
-    "Effects",
-    "Envelope",
-    "Event",
-    "EventKind",
-    "Fetch",
-    "Fetched",
-    "InTransit",
-    "Input",
-    "Leave",
-    "Outgoing",
-    "Parameters",
-    "Persist",
-    "Persisted",
-    "ReadReady",
-    "ReadRequest",
-    "Received",
-    "RecoveredState",
-    "Refused",
-    "Resumed",
-    "SnapshotReceived",
-    "Submit",
-    "TransferLeadership",
-    "Unbonded",
-    "View",
-    "WriteRefused",
-    "advance_metadata",
-    "starts_cluster",
-    "envelope_codec",
-]
+from mosaik.consensus.effects import LAST_VOTER as LAST_VOTER
+from mosaik.consensus.effects import Accepted as Accepted
+from mosaik.consensus.effects import BootstrapProgress as BootstrapProgress
+from mosaik.consensus.effects import Done as Done
+from mosaik.consensus.effects import DownloadSnapshot as DownloadSnapshot
+from mosaik.consensus.effects import Effects as Effects
+from mosaik.consensus.effects import Event as Event
+from mosaik.consensus.effects import EventKind as EventKind
+from mosaik.consensus.effects import Fetch as Fetch
+from mosaik.consensus.effects import Outgoing as Outgoing
+from mosaik.consensus.effects import Persist as Persist
+from mosaik.consensus.effects import ReadReady as ReadReady
+from mosaik.consensus.effects import Refused as Refused
+from mosaik.consensus.effects import View as View
+from mosaik.consensus.inputs import Bonded as Bonded
+from mosaik.consensus.inputs import BootstrapGate as BootstrapGate
+from mosaik.consensus.inputs import ChangeSettings as ChangeSettings
+from mosaik.consensus.inputs import Compact as Compact
+from mosaik.consensus.inputs import Fetched as Fetched
+from mosaik.consensus.inputs import Input as Input
+from mosaik.consensus.inputs import InTransit as InTransit
+from mosaik.consensus.inputs import Leave as Leave
+from mosaik.consensus.inputs import Persisted as Persisted
+from mosaik.consensus.inputs import ReadRequest as ReadRequest
+from mosaik.consensus.inputs import Received as Received
+from mosaik.consensus.inputs import RecoveredState as RecoveredState
+from mosaik.consensus.inputs import Resumed as Resumed
+from mosaik.consensus.inputs import SnapshotReceived as SnapshotReceived
+from mosaik.consensus.inputs import Submit as Submit
+from mosaik.consensus.inputs import TransferLeadership as TransferLeadership
+from mosaik.consensus.inputs import Unbonded as Unbonded
+from mosaik.consensus.inputs import WriteRefused as WriteRefused
+from mosaik.consensus.messages import Envelope as Envelope
+from mosaik.consensus.messages import envelope_codec as envelope_codec
+from mosaik.consensus.parameters import Parameters as Parameters
+from mosaik.consensus.state.log_summary import advance_metadata as advance_metadata
+from mosaik.consensus.state.log_summary import starts_cluster as starts_cluster
+from mosaik.consensus.step import Consensus as Consensus

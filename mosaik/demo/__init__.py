@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from mosaik.demo.records import DemoRecord, library_records, line_records
-from mosaik.demo.report import DemoReport
-from mosaik.demo.run import DemoOptions, run_demo
-
-__all__ = ["DemoOptions", "DemoRecord", "DemoReport", "library_records", "line_records", "run_demo"]
+from mosaik.demo.records import DemoRecord as DemoRecord
+from mosaik.demo.records import library_records as library_records
+from mosaik.demo.records import line_records as line_records
+from mosaik.demo.report import DemoReport as DemoReport
+from mosaik.demo.run import DemoOptions as DemoOptions
+from mosaik.demo.run import run_demo as run_demo

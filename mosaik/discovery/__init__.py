@@ -11,14 +11,14 @@ from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.dialer import BootstrapStatus
 from mosaik.discovery.discovery import Discovery
-from mosaik.discovery.events import Event, Events, PeerDeparted, PeerDiscovered, PeerUpdated
+from mosaik.discovery.events import Events, PeerDeparted, PeerDiscovered, PeerEvent, PeerUpdated
 
 __all__ = [
     "BootstrapStatus",
     "Catalog",
     "Discovery",
     "DiscoveryConfig",
-    "Event",
+    "PeerEvent",
     "Events",
     "PeerDeparted",
     "PeerDiscovered",

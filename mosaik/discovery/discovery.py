@@ -19,10 +19,10 @@ from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.dial_log import DialLog
 from mosaik.discovery.dialer import BootstrapStatus, NeighbourDialer
 from mosaik.discovery.events import (
-    Event,
     Events,
     PeerDeparted,
     PeerDiscovered,
+    PeerEvent,
     PeerUpdated,
     Subscribers,
 )
@@ -108,7 +108,7 @@ class Discovery:
             own_addresses=lambda: self.me().addresses,
             bootstrap=bootstrap,
         )
-        self._subscribers: Subscribers[Event] = Subscribers()
+        self._subscribers: Subscribers[PeerEvent] = Subscribers()
         self._watchers: Subscribers[Catalog] = Subscribers()
         self._streams: weakref.WeakSet[Events] = weakref.WeakSet()
         self._tasks: list[asyncio.Task[None]] = []
@@ -144,7 +144,7 @@ class Discovery:
         self._streams.add(stream)
         return stream
 
-    def subscribe(self, callback: Callable[[Event], None]) -> Callable[[], None]:
+    def subscribe(self, callback: Callable[[PeerEvent], None]) -> Callable[[], None]:
         """Call `callback` with each peer event. Return a function that unsubscribes."""
         return self._subscribers.add(callback)
 

@@ -35,7 +35,7 @@ class PeerDeparted(msgspec.Struct, frozen=True):
     peer: PeerId
 
 
-Event = PeerDiscovered | PeerUpdated | PeerDeparted
+PeerEvent = PeerDiscovered | PeerUpdated | PeerDeparted
 
 T = TypeVar("T")
 
@@ -69,7 +69,7 @@ class Subscribers(Generic[T]):
                 )
 
 
-class Events(AsyncIterator[Event]):
+class Events(AsyncIterator[PeerEvent]):
     """An asynchronous iterator over the peer events that occur after its creation.
 
     It ends when discovery closes, and unsubscribes when it is garbage-collected.
@@ -78,16 +78,16 @@ class Events(AsyncIterator[Event]):
         lost: The number of events dropped because the reader was too slow. The oldest are dropped.
     """
 
-    def __init__(self, subscribers: Subscribers[Event], backlog: int) -> None:
+    def __init__(self, subscribers: Subscribers[PeerEvent], backlog: int) -> None:
         self.lost = 0
         self._backlog: Final = backlog
-        self._queue: deque[Event] = deque()
+        self._queue: deque[PeerEvent] = deque()
         self._ready = asyncio.Event()
         self._closed = False
         self._waiting: Final = subscribers.waiting
         push = weakref.WeakMethod(self._push)
 
-        def publish(event: Event) -> None:
+        def publish(event: PeerEvent) -> None:
             alive = push()
             if alive is not None:
                 alive(event)
@@ -97,7 +97,7 @@ class Events(AsyncIterator[Event]):
         self._cancel = subscribers.add(publish)
         weakref.finalize(self, self._cancel).atexit = False
 
-    def _push(self, event: Event) -> None:
+    def _push(self, event: PeerEvent) -> None:
         if len(self._queue) >= self._backlog:
             self._queue.popleft()
             if not self.lost:
@@ -115,7 +115,7 @@ class Events(AsyncIterator[Event]):
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Event:
+    async def __anext__(self) -> PeerEvent:
         while not self._queue:
             if self._closed:
                 raise StopAsyncIteration

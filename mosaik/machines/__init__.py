@@ -3,7 +3,7 @@
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.counter import Counter
 from mosaik.machines.declarations.methods import command, query
-from mosaik.machines.events import Event, EventPage, EventRequest
+from mosaik.machines.events import Event
 from mosaik.machines.key_value import KeyValue
 from mosaik.machines.machine import Machine
 from mosaik.machines.map import Map, string_map
@@ -16,8 +16,6 @@ __all__ = [
     "Command",
     "Counter",
     "Event",
-    "EventPage",
-    "EventRequest",
     "KeyValue",
     "LogId",
     "Machine",

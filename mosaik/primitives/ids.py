@@ -12,7 +12,7 @@ from typing import Final, Self
 
 from blake3 import blake3
 
-__all__ = ["DIGEST_SIZE", "Digest", "PeerId", "short"]
+__all__ = ["Digest", "PeerId"]
 
 DIGEST_SIZE: Final = 32
 

@@ -20,18 +20,7 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
 
-__all__ = [
-    "MAX_ENTRY_SIZE",
-    "MAX_GROUPS",
-    "MAX_TICKETS",
-    "MAX_TICKETS_OF_CLASS",
-    "SIGNATURE_SIZE",
-    "PeerEntry",
-    "PeerVersion",
-    "SecretKey",
-    "SignedPeerEntry",
-    "verify",
-]
+__all__ = ["PeerEntry", "PeerVersion", "SecretKey", "SignedPeerEntry"]
 
 SIGNATURE_SIZE: Final = 64
 

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final, Generic, NamedTuple, Self, TypeVar
 
 import msgspec
 
-__all__ = ["MAX_COUNT", "Applied", "Count", "Cursor", "Index", "IndexRange", "Term"]
+__all__ = ["Applied", "Cursor", "Index", "IndexRange", "Term"]
 
 R = TypeVar("R")
 

@@ -50,7 +50,7 @@ from mosaik.primitives.entry import Corruption, Entry, join_sealed, split_sealed
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import GroupLog, LogIdentity
-from mosaik.storage.snapshots import SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.format import Decoder
 from mosaik.storage.store.state import starts_from
 

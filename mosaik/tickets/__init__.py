@@ -11,7 +11,7 @@ from mosaik.errors import InvalidTicket
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.builder import JwtTicketBuilder
 from mosaik.tickets.expiration import Expiration
-from mosaik.tickets.jwt import JWT_CLASS, Jwt
+from mosaik.tickets.jwt import Jwt
 from mosaik.tickets.keys.base import SigningKey, VerifyingKey
 from mosaik.tickets.keys.ecdsa import (
     Es256,
@@ -25,16 +25,9 @@ from mosaik.tickets.keys.eddsa import EdDsa, EdDsaSigningKey
 from mosaik.tickets.keys.hmac import Hs256, Hs384, Hs512
 from mosaik.tickets.keys.keyset import KeySet
 from mosaik.tickets.keys.loading import load_signing_key, load_verifying_key
-from mosaik.tickets.validator import (
-    ChangingValidator,
-    TicketValidator,
-    ticket_expiration,
-    valid_until,
-    watch,
-)
+from mosaik.tickets.validator import ChangingValidator, TicketValidator
 
 __all__ = [
-    "JWT_CLASS",
     "ChangingValidator",
     "EdDsa",
     "EdDsaSigningKey",
@@ -58,7 +51,4 @@ __all__ = [
     "VerifyingKey",
     "load_signing_key",
     "load_verifying_key",
-    "ticket_expiration",
-    "valid_until",
-    "watch",
 ]

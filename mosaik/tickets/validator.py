@@ -103,7 +103,9 @@ def _digest(validator: TicketValidator, name: str) -> Digest:
     return value
 
 
-def watch(validators: Iterable[TicketValidator], changed: Callable[[], None]) -> Callable[[], None]:
+def watch_validators(
+    validators: Iterable[TicketValidator], changed: Callable[[], None]
+) -> Callable[[], None]:
     """Call `changed` whenever one of the validators changes. See `ChangingValidator`.
 
     Returns:

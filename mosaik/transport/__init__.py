@@ -6,13 +6,12 @@ connects nodes within one process for tests. `Identity` holds the key that authe
 
 from __future__ import annotations
 
-from mosaik.transport.contract import MAX_FRAME, CloseReason, Link, Transport
+from mosaik.transport.contract import CloseReason, Link, Transport
 from mosaik.transport.identity import Identity
 from mosaik.transport.memory import MemoryHub, MemoryTransport
 from mosaik.transport.tls import TlsTransport
 
 __all__ = [
-    "MAX_FRAME",
     "CloseReason",
     "Identity",
     "Link",

@@ -14,7 +14,8 @@ from mosaik.primitives.hard_state import HardState, LogId, SnapshotMetadata, Sna
 from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
 from mosaik.storage import GroupLog, open_storage
 from mosaik.storage.offline import open_offline
-from mosaik.storage.snapshots import FileSnapshotStore, SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.transport.identity import Identity
 from tests.storage.stores import require
 from tests.storage.support import end_of, entries, identity

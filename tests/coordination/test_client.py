@@ -9,8 +9,8 @@ import pytest
 from mosaik import Client, ConsensusConfig, GroupKey, Network
 from mosaik.coordination import KV, Election, Event, Holder, Item, Lock, Put
 from mosaik.errors import Compacted, LockUnavailable, Rejected, WrongContext
-from mosaik.machines import EventPage, EventRequest, KeyValue
-from mosaik.machines.events import MAX_SCANNED, EventHistory
+from mosaik.machines import KeyValue
+from mosaik.machines.events import MAX_SCANNED, EventHistory, EventPage, EventRequest
 from tests.client.member import member
 
 

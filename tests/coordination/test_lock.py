@@ -18,7 +18,8 @@ from mosaik.errors import LeaseLost, LockUnavailable, Offline, OutcomeUnknown
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.machine.watchers import Watchers
 from mosaik.groups.runtime.requests import proposals
-from mosaik.machines import EventPage, EventRequest, KeyValue
+from mosaik.machines import KeyValue
+from mosaik.machines.events import EventPage, EventRequest
 from tests.coordination.cluster import AnyGroup, simulated
 from tests.simulation import NetworkQuality
 from tests.simulation.checks.key_value import HISTORY_EVENTS

@@ -11,8 +11,8 @@ import pytest
 
 from mosaik.coordination import KV, Delete, Event, Lock, Put, Watch, watch
 from mosaik.errors import Compacted, ConfigError, GroupTerminated, QueryOffline, Rejected
-from mosaik.machines import Counter, EventRequest, KeyValue, Machine, command
-from mosaik.machines.events import EventHistory
+from mosaik.machines import Counter, KeyValue, Machine, command
+from mosaik.machines.events import EventHistory, EventRequest
 from tests.coordination.cluster import AnyGroup, Cluster, simulated
 
 V = TypeVar("V")

@@ -13,9 +13,9 @@ import pytest
 
 from mosaik.discovery import (
     Discovery,
-    Event,
     PeerDeparted,
     PeerDiscovered,
+    PeerEvent,
     PeerUpdated,
     discovery,
 )
@@ -159,7 +159,7 @@ async def test_purge_emits_peer_departed(net: Net) -> None:
     two = await net.node([one], now_ms=running, **times)
     three = await net.node([one], now_ms=running, **times)
     await until(lambda: one.knows(two.peer, three.peer))
-    seen: list[Event] = []
+    seen: list[PeerEvent] = []
     one.discovery.subscribe(seen.append)
     await two.crash()
     await until(lambda: PeerDeparted(two.peer) in seen)
@@ -204,7 +204,7 @@ async def test_duplicate_key_does_not_cause_update_storm(
     await until(lambda: one.knows(two.peer))
     net.hub.listening.pop(two.address)  # free the address, as if the clone ran on another machine
     net.clock.ms += 1000
-    updates: list[Event] = []
+    updates: list[PeerEvent] = []
     one.discovery.subscribe(updates.append)
     clone = await net.node([one], secret=secret)
     await until(lambda: len(one.discovery.neighbours()) == 1)
@@ -299,7 +299,7 @@ async def test_abandoned_event_iterator_is_unsubscribed(net: Net) -> None:
 async def test_awaited_event_iterator_is_not_collected(net: Net) -> None:
     """This holds even if nothing else refers to the waiting task."""
     (one,) = await net.full(1)
-    received: list[Event] = []
+    received: list[PeerEvent] = []
 
     async def read() -> None:
         received.append(await anext(one.discovery.events()))
@@ -337,10 +337,10 @@ async def test_failing_subscriber_is_reported_and_does_not_block_others(net: Net
     one = await net.node()
     bug = ZeroDivisionError()
 
-    def broken(event: Event) -> None:
+    def broken(event: PeerEvent) -> None:
         raise bug
 
-    seen: list[Event] = []
+    seen: list[PeerEvent] = []
     one.discovery.subscribe(broken)
     one.discovery.subscribe(seen.append)
     two = await net.node([one])

@@ -14,7 +14,7 @@ import pytest
 
 from mosaik.discovery import (
     Catalog,
-    Event,
+    PeerEvent,
     PeerUpdated,
     address_book,
     dialer,
@@ -79,7 +79,7 @@ async def test_forged_entry_is_accepted_without_signature_check(
         return SignedPeerEntry(SignedPeerEntry.peek(raw), raw)
 
     one, two = await net.full(2)
-    events: list[Event] = []
+    events: list[PeerEvent] = []
     one.discovery.subscribe(events.append)
     await attacker.dial(one)
     monkeypatch.setattr(SignedPeerEntry, "decode", decode_unverified)

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from mosaik import Cursor
 from mosaik.errors import CodecError, Compacted, ConfigError, FrameTooLarge, Rejected
-from mosaik.machines import ApplyContext, EventRequest, KeyValue
-from mosaik.machines.events import EventHistory
+from mosaik.machines import ApplyContext, KeyValue
+from mosaik.machines.events import EventHistory, EventRequest
 from mosaik.machines.key_value import (
     Acquire,
     Delete,

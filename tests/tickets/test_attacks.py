@@ -12,9 +12,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mosaik.errors import InvalidTicket
-from mosaik.tickets import Expiration, Jwt, Ticket, strict_json, ticket_expiration
+from mosaik.tickets import Expiration, Jwt, Ticket, strict_json
 from mosaik.tickets.policy import ClaimsPolicy
 from mosaik.tickets.token import JwtClaims
+from mosaik.tickets.validator import ticket_expiration
 from tests.tickets.attacks import ASYMMETRIC, ATTACKS, GOOD, LONG, SECONDS, text, unchecked
 from tests.tickets.forge import ED, ES, HS, NOW, PEER, accepted, claims, entry, forged
 

@@ -20,8 +20,8 @@ from mosaik.tickets import (
     Jwt,
     JwtTicketBuilder,
     Ticket,
-    ticket_expiration,
 )
+from mosaik.tickets.validator import ticket_expiration
 from tests.tickets.attacks import lax_base64
 from tests.tickets.forge import ES, HS, KEYS, NOW, OTHER, PEER, entry
 

@@ -22,8 +22,8 @@ from mosaik.tickets import (
     Jwt,
     SigningKey,
     Ticket,
-    ticket_expiration,
 )
+from mosaik.tickets.validator import ticket_expiration
 from tests.tickets.forge import ED, ES, HS, KEYS, NOW, PEER, accepted, claims, entry, forged
 
 PLAIN = Jwt.with_key(HS)

@@ -11,7 +11,8 @@ import pytest
 from mosaik import ConfigError, ConsensusConfig, Digest, Group, GroupKey, Network
 from mosaik.errors import CodecError
 from mosaik.primitives.peer import MAX_TICKETS_OF_CLASS, PeerEntry
-from mosaik.tickets import Expiration, InvalidTicket, Jwt, Ticket, TicketValidator, valid_until
+from mosaik.tickets import Expiration, InvalidTicket, Jwt, Ticket, TicketValidator
+from mosaik.tickets.validator import valid_until
 from tests.tickets.forge import HS, forged
 from tests.waiting import until
 

@@ -13,17 +13,8 @@ from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
-from mosaik.tickets import (
-    Expiration,
-    Jwt,
-    KeySet,
-    Ticket,
-    TicketValidator,
-    ticket_expiration,
-    valid_until,
-    validator,
-    watch,
-)
+from mosaik.tickets import Expiration, Jwt, KeySet, Ticket, TicketValidator, validator
+from mosaik.tickets.validator import ticket_expiration, valid_until, watch_validators
 from tests.tickets.forge import ED, HS, NOW, entry
 
 KIND = Digest("kind")
@@ -218,7 +209,7 @@ def test_watch_subscribes_to_every_changing_validator() -> None:
         Jwt.with_key(keys).add_key(more),
         Jwt.with_key(more),
     ]
-    unwatch = watch(validators, lambda: calls.append(1))
+    unwatch = watch_validators(validators, lambda: calls.append(1))
     keys.replace_keys(ED.verifying_key())
     assert len(calls) == 1
     more.replace_keys(ED.verifying_key())

@@ -18,7 +18,8 @@ from mosaik.errors import (
 )
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
-from mosaik.transport import MAX_FRAME, CloseReason, Link
+from mosaik.transport import CloseReason, Link
+from mosaik.transport.contract import MAX_FRAME
 from tests.waiting import until
 
 if TYPE_CHECKING:

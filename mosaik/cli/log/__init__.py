@@ -8,8 +8,6 @@ import click
 
 from mosaik.cli.lazy import LazyCommand, LazyGroup
 
-__all__ = ["log"]
-
 _SUMMARIES: Final = {
     "inspect": "Summarize the logs in a store.",
     "dump": "Print log entries, one per line.",

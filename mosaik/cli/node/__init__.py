@@ -11,8 +11,6 @@ from mosaik.cli.config import load_config
 from mosaik.cli.lazy import LazyCommand, LazyGroup
 from mosaik.cli.options import GROUP_ACCESS_HELP, config_option
 
-__all__ = ["node"]
-
 _COMMANDS: Final = {
     "inspect": LazyCommand(
         "mosaik.cli.node.status:inspect", "Show the details of one running node."

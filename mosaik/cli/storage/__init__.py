@@ -8,8 +8,6 @@ import click
 
 from mosaik.cli.lazy import LazyCommand, LazyGroup
 
-__all__ = ["storage"]
-
 _COMMANDS: Final = {
     "list": LazyCommand("mosaik.cli.storage.backends:list_", "List the installed backends."),
     "check": LazyCommand(

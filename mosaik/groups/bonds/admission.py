@@ -24,7 +24,7 @@ from mosaik.errors import InvalidTicket
 from mosaik.groups.config import GroupConfig
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SignedPeerEntry
-from mosaik.tickets import watch
+from mosaik.tickets.validator import watch_validators
 
 log = logging.getLogger("mosaik.groups")
 
@@ -54,7 +54,7 @@ class Admission:
         self._on_keys_changed = on_keys_changed
         self._limited_log = RateLimitedLog(log)
         self._verdicts: dict[PeerId, _Verdict] = {}
-        self._unwatch = watch(config.auth, self._on_keys_rotated)
+        self._unwatch = watch_validators(config.auth, self._on_keys_rotated)
 
     def allows(self, entry: SignedPeerEntry) -> bool:
         """Return True if the peer may bond now. Verify its tickets unless a verdict is cached."""

@@ -31,7 +31,7 @@ from mosaik.machines.state_machine import internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, SignedPeerEntry
-from mosaik.tickets.validator import watch
+from mosaik.tickets.validator import watch_validators
 from mosaik.transport.contract import CloseReason, Link
 
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
@@ -172,7 +172,7 @@ class ClientService:
 
     async def _supervise(self) -> None:
         running = self._running
-        unwatch = watch(running.config.auth, self._recheck_tickets)
+        unwatch = watch_validators(running.config.auth, self._recheck_tickets)
         try:
             while not running.has_ended:
                 self._publish_status()

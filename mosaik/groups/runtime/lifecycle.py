@@ -80,7 +80,7 @@ from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Role
 from mosaik.storage import GroupLog
-from mosaik.storage.snapshots import SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
 
 log = logging.getLogger("mosaik.groups")
 

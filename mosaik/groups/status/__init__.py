@@ -8,29 +8,16 @@ key, ticket or application data. For that reason it names the class of an error 
 * `roster` lists the groups of a node and sums their counters.
 """
 
-from mosaik.groups.runtime.activity import ActivityReport, Counters, EventReport, Histogram
-from mosaik.groups.status.build import build_report, inspect_group, snapshot_report
-from mosaik.groups.status.reports import (
-    GroupReport,
-    LogReport,
-    MemberReport,
-    Problem,
-    SnapshotReport,
-    TransferReport,
-)
-
-__all__ = [
-    "ActivityReport",
-    "Counters",
-    "EventReport",
-    "GroupReport",
-    "Histogram",
-    "LogReport",
-    "MemberReport",
-    "Problem",
-    "SnapshotReport",
-    "TransferReport",
-    "build_report",
-    "inspect_group",
-    "snapshot_report",
-]
+from mosaik.groups.runtime.activity import ActivityReport as ActivityReport
+from mosaik.groups.runtime.activity import Counters as Counters
+from mosaik.groups.runtime.activity import EventReport as EventReport
+from mosaik.groups.runtime.activity import Histogram as Histogram
+from mosaik.groups.status.build import build_report as build_report
+from mosaik.groups.status.build import inspect_group as inspect_group
+from mosaik.groups.status.build import snapshot_report as snapshot_report
+from mosaik.groups.status.reports import GroupReport as GroupReport
+from mosaik.groups.status.reports import LogReport as LogReport
+from mosaik.groups.status.reports import MemberReport as MemberReport
+from mosaik.groups.status.reports import Problem as Problem
+from mosaik.groups.status.reports import SnapshotReport as SnapshotReport
+from mosaik.groups.status.reports import TransferReport as TransferReport

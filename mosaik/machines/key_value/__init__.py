@@ -1,49 +1,25 @@
 """The `KeyValue` machine, with its commands, queries and results."""
 
-from mosaik.machines.key_value.machine import KeyValue
-from mosaik.machines.key_value.requests import (
-    Acquire,
-    Condition,
-    Delete,
-    DeletePrefix,
-    Get,
-    GetClaim,
-    GetLock,
-    GetPage,
-    GetRevision,
-    Grant,
-    LeaseIsAlive,
-    Put,
-    Renew,
-    RevisionIs,
-    Revoke,
-    Transaction,
-    ValueIs,
-)
-from mosaik.machines.key_value.results import Claim, Holder, Item, LockState, Page
-
-__all__ = [
-    "Acquire",
-    "Claim",
-    "Condition",
-    "Delete",
-    "DeletePrefix",
-    "Get",
-    "GetClaim",
-    "GetLock",
-    "GetPage",
-    "GetRevision",
-    "Grant",
-    "Holder",
-    "Item",
-    "KeyValue",
-    "LeaseIsAlive",
-    "LockState",
-    "Page",
-    "Put",
-    "Renew",
-    "RevisionIs",
-    "Revoke",
-    "Transaction",
-    "ValueIs",
-]
+from mosaik.machines.key_value.machine import KeyValue as KeyValue
+from mosaik.machines.key_value.requests import Acquire as Acquire
+from mosaik.machines.key_value.requests import Condition as Condition
+from mosaik.machines.key_value.requests import Delete as Delete
+from mosaik.machines.key_value.requests import DeletePrefix as DeletePrefix
+from mosaik.machines.key_value.requests import Get as Get
+from mosaik.machines.key_value.requests import GetClaim as GetClaim
+from mosaik.machines.key_value.requests import GetLock as GetLock
+from mosaik.machines.key_value.requests import GetPage as GetPage
+from mosaik.machines.key_value.requests import GetRevision as GetRevision
+from mosaik.machines.key_value.requests import Grant as Grant
+from mosaik.machines.key_value.requests import LeaseIsAlive as LeaseIsAlive
+from mosaik.machines.key_value.requests import Put as Put
+from mosaik.machines.key_value.requests import Renew as Renew
+from mosaik.machines.key_value.requests import RevisionIs as RevisionIs
+from mosaik.machines.key_value.requests import Revoke as Revoke
+from mosaik.machines.key_value.requests import Transaction as Transaction
+from mosaik.machines.key_value.requests import ValueIs as ValueIs
+from mosaik.machines.key_value.results import Claim as Claim
+from mosaik.machines.key_value.results import Holder as Holder
+from mosaik.machines.key_value.results import Item as Item
+from mosaik.machines.key_value.results import LockState as LockState
+from mosaik.machines.key_value.results import Page as Page

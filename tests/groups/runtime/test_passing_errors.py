@@ -17,7 +17,7 @@ from mosaik.errors import InvalidTicket, SnapshotUnavailable, StorageUnavailable
 from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.snapshots import manager
 from mosaik.storage.backends.sql.sqlite import SqliteEngine
-from mosaik.storage.snapshots import FileSnapshotStore
+from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.storage.store import ownership
 from mosaik.tickets.validator import validate_ticket
 from tests.groups.fakes import World

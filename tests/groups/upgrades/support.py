@@ -13,7 +13,7 @@ import pytest
 from mosaik import Digest, Group, Since, SnapshotPolicy
 from mosaik.errors import GroupTerminated
 from mosaik.machines import ApplyContext, StateMachine
-from mosaik.storage.snapshots import FileSnapshotStore
+from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.groups.fakes import KEY, FakeNode, World, fast
 
 AnyGroup = Group[Any, Any, Any]

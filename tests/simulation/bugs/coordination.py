@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from mosaik.client.calls import Call
 from mosaik.client.dispatcher import Dispatcher
-from mosaik.coordination import Lease, Target
+from mosaik.coordination import Lease
+from mosaik.coordination.target import Target
 from mosaik.groups.clients.wire import Kind, Replies
 from mosaik.groups.runtime.machine.timers import LeaderClock
 from mosaik.machines.events import EventHistory, EventPage, EventRequest

@@ -17,7 +17,8 @@ from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.machines import Map
 from mosaik.machines.values.capture import Capture
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
-from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from tests.simulation import Property, Scenario
 from tests.simulation.bugs.registry import bug
 from tests.simulation.scenario import NetworkQuality

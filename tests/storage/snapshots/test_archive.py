@@ -12,7 +12,9 @@ from msgspec.structs import replace
 
 from mosaik.errors import InvalidSnapshot, SnapshotUnavailable
 from mosaik.primitives.hard_state import LogId, SnapshotRef
-from mosaik.storage.snapshots import FileSnapshotStore, MemorySnapshotStore, SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.snapshots.file import FileSnapshotStore
+from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from tests.storage.snapshots.support import GROUP, LAST, METADATA, PEER, collect, encode, stream
 
 CHUNKS = [b"first", random.Random(0).randbytes(1_500_000), b""]

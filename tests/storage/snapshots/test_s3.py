@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from mosaik.errors import SnapshotUnavailable, StorageFull
-from mosaik.storage.snapshots import SnapshotArchive, SnapshotStore, open_snapshot_store
+from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
+from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.testing import free_ports
 from mosaik.testing.storage import SnapshotStoreConformance
 from tests.storage.snapshots.s3_server import KEY_ID, s3_url, serve_s3

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotStore
+from mosaik.storage.snapshots import SnapshotStore
+from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from mosaik.testing.storage import RuleViolation, SnapshotStoreConformance
 
 

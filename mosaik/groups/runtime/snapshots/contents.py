@@ -27,7 +27,7 @@ from mosaik.machines.state_machine import Hasher, StateMachine
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.storage.snapshots import SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
 
 AnyMachine = StateMachine[Any, Any, Any]
 

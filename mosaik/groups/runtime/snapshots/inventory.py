@@ -25,7 +25,7 @@ from typing import Final
 from mosaik.errors import CorruptEntry
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.primitives.hard_state import LogId, SnapshotRef
-from mosaik.storage.snapshots import SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
 
 #: The bytes of log that are retained for a member that is catching up. The limit is higher if
 #: `_HELD_INTERVALS` intervals between snapshots take more.

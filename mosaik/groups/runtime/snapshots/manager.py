@@ -51,7 +51,7 @@ from mosaik.groups.runtime.snapshots.store_choice import NO_STORE
 from mosaik.machines.state_machine import StateMachine
 from mosaik.machines.values.shapes import UnsupportedValue
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.storage.snapshots import SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
 
 log = logging.getLogger("mosaik.groups")
 

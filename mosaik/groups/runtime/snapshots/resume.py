@@ -43,7 +43,7 @@ from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.session_header import SessionOp, has_session, unwrap
 from mosaik.storage import GroupLog
-from mosaik.storage.snapshots import SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
 
 log = logging.getLogger("mosaik.groups")
 

@@ -10,7 +10,8 @@ from typing import Final
 
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotStore, open_snapshot_store
+from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
+from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from mosaik.storage.url import is_memory_url
 
 log = logging.getLogger("mosaik.groups")

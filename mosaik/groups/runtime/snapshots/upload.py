@@ -35,7 +35,7 @@ from mosaik.groups.bonds.wire import (
 from mosaik.groups.runtime.activity import Counters
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
-from mosaik.storage.snapshots import SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
 
 log = logging.getLogger("mosaik.groups")
 

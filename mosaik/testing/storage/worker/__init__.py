@@ -7,7 +7,5 @@ is one line of text.
 
 from typing import Final
 
-__all__ = ["MAX_PACKET_SIZE"]
-
 #: The maximum size of a request or a reply, in bytes.
 MAX_PACKET_SIZE: Final = 1 << 17

@@ -15,7 +15,7 @@ from mosaik.admin.force_new import plan
 from mosaik.admin.force_new.apply import apply_plan
 from mosaik.machines import ApplyContext, Counter, StateMachine
 from mosaik.network import Network
-from mosaik.storage.snapshots import FileSnapshotStore
+from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.groups.fakes import KEY, fast
 
 AnyGroup = Group[Any, Any, Any]

@@ -20,7 +20,8 @@ from mosaik.machines import Counter
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.session_header import SessionHeader, SessionOp
-from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.snapshots.memory import MemorySnapshotStore
 
 T = TypeVar("T")
 

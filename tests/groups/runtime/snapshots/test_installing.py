@@ -22,7 +22,8 @@ from mosaik.groups.runtime.state import GroupState
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef, WriteBatch
 from mosaik.primitives.ids import PeerId
-from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from tests.groups.fakes import KEY
 from tests.groups.runtime.snapshots.harness import ONE, QUICK, VALUE, Gate, Probe
 from tests.groups.runtime.test_driver import ME, ScriptedCore, increments

@@ -7,7 +7,8 @@ from collections.abc import AsyncGenerator
 from mosaik import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.inventory import MIN_HELD_BYTES, Inventory, index_of
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
-from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.snapshots.memory import MemorySnapshotStore
 
 
 def make_inventory() -> Inventory:

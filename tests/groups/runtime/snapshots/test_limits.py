@@ -30,7 +30,8 @@ from mosaik.groups.runtime.snapshots.upload import MAX_UPLOADS, Uploader
 from mosaik.groups.status import Counters
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.ids import PeerId
-from mosaik.storage.snapshots import MemorySnapshotStore, SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from tests.waiting import turns, until
 
 SIZE: Final = 2 * MAX_SNAPSHOT_WINDOW
