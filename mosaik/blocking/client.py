@@ -13,7 +13,6 @@ from mosaik.blocking.loop import current
 from mosaik.groups.key import GroupKey
 from mosaik.groups.results import AppliedRange, Consistency
 from mosaik.machines.calls import Returning
-from mosaik.machines.map import MapItems, MapQuery
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
@@ -29,8 +28,6 @@ C2 = TypeVar("C2")
 Q2 = TypeVar("Q2")
 R2 = TypeVar("R2")
 T = TypeVar("T")
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
@@ -133,14 +130,6 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
         )
         return applied
 
-    @overload
-    def query(
-        self: Client[Any, MapQuery[K], V | None],
-        query: MapItems,
-        consistency: Consistency = ...,
-        *,
-        timeout: Seconds | None = ...,
-    ) -> dict[K, V]: ...
     @overload
     def query(
         self,

@@ -12,7 +12,6 @@ from mosaik.groups import when as aio_when
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.results import AppliedRange, Consistency
 from mosaik.machines.calls import Command, Returning
-from mosaik.machines.map import MapItems, MapQuery
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index
 
@@ -20,8 +19,6 @@ C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
 T = TypeVar("T")
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class CommittedWatcher(Handle[aio_when.CommittedWatcher]):
@@ -152,10 +149,6 @@ class Group(Closing[aio.Group[C, Q, R]], Generic[C, Q, R]):
         """Replicate a command exactly once, retrying it through leader changes."""
         return call(self, lambda group: group.execute_once(command, timeout=timeout))
 
-    @overload
-    def query(
-        self: Group[Any, MapQuery[K], V | None], query: MapItems, consistency: Consistency = ...
-    ) -> dict[K, V]: ...
     @overload
     def query(self, query: Returning[Q, T], consistency: Consistency = ...) -> T: ...
     @overload

@@ -28,7 +28,6 @@ from mosaik.machines.calls import Query, Returning, describe_misuse
 from mosaik.machines.events import EventPage, EventRequest
 from mosaik.machines.factory import create_machine
 from mosaik.machines.machine import Machine
-from mosaik.machines.map import MapItems, MapQuery
 from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest, PeerId
@@ -49,8 +48,6 @@ C2 = TypeVar("C2")
 Q2 = TypeVar("Q2")
 R2 = TypeVar("R2")
 T = TypeVar("T")
-K = TypeVar("K")
-V = TypeVar("V")
 
 _COMMAND: Final = Kind.COMMAND
 _QUERY_KINDS: Final = {Consistency.STRONG: Kind.STRONG_QUERY, Consistency.WEAK: Kind.WEAK_QUERY}
@@ -291,14 +288,6 @@ class Client(Generic[C, Q, R]):
         ]
         return combine(commands, parts)
 
-    @overload
-    def query(
-        self: Client[Any, MapQuery[K], V | None],
-        query: MapItems,
-        consistency: Consistency = ...,
-        *,
-        timeout: Seconds | None = ...,
-    ) -> Pending[dict[K, V]]: ...
     @overload
     def query(
         self,

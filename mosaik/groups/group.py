@@ -27,7 +27,6 @@ from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, sna
 from mosaik.groups.when import When
 from mosaik.machines.calls import Command, Returning
 from mosaik.machines.events import EventPage, EventRequest
-from mosaik.machines.map import MapItems, MapQuery
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
 from mosaik.storage.backup_location import write_backup
@@ -36,8 +35,6 @@ C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
 T = TypeVar("T")
-K = TypeVar("K")
-V = TypeVar("V")
 
 # Python 3.11 is slow to look up the member of an enum.
 _STRONG: Final = Consistency.STRONG
@@ -374,10 +371,6 @@ class Group(Generic[C, Q, R]):
         _ = self._codec.encode_checked(command)
         return self._codec.encode_canonical(command)
 
-    @overload
-    def query(
-        self: Group[Any, MapQuery[K], V | None], query: MapItems, consistency: Consistency = ...
-    ) -> Pending[dict[K, V]]: ...
     @overload
     def query(self, query: Returning[Q, T], consistency: Consistency = ...) -> Pending[T]: ...
     @overload

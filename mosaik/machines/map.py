@@ -30,7 +30,6 @@ K_co = TypeVar("K_co", covariant=True)
 V_co = TypeVar("V_co", covariant=True)
 
 _SIGNATURE: Final = Digest("mosaik.machines.Map")
-_ALWAYS_HASHABLE: Final = frozenset((str, bytes, int))
 #: The attributes that `Map.__init__` sets.
 _ATTRIBUTES: Final = (
     *("_key", "_value", "_items", "_signature"),
@@ -38,39 +37,37 @@ _ATTRIBUTES: Final = (
 )
 
 
-class _Insert(
-    msgspec.Struct, Generic[K, V], frozen=True, array_like=True, forbid_unknown_fields=True, tag=1
+class _Keyed(
+    msgspec.Struct, Generic[K_co], frozen=True, array_like=True, forbid_unknown_fields=True
 ):
+    """A request for one key. The key is checked again when it is decoded, so `apply` cannot fail."""
+
+    key: K_co
+
+    def __post_init__(self) -> None:
+        try:
+            hash(self.key)
+        except TypeError as error:  # A few values of hashable types are not hashable.
+            raise CodecError(f"the key of a Map must be hashable: {error}") from error
+
+
+class _Insert(_Keyed[K], Generic[K, V], frozen=True, tag=1):
     """Store `value` under `key`. The result is the previous value, or None."""
 
-    key: K
     value: V
 
 
-class _Remove(
-    msgspec.Struct, Generic[K], frozen=True, array_like=True, forbid_unknown_fields=True, tag=2
-):
+class _Remove(_Keyed[K], frozen=True, tag=2):
     """Remove `key`. The result is the removed value, or None."""
 
-    key: K
 
-
-class _Exchange(
-    msgspec.Struct,
-    Command[bool],
-    Generic[K_co, V_co],
-    frozen=True,
-    array_like=True,
-    forbid_unknown_fields=True,
-    tag=3,
-):
+class _Exchange(_Keyed[K_co], Command[bool], Generic[K_co, V_co], frozen=True, tag=3):
     """Compare and swap: store `new` if the current value equals `expected`.
 
     None means absent for `expected`, and removes the key for `new`. The result is True if the swap
     happened.
     """
 
-    key: K_co
     expected: V_co | None
     new: V_co | None
 
@@ -81,33 +78,20 @@ class _Clear(
     """Remove all keys. The result is the number of keys removed."""
 
 
-class _Get(msgspec.Struct, Generic[K], frozen=True, array_like=True, tag=1):
+class _Get(_Keyed[K], frozen=True, tag=1):
     """Read the value of `key`, or None if it is absent."""
-
-    key: K
 
 
 class _Size(msgspec.Struct, Query[int], frozen=True, array_like=True, tag=2):
     """Read the number of keys."""
 
 
-class _Items(msgspec.Struct, frozen=True, array_like=True, tag=3):
+class _Items(msgspec.Struct, Query[dict[Any, Any]], frozen=True, array_like=True, tag=3):
     """Read a copy of the whole dictionary."""
 
 
 MapCommand = _Insert[K, V] | _Remove[K] | _Exchange[K, V] | _Clear
 MapQuery = _Get[K] | _Size | _Items
-#: Its result is a `dict[K, V]`, which only an overload that knows the map's types can state.
-MapItems: TypeAlias = _Items
-
-
-def _has_hash(key: Any) -> bool:
-    """Return True if `key` is hashable. A few values of hashable types are not."""
-    try:
-        hash(key)
-    except TypeError:
-        return False
-    return True
 
 
 def _equal(one: Any, other: Any) -> bool:
@@ -148,8 +132,8 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
 
     Args:
         key: The type of the keys, which must be hashable by value. Tuples of strings qualify;
-            lists, structs that are not frozen, and `Any` do not. An individual key that cannot be
-            hashed, such as `Decimal("sNaN")`, is always absent, and inserting it has no effect.
+            lists, structs that are not frozen, and `Any` do not. Creating a request for a key
+            that cannot be hashed, such as `Decimal("sNaN")`, raises `CodecError`.
         value: The type of the values.
 
     Raises:
@@ -176,16 +160,15 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
         self._value: Any = value
         self._items: SegmentedDict[K, V] = SegmentedDict()
         try:
-            require_round_trip(_subscript(dict, self._key, self._value))
+            both = _subscript(dict, key, value)
+            require_round_trip(both)
             unhashable_part = find_unhashable(self._key)
             # A caller that modified a mutable result would change only this replica, so results are
             # copied. A round trip through the codec takes a fifth of the time of `deepcopy`.
             self._copy_results = bool(find_unhashable(self._value))
             self._key_codec: Codec[Any] = Codec(self._key, limit=sys.maxsize)
             self._value_codec: Codec[Any] = Codec(self._value, limit=sys.maxsize)
-            self._dict_codec: Codec[Any] = Codec(
-                _subscript(dict, self._key, self._value), limit=sys.maxsize
-            )
+            self._dict_codec: Codec[Any] = Codec(both, limit=sys.maxsize)
         except (CodecError, TypeError) as error:
             raise ConfigError(f"Map({key!r}, {value!r}): {error}") from error
         if unhashable_part:
@@ -193,9 +176,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
                 f"Map({key!r}, {value!r}): keys of that type are not hashable, or not "
                 f"always: {unhashable_part}"
             )
-        self._signature = _SIGNATURE.derive(
-            describe_shape(_subscript(dict, self._key, self._value))
-        )
+        self._signature = _SIGNATURE.derive(describe_shape(both))
 
     @property
     def command_type(self) -> Any:
@@ -219,18 +200,10 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
         return self._signature
 
     def apply(self, command: MapCommand[K, V], context: ApplyContext) -> Any:
-        # The usual case needs neither the check nor the dispatch below.
-        if isinstance(command, _Insert) and type(command.key) in _ALWAYS_HASHABLE:
+        if isinstance(command, _Insert):  # The usual case needs no dispatch.
             before = self._items.put(command.key, command.value)
             return self._result(before) if self._copy_results else before
-        if not isinstance(command, _Clear) and not _has_hash(command.key):
-            # An unhashable key is always absent.
-            if isinstance(command, _Exchange):
-                return command.expected is None and command.new is None
-            return None
         match command:
-            case _Insert():
-                return self._result(self._items.put(command.key, command.value))
             case _Remove():
                 return self._result(self._items.pop(command.key, None))
             case _Exchange():

@@ -10,7 +10,7 @@ from uuid import UUID
 import msgspec
 import pytest
 
-from mosaik.errors import ConfigError
+from mosaik.errors import CodecError, ConfigError
 from mosaik.machines import ApplyContext, Counter, Map, NoOp
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
@@ -59,16 +59,21 @@ def test_map_commands_return_the_previous_value() -> None:
     assert table.query(Map.Size()) == 0
 
 
-def test_map_does_not_raise_for_incomparable_or_unhashable_values() -> None:
+def test_map_does_not_raise_for_incomparable_values() -> None:
     """An exception would stop every replica, and again on every restart."""
     nan, one = Decimal("sNaN"), Decimal(1)
     values = Map(str, Decimal)
     commands = [Map.Insert("a", nan), Map.Exchange("a", one, one), Map.Exchange("a", nan, one)]
     assert run(values, *commands) == [None, False, False]
-    keys = Map(Decimal, int)
-    commands = [Map.Insert(nan, 1), Map.Remove(nan), Map.Exchange(nan, None, 1), Map.Insert(one, 1)]
-    assert run(keys, *commands, Map.Exchange(nan, None, None)) == [None, None, False, None, True]
-    assert keys.query(Map.Items()) == {one: 1}
+
+
+def test_map_command_with_unhashable_key_is_refused_when_created_and_decoded() -> None:
+    with pytest.raises(CodecError, match="hashable"):
+        Map.Insert(Decimal("sNaN"), 1)
+    codec: Codec[Any] = Codec(Map(Decimal, int).command_type)
+    for command in (Map.Insert("sNaN", 1), Map.Remove("sNaN"), Map.Exchange("sNaN", None, 1)):
+        with pytest.raises(CodecError, match="hashable"):
+            codec.decode(codec.encode(command))
 
 
 def test_map_command_with_wrong_types_is_refused_when_decoded() -> None:

@@ -36,7 +36,7 @@ class Unrecorded(V1):
     """Writes the log of a release that did not record schemas."""
 
     def _mosaik_internals(self) -> Internals:
-        return super()._mosaik_internals()._replace(schema=lambda _: {})
+        return Internals(super()._mosaik_internals().required_version, schema=lambda _: {})
 
 
 def assert_names(error: BaseException | None, path: str) -> None:

@@ -52,7 +52,7 @@ class RecordingMap(Map[str, int]):
 
     def _mosaik_internals(self) -> Internals:
         """Record no schema. Only a scenario with upgrades does."""
-        return super()._mosaik_internals()._replace(schema=lambda _: {})
+        return Internals(super()._mosaik_internals().required_version, schema=lambda _: {})
 
     def reset(self) -> None:
         self.restored, self.contexts = ContextSummary(), []
