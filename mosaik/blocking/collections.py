@@ -13,15 +13,16 @@ from collections.abc import (
     ValuesView,
 )
 from collections.abc import Set as AbstractSet
+from functools import wraps
 from itertools import chain, islice
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, Unpack, overload
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, overload
 
 from mosaik import collections as aio
 from mosaik.blocking.group import Group
 from mosaik.blocking.handle import Attribute, Closing, Handle, call, read, reads, unwrap, waits
 from mosaik.blocking.network import Network
-from mosaik.collections import OpenOptions, QueueEntry
-from mosaik.collections.replica.elements import TypeOf
+from mosaik.collections import QueueEntry
+from mosaik.network import Network as AsyncNetwork
 
 A = TypeVar("A")
 A_co = TypeVar("A_co", bound=aio.Collection[Any], covariant=True)
@@ -30,20 +31,61 @@ U = TypeVar("U")
 P = TypeVar("P")
 K = TypeVar("K")
 V = TypeVar("V")
-P2 = TypeVar("P2")
-K2 = TypeVar("K2")
-V2 = TypeVar("V2")
-Arguments = ParamSpec("Arguments")
+Args = ParamSpec("Args")
+
+_Async = Callable[Concatenate[AsyncNetwork, Args], T]
+_Sync = Callable[Concatenate[Network, Args], T]
 
 #: The elements that an iterator decodes in one turn of the loop.
 _BATCH: Final = 256
 
 
 def _writes(
-    method: Callable[Concatenate[A, Arguments], Awaitable[T]],
-) -> Callable[Concatenate[Any, Arguments], T]:
+    method: Callable[Concatenate[A, Args], Awaitable[T]],
+) -> Callable[Concatenate[Any, Args], T]:
     """`waits` for a writer, whose class derives from the reader's and so is typed as its handle."""
     return waits(method)
+
+
+# A writer is also a reader, and a `OnceReader` a `CellReader`. The keywords keep the overloads apart.
+@overload
+def _opens(*, writer: _Async[Args, aio.Map[K, V]]) -> _Sync[Args, Map[K, V]]: ...
+@overload
+def _opens(*, reader: _Async[Args, aio.MapReader[K, V]]) -> _Sync[Args, MapReader[K, V]]: ...
+@overload
+def _opens(*, writer: _Async[Args, aio.Vec[T]]) -> _Sync[Args, Vec[T]]: ...
+@overload
+def _opens(*, reader: _Async[Args, aio.VecReader[T]]) -> _Sync[Args, VecReader[T]]: ...
+@overload
+def _opens(*, writer: _Async[Args, aio.Set[T]]) -> _Sync[Args, Set[T]]: ...
+@overload
+def _opens(*, reader: _Async[Args, aio.SetReader[T]]) -> _Sync[Args, SetReader[T]]: ...
+@overload
+def _opens(*, writer: _Async[Args, aio.Cell[T]]) -> _Sync[Args, Cell[T]]: ...
+@overload
+def _opens(*, reader: _Async[Args, aio.CellReader[T]]) -> _Sync[Args, CellReader[T]]: ...
+@overload
+def _opens(*, writer: _Async[Args, aio.Once[T]]) -> _Sync[Args, Once[T]]: ...
+@overload
+def _opens(*, once_reader: _Async[Args, aio.OnceReader[T]]) -> _Sync[Args, OnceReader[T]]: ...
+@overload
+def _opens(
+    *, writer: _Async[Args, aio.PriorityQueue[P, K, V]]
+) -> _Sync[Args, PriorityQueue[P, K, V]]: ...
+@overload
+def _opens(
+    *, reader: _Async[Args, aio.PriorityQueueReader[P, K, V]]
+) -> _Sync[Args, PriorityQueueReader[P, K, V]]: ...
+def _opens(**named: Callable[..., object]) -> Callable[..., object]:
+    """Return the blocking form of a constructor. It returns the handle that has the same name."""
+    (create,) = named.values()
+
+    @wraps(create)
+    def blocking(network: Network, *args: Any, **kwargs: Any) -> object:
+        opened = read(network, lambda node: create(node, *args, **kwargs))
+        return globals()[type(opened).__name__](opened)
+
+    return staticmethod(blocking)
 
 
 def _iterate(handle: Handle[A], start: Callable[[A], Iterator[T]]) -> Iterator[T]:
@@ -128,38 +170,14 @@ class _Items(ItemsView[K, V]):
 class Map(MapReader[K, V]):
     """The blocking form of `mosaik.collections.Map`."""
 
+    writer = _opens(writer=aio.Map.writer)
+    reader = _opens(reader=aio.Map.reader)
     insert = _writes(aio.Map[K, V].insert)
     extend = _writes(aio.Map[K, V].extend)
     remove = _writes(aio.Map[K, V].remove)
     remove_many = _writes(aio.Map[K, V].remove_many)
     compare_exchange = _writes(aio.Map[K, V].compare_exchange)
     clear = _writes(aio.Map[K, V].clear)
-
-    @staticmethod
-    def writer(
-        network: Network,
-        name: str,
-        key_type: TypeOf[K2],
-        value_type: TypeOf[V2],
-        **options: Unpack[OpenOptions],
-    ) -> Map[K2, V2]:
-        """Open the collection for reading and writing."""
-        return Map(
-            read(network, lambda node: aio.Map.writer(node, name, key_type, value_type, **options))
-        )
-
-    @staticmethod
-    def reader(
-        network: Network,
-        name: str,
-        key_type: TypeOf[K2],
-        value_type: TypeOf[V2],
-        **options: Unpack[OpenOptions],
-    ) -> MapReader[K2, V2]:
-        """Open the collection for reading only, as an observer."""
-        return MapReader(
-            read(network, lambda node: aio.Map.reader(node, name, key_type, value_type, **options))
-        )
 
 
 class VecReader(Collection[aio.VecReader[T]], Sequence[T], Generic[T]):
@@ -195,6 +213,8 @@ class VecReader(Collection[aio.VecReader[T]], Sequence[T], Generic[T]):
 class Vec(VecReader[T]):
     """The blocking form of `mosaik.collections.Vec`."""
 
+    writer = _opens(writer=aio.Vec.writer)
+    reader = _opens(reader=aio.Vec.reader)
     push_back = _writes(aio.Vec[T].push_back)
     push_front = _writes(aio.Vec[T].push_front)
     extend = _writes(aio.Vec[T].extend)
@@ -206,22 +226,6 @@ class Vec(VecReader[T]):
     pop_back = _writes(aio.Vec[T].pop_back)
     truncate = _writes(aio.Vec[T].truncate)
     clear = _writes(aio.Vec[T].clear)
-
-    @staticmethod
-    def writer(
-        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
-    ) -> Vec[U]:
-        """Open the collection for reading and writing."""
-        return Vec(read(network, lambda node: aio.Vec.writer(node, name, value_type, **options)))
-
-    @staticmethod
-    def reader(
-        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
-    ) -> VecReader[U]:
-        """Open the collection for reading only, as an observer."""
-        return VecReader(
-            read(network, lambda node: aio.Vec.reader(node, name, value_type, **options))
-        )
 
 
 class SetReader(Collection[aio.SetReader[T]], AbstractSet[T], Generic[T]):
@@ -241,27 +245,13 @@ class SetReader(Collection[aio.SetReader[T]], AbstractSet[T], Generic[T]):
 class Set(SetReader[T]):
     """The blocking form of `mosaik.collections.Set`."""
 
+    writer = _opens(writer=aio.Set.writer)
+    reader = _opens(reader=aio.Set.reader)
     insert = _writes(aio.Set[T].insert)
     extend = _writes(aio.Set[T].extend)
     remove = _writes(aio.Set[T].remove)
     remove_many = _writes(aio.Set[T].remove_many)
     clear = _writes(aio.Set[T].clear)
-
-    @staticmethod
-    def writer(
-        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
-    ) -> Set[U]:
-        """Open the collection for reading and writing."""
-        return Set(read(network, lambda node: aio.Set.writer(node, name, value_type, **options)))
-
-    @staticmethod
-    def reader(
-        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
-    ) -> SetReader[U]:
-        """Open the collection for reading only, as an observer."""
-        return SetReader(
-            read(network, lambda node: aio.Set.reader(node, name, value_type, **options))
-        )
 
 
 class CellReader(Collection[aio.CellReader[T]], Generic[T]):
@@ -281,25 +271,11 @@ class CellReader(Collection[aio.CellReader[T]], Generic[T]):
 class Cell(CellReader[T]):
     """The blocking form of `mosaik.collections.Cell`."""
 
+    writer = _opens(writer=aio.Cell.writer)
+    reader = _opens(reader=aio.Cell.reader)
     set = _writes(aio.Cell[T].set)
     compare_exchange = _writes(aio.Cell[T].compare_exchange)
     clear = _writes(aio.Cell[T].clear)
-
-    @staticmethod
-    def writer(
-        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
-    ) -> Cell[U]:
-        """Open the collection for reading and writing."""
-        return Cell(read(network, lambda node: aio.Cell.writer(node, name, value_type, **options)))
-
-    @staticmethod
-    def reader(
-        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
-    ) -> CellReader[U]:
-        """Open the collection for reading only, as an observer."""
-        return CellReader(
-            read(network, lambda node: aio.Cell.reader(node, name, value_type, **options))
-        )
 
 
 class OnceReader(CellReader[T]):
@@ -309,23 +285,9 @@ class OnceReader(CellReader[T]):
 class Once(OnceReader[T]):
     """The blocking form of `mosaik.collections.Once`."""
 
+    writer = _opens(writer=aio.Once.writer)
+    reader = _opens(once_reader=aio.Once.reader)
     set = _writes(aio.Once[T].set)
-
-    @staticmethod
-    def writer(
-        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
-    ) -> Once[U]:
-        """Open the collection for reading and writing."""
-        return Once(read(network, lambda node: aio.Once.writer(node, name, value_type, **options)))
-
-    @staticmethod
-    def reader(
-        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
-    ) -> OnceReader[U]:
-        """Open the collection for reading only, as an observer."""
-        return OnceReader(
-            read(network, lambda node: aio.Once.reader(node, name, value_type, **options))
-        )
 
 
 class PriorityQueueReader(Collection[aio.PriorityQueueReader[P, K, V]], Generic[P, K, V]):
@@ -353,6 +315,8 @@ class PriorityQueueReader(Collection[aio.PriorityQueueReader[P, K, V]], Generic[
 class PriorityQueue(PriorityQueueReader[P, K, V]):
     """The blocking form of `mosaik.collections.PriorityQueue`."""
 
+    writer = _opens(writer=aio.PriorityQueue.writer)
+    reader = _opens(reader=aio.PriorityQueue.reader)
     insert = _writes(aio.PriorityQueue[P, K, V].insert)
     extend = _writes(aio.PriorityQueue[P, K, V].extend)
     update_priority = _writes(aio.PriorityQueue[P, K, V].update_priority)
@@ -364,45 +328,3 @@ class PriorityQueue(PriorityQueueReader[P, K, V]):
     remove_many = _writes(aio.PriorityQueue[P, K, V].remove_many)
     remove_range = _writes(aio.PriorityQueue[P, K, V].remove_range)
     clear = _writes(aio.PriorityQueue[P, K, V].clear)
-
-    @staticmethod
-    def writer(
-        network: Network,
-        name: str,
-        priority_type: TypeOf[P2],
-        key_type: TypeOf[K2],
-        value_type: TypeOf[V2],
-        *,
-        capacity: int | None = None,
-        **options: Unpack[OpenOptions],
-    ) -> PriorityQueue[P2, K2, V2]:
-        """Open the collection for reading and writing."""
-        return PriorityQueue(
-            read(
-                network,
-                lambda node: aio.PriorityQueue.writer(
-                    node, name, priority_type, key_type, value_type, capacity=capacity, **options
-                ),
-            )
-        )
-
-    @staticmethod
-    def reader(
-        network: Network,
-        name: str,
-        priority_type: TypeOf[P2],
-        key_type: TypeOf[K2],
-        value_type: TypeOf[V2],
-        *,
-        capacity: int | None = None,
-        **options: Unpack[OpenOptions],
-    ) -> PriorityQueueReader[P2, K2, V2]:
-        """Open the collection for reading only, as an observer."""
-        return PriorityQueueReader(
-            read(
-                network,
-                lambda node: aio.PriorityQueue.reader(
-                    node, name, priority_type, key_type, value_type, capacity=capacity, **options
-                ),
-            )
-        )

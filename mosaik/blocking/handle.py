@@ -174,6 +174,13 @@ def reads(method: Callable[Concatenate[A, P], T]) -> Callable[Concatenate[Handle
     return wraps(method)(blocking)
 
 
+def constructor_of(
+    cls: Callable[P, object],
+) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, P], None]]:
+    """Give an ``__init__`` that passes its arguments on to a class the signature of that class."""
+    return wraps(cls.__init__)
+
+
 def _bind(
     method: Callable[..., T], args: tuple[object, ...], kwargs: dict[str, object]
 ) -> Callable[[object], T]:

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, Generic, Self, TypeVar
 
 from mosaik import network as aio
 from mosaik.blocking.group import Group
-from mosaik.blocking.handle import Attribute, Closing, Handle, call, read, reads, unwrap
+from mosaik.blocking.handle import (
+    Attribute,
+    Closing,
+    Handle,
+    call,
+    constructor_of,
+    read,
+    reads,
+    unwrap,
+)
 from mosaik.blocking.loop import current
 from mosaik.config import Config
-from mosaik.discovery import DiscoveryConfig
 from mosaik.groups import ConsensusConfig, GroupKey, SnapshotPolicy, builder, manager
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.peer import SecretKey
 from mosaik.storage.contract import GroupLog, Store
 from mosaik.storage.protocol import Storage
 from mosaik.tickets.validator import TicketValidator
@@ -44,38 +50,9 @@ class Network(Closing[aio.Network]):
     timeout, as some C extensions do, makes the node look dead to its peers.
     """
 
-    def __init__(
-        self,
-        name: str | Digest | None = None,
-        *,
-        data_dir: str | os.PathLike[str] | None = None,
-        identity: Identity | SecretKey | str | os.PathLike[str] | None = None,
-        bootstrap: Iterable[str] | None = None,
-        listen: str | None = None,
-        advertise: Sequence[str] = (),
-        source: str | None = None,
-        allow_group_access: bool | None = None,
-        monitoring: str | None = None,
-        transport: aio.TransportFactory | None = None,
-        discovery: DiscoveryConfig | None = None,
-        config: Config | None = None,
-    ) -> None:
-        super().__init__(
-            aio.Network(
-                name,
-                data_dir=data_dir,
-                identity=identity,
-                bootstrap=bootstrap,
-                listen=listen,
-                advertise=advertise,
-                source=source,
-                allow_group_access=allow_group_access,
-                monitoring=monitoring,
-                transport=transport,
-                discovery=discovery,
-                config=config,
-            )
-        )
+    @constructor_of(aio.Network)
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(aio.Network(*args, **kwargs))
 
     @classmethod
     def from_config(cls, path: str | os.PathLike[str] | None = None) -> Self:

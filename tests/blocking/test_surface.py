@@ -38,9 +38,8 @@ def pairs() -> dict[str, tuple[type[Any], type[Any]]]:
     found: dict[str, tuple[type[Any], type[Any]]] = {}
     for part in ("client", "collections", "coordination", "group", "network", "watching"):
         module = import_module(f"mosaik.blocking.{part}")
-        for name in module.__all__:
-            cls: Any = getattr(module, name)
-            if inspect.isclass(cls) and Handle in cls.__mro__:
+        for name, cls in inspect.getmembers(module, inspect.isclass):
+            if cls.__module__ == module.__name__ and Handle in cls.__mro__ and name[0] != "_":
                 home = next(each for each in ASYNC_MODULES if hasattr(each, name))
                 found[name] = cls, getattr(home, name)
     return found
