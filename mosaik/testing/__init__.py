@@ -21,7 +21,6 @@ from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.container import Container, containers
 from mosaik.testing.processes.fault_injection import NodeDisk
-from mosaik.testing.processes.namespaces import NetworkNamespace, NetworkNamespaces
 from mosaik.testing.processes.node import ClusterNode
 from mosaik.testing.processes.ports import free_ports
 from mosaik.testing.processes.process import (
@@ -40,8 +39,6 @@ __all__ = [
     "ClusterNode",
     "Container",
     "MachineHarness",
-    "NetworkNamespace",
-    "NetworkNamespaces",
     "NodeDisk",
     "NotRunning",
     "Process",

@@ -22,9 +22,8 @@ from typing import Any, Final
 import pytest
 
 from mosaik.errors import ConfigError
-from mosaik.testing import NetworkNamespaces
-from mosaik.testing.processes.namespaces import NetworkNamespace
 from tests.docs.pages import ROOT
+from tests.processes.support.namespaces import NetworkNamespace, NetworkNamespaces
 
 __all__ = ["DEPLOY", "FAST", "Host", "machines", "require_program", "wait_for"]
 

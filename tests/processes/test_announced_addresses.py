@@ -16,9 +16,8 @@ import pytest
 
 from mosaik import Network
 from mosaik.errors import ConfigError
-from mosaik.testing import NetworkNamespaces
-from mosaik.testing.processes.namespaces import NetworkNamespace
 from mosaik.transport import resolver
+from tests.processes.support.namespaces import NetworkNamespace, NetworkNamespaces
 from tests.waiting import until
 
 EVERYWHERE = "0.0.0.0:4433"

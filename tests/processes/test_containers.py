@@ -19,7 +19,7 @@ from testcontainers.core.docker_client import DockerClient
 from mosaik.errors import ConfigError
 from mosaik.machines import Counter, Map
 from mosaik.testing import Cluster, Container, Recorder, assert_nothing_lost, containers
-from mosaik.testing.processes.namespaces import run_tool
+from mosaik.testing.processes.container import run_tool
 from tests.processes.support.container_engine import fake_engine
 from tests.processes.support.kills import FAST
 
@@ -198,6 +198,6 @@ def test_missing_prerequisites_are_reported(
 
 
 def test_hanging_tool_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mosaik.testing.processes.namespaces._TOOL_TIMEOUT", 0.1)
+    monkeypatch.setattr("mosaik.testing.processes.container._TOOL_TIMEOUT", 0.1)
     with pytest.raises(ConfigError, match=r"timed out.*an engine"):
         run_tool("sleep", "5", hint="an engine")  # as `docker` does when its engine is stuck

@@ -13,8 +13,9 @@ import pytest
 from mosaik.errors import ConfigError
 from mosaik.machines import Map
 from mosaik.storage import list_backends
-from mosaik.testing import Cluster, NetworkNamespaces, Recorder, RequestFailed, assert_nothing_lost
-from mosaik.testing.processes import namespaces as hosts_module
+from mosaik.testing import Cluster, Recorder, RequestFailed, assert_nothing_lost
+from tests.processes.support import namespaces as hosts_module
+from tests.processes.support.namespaces import NetworkNamespaces
 
 FAST = {
     "bootstrap_delay": 0.3,

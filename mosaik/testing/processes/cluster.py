@@ -17,7 +17,7 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, Final, Protocol, Self
 
 from mosaik.client import Client
 from mosaik.errors import ConfigError
@@ -34,12 +34,20 @@ from mosaik.testing.processes.fault_injection import (
     check_source_addresses,
     source_address,
 )
-from mosaik.testing.processes.namespaces import NetworkNamespace
 from mosaik.testing.processes.node import DEFAULT_TIMEOUT, ClusterNode
 from mosaik.testing.processes.ports import free_ports
 from mosaik.testing.processes.process import NotRunning
 from mosaik.testing.processes.proxy import Proxy, ProxyThread
 from mosaik.transport.tls import TlsTransport
+
+
+class Host(Protocol):
+    """A place other than this machine's loopback interface where one node runs. See `Container`."""
+
+    @property
+    def address(self) -> str: ...
+    def python_command(self, wrapper: Sequence[str]) -> list[str]: ...
+    def kill(self, pid: int, signum: signal.Signals) -> None: ...
 
 
 class Cluster:
@@ -76,8 +84,7 @@ class Cluster:
             as on Linux.
         path: Extra directories from which the nodes import modules. With containers, pass `path` to
             `containers` instead.
-        hosts: One host per node, from `NetworkNamespaces` or `containers`. By default all nodes run
-            directly on this machine.
+        hosts: One host per node, from `containers`. By default all nodes run directly on this machine.
         monitoring: Give each node a monitoring endpoint on a free port of 127.0.0.1; see
             `ClusterNode.monitoring_url`. It needs the extra `monitoring`.
 
@@ -104,7 +111,7 @@ class Cluster:
         wrapper: Sequence[str] = (),
         instrumented: bool = False,
         path: Sequence[str | os.PathLike[str]] = (),
-        hosts: Sequence[NetworkNamespace | Container] | None = None,
+        hosts: Sequence[Host] | None = None,
         monitoring: bool = False,
     ) -> None:
         if hosts is not None and (instrumented or monitoring or len(hosts) != nodes):
@@ -165,7 +172,7 @@ class Cluster:
         shared: Mapping[str, Any],
         wrapper: Sequence[str],
         environ: Mapping[str, str],
-        host: NetworkNamespace | Container | None,
+        host: Host | None,
     ) -> ClusterNode:
         name, address = f"node-{number}", self.addresses[number - 1]
         url = storage.replace("{node}", name)

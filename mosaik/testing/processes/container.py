@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import shlex
 import signal
+import subprocess
 import sys
 import sysconfig
 import tempfile
@@ -22,8 +23,11 @@ from typing import Final, NamedTuple
 
 import mosaik
 from mosaik.errors import ConfigError
-from mosaik.testing.processes.namespaces import PORT, run_tool
 
+#: The port of a node that has its own host.
+PORT: Final = 4433
+#: Seconds that an external command may take.
+_TOOL_TIMEOUT: Final = 30.0
 _DOCKER_HINT: Final = "containers need the `docker` command and a Docker engine on this machine"
 #: The file inside the container to which a node writes its process id.
 _PID_FILE: Final = '"${TMPDIR:-/tmp}/mosaik.pid"'
@@ -167,3 +171,27 @@ def _module_paths(path: Sequence[str | os.PathLike[str]]) -> list[str]:
     installed = sysconfig.get_path("purelib"), sysconfig.get_path("platlib")
     paths = (*path, Path(mosaik.__file__).parents[1], *installed)
     return list(dict.fromkeys(os.path.abspath(each) for each in paths))
+
+
+def run_tool(*command: str, hint: str) -> str:
+    """Run an external command and return its standard output. An error ends with the remedy `hint`.
+
+    Raises:
+        ConfigError: The command is missing, failed or timed out.
+    """
+    try:
+        result = subprocess.run(  # noqa: S603  # fixed commands, no shell
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=_TOOL_TIMEOUT,
+        )
+    except FileNotFoundError as error:
+        raise ConfigError(f"command `{command[0]}` not found; {hint}") from error
+    except subprocess.TimeoutExpired as error:
+        raise ConfigError(f"{error}; {hint}") from error
+    if result.returncode != 0:
+        raise ConfigError(f"`{' '.join(command)}` failed: {result.stderr.strip()}; {hint}")
+    return result.stdout

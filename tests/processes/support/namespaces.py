@@ -10,7 +10,6 @@ import os
 import re
 import shutil
 import signal
-import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
@@ -20,6 +19,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from mosaik.errors import ConfigError
+from mosaik.testing.processes.container import PORT, run_tool
 
 if TYPE_CHECKING:
     from mosaik.testing.processes.node import ClusterNode
@@ -27,14 +27,10 @@ if TYPE_CHECKING:
 
 #: The subnet exists only inside the namespaces, so it cannot conflict with a real network.
 _NETWORK: Final = "10.231.77"
-#: The port of a node that has its own host.
-PORT: Final = 4433
 #: The directory in which `ip` lists the namespaces.
 _NAMESPACES: Final = Path("/run/netns")
 #: Matches the namespaces that this module creates, and captures the creator's process id.
 _NAMESPACE_NAME: Final = re.compile(r"mosaik-(\d+)-\d+-(?:\d+|switch)")
-#: Seconds that an external command may take.
-_TOOL_TIMEOUT: Final = 30.0
 _serial: Final = count(1)
 
 
@@ -154,31 +150,3 @@ def _ip(*arguments: str) -> None:
         *arguments,
         hint="network namespaces need root, and a kernel (or container) that allows them",
     )
-
-
-def run_tool(*command: str, hint: str) -> str:
-    """Run an external command and return its standard output.
-
-    Args:
-        *command: The program and its arguments.
-        hint: A remedy to append to the error message.
-
-    Raises:
-        ConfigError: The command is missing, failed or timed out.
-    """
-    try:
-        result = subprocess.run(  # noqa: S603  # fixed commands, no shell
-            command,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=_TOOL_TIMEOUT,
-        )
-    except FileNotFoundError as error:
-        raise ConfigError(f"command `{command[0]}` not found; {hint}") from error
-    except subprocess.TimeoutExpired as error:
-        raise ConfigError(f"{error}; {hint}") from error
-    if result.returncode != 0:
-        raise ConfigError(f"`{' '.join(command)}` failed: {result.stderr.strip()}; {hint}")
-    return result.stdout
