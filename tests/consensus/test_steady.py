@@ -14,7 +14,7 @@ from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.roles import LeaderState
 from tests.consensus.mutants import scenarios
-from tests.consensus.rules.registry import Change, edits, returns, skips
+from tests.planting import Change, edits, returns, skips
 from tests.simulation.core import Scenario, Simulation
 from tests.simulation.core.node import SimNode
 

@@ -7,9 +7,12 @@ correct core passes the seed that exposed the mutant.
 from __future__ import annotations
 
 from tests.consensus.mutants import membership, raft, scenarios, service, snapshot
+from tests.consensus.mutants.mutant import Mutant
 from tests.consensus.mutants.raft import counts_old_terms
-from tests.consensus.mutants.registry import MUTANTS, Mutant
 from tests.consensus.mutants.service import changes_before_commit_in_term
+from tests.planting import registered
+
+MUTANTS = registered(Mutant)
 
 __all__ = [
     "MUTANTS",

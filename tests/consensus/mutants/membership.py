@@ -22,7 +22,7 @@ from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.quorum import has_majority
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import BootstrapProposal, Member, Replica
-from tests.consensus.mutants.registry import mutant, nothing
+from tests.consensus.mutants.mutant import mutant, nothing
 from tests.consensus.mutants.scenarios import (
     BOOTSTRAP,
     CHURN,

@@ -22,7 +22,7 @@ from mosaik.consensus.state.tail import Tail
 from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.run import Run
-from tests.consensus.mutants.registry import mutant, nothing
+from tests.consensus.mutants.mutant import mutant, nothing
 from tests.consensus.mutants.scenarios import (
     CHURN,
     FIVE,

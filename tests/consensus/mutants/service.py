@@ -10,7 +10,7 @@ from mosaik.consensus.messages import ReadIndexReply
 from mosaik.consensus.raft import leader, read_index
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica, Role
-from tests.consensus.mutants.registry import mutant
+from tests.consensus.mutants.mutant import mutant
 from tests.consensus.mutants.scenarios import (
     EARLY,
     GROWTH,

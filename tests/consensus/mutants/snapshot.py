@@ -15,7 +15,7 @@ from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef, WriteBatch
-from tests.consensus.mutants.registry import mutant
+from tests.consensus.mutants.mutant import mutant
 from tests.consensus.mutants.scenarios import COMPACTION
 from tests.simulation.core import Property
 

@@ -18,9 +18,8 @@ from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.requests import ForwardedRead
 from mosaik.primitives.membership import Replica
 from tests.consensus.transcript import Transcript
+from tests.planting import Plant
 from tests.simulation.core import Violation
-
-Plant = Callable[[pytest.MonkeyPatch], None]
 
 
 def do(transcript: Transcript, *commands: str) -> list[str]:

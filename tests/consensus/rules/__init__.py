@@ -7,6 +7,7 @@ rule has its own scenario, so a change that breaks a rule fails at once and unde
 from __future__ import annotations
 
 from tests.consensus.rules import faults, membership, raft
-from tests.consensus.rules.registry import RULES, Bug, Rule
+from tests.consensus.rules.rule import RULES, Rule
+from tests.planting import Bug
 
 __all__ = ["RULES", "Bug", "Rule", "faults", "membership", "raft"]

@@ -9,8 +9,8 @@ import pytest
 
 from mosaik.machines.values import copying, shapes, stream
 from mosaik.machines.values.capture import Capture
-from tests.consensus.rules.registry import Change, edits, skips
 from tests.machines.values.generative import check_example
+from tests.planting import Change, edits, skips
 
 EXAMPLES: Final = 100
 

@@ -4,6 +4,7 @@ Each bug replaces functions of the library by name for the duration of one test.
 detect it, and the correct code must pass the same seed.
 """
 
+from tests.planting import registered
 from tests.simulation.bugs import (
     consensus,
     coordination,
@@ -12,12 +13,14 @@ from tests.simulation.bugs import (
     storage,
     upgrades,
 )
-from tests.simulation.bugs.registry import BUGS, MIN_COMMANDS, Bug
+from tests.simulation.bugs.bug import MIN_COMMANDS, SimulatedBug
+
+BUGS = registered(SimulatedBug)
 
 __all__ = [
     "BUGS",
     "MIN_COMMANDS",
-    "Bug",
+    "SimulatedBug",
     "consensus",
     "coordination",
     "runtime",

@@ -19,7 +19,7 @@ from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.primitives.membership import Replica
 from tests.consensus.mutants import membership, raft, service
 from tests.simulation import Property
-from tests.simulation.bugs.registry import bug
+from tests.simulation.bugs.bug import bug
 from tests.simulation.faults.quorum_loss import QuorumLoss
 
 __all__: list[str] = []

@@ -22,7 +22,7 @@ from mosaik.machines.key_value.requests import Expire
 from mosaik.machines.timers import Timers
 from mosaik.primitives.position import Cursor
 from tests.simulation import NetworkQuality, Property, Scenario
-from tests.simulation.bugs.registry import bug
+from tests.simulation.bugs.bug import bug
 
 __all__: list[str] = []
 

@@ -34,7 +34,7 @@ from mosaik.groups.session import Session
 from mosaik.machines import ApplyContext, Map
 from mosaik.primitives.session_header import SessionHeader
 from tests.simulation import Property, Scenario
-from tests.simulation.bugs.registry import bug
+from tests.simulation.bugs.bug import bug
 
 __all__: list[str] = []
 

@@ -16,7 +16,7 @@ import pytest
 
 from mosaik.errors import MosaikError
 from tests.simulation import Scenario, Simulation, Violation
-from tests.simulation.bugs.registry import BUGS, MIN_COMMANDS, Bug
+from tests.simulation.bugs import BUGS, MIN_COMMANDS, SimulatedBug
 from tests.simulation.runner import scenario_for_seed
 
 __all__ = ["detecting_seed", "record_seed", "recorded_seeds", "scenario"]
@@ -35,7 +35,7 @@ def recorded_seeds() -> dict[str, int]:
     return seeds
 
 
-def record_seed(bug: Bug, seed: int) -> None:
+def record_seed(bug: SimulatedBug, seed: int) -> None:
     """Update `RECORDED_SEEDS`, which other test workers may be using too."""
     with RECORDED_SEEDS.open("r+") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -46,7 +46,7 @@ def record_seed(bug: Bug, seed: int) -> None:
         file.write(json.dumps(kept, indent=2) + "\n")
 
 
-def scenario(bug: Bug, seed: int) -> Scenario:
+def scenario(bug: SimulatedBug, seed: int) -> Scenario:
     """Return the scenario that a seed draws, with the changes that the bug asks for."""
     if bug.scenario is not None:
         return bug.scenario
@@ -68,7 +68,7 @@ def scenario(bug: Bug, seed: int) -> Scenario:
     )
 
 
-def detecting_seed(bug: Bug) -> int | None:
+def detecting_seed(bug: SimulatedBug) -> int | None:
     """Plant a bug and return a seed that detects it, or None. The recorded seed is tried first."""
     seeds = dict.fromkeys([recorded_seeds().get(bug.name, 0), *range(_MARGIN * bug.seeds)])
     with pytest.MonkeyPatch.context() as patch:
@@ -76,7 +76,7 @@ def detecting_seed(bug: Bug) -> int | None:
         return next((seed for seed in seeds if _detects(bug, seed)), None)
 
 
-def _detects(bug: Bug, seed: int) -> bool:
+def _detects(bug: SimulatedBug, seed: int) -> bool:
     """Return True if the seed violates an expected property. Other violations do not count."""
     try:
         Simulation(seed, scenario(bug, seed), ignored=bug.ignored).run()

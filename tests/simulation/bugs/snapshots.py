@@ -20,7 +20,7 @@ from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from tests.simulation import Property, Scenario
-from tests.simulation.bugs.registry import bug
+from tests.simulation.bugs.bug import bug
 from tests.simulation.scenario import NetworkQuality
 
 __all__: list[str] = []

@@ -20,7 +20,7 @@ from mosaik.storage.store.format import segments
 from mosaik.storage.store.format.metadata import LogRecord, log_record
 from mosaik.storage.store.state import LogSlot, LogState
 from tests.simulation import Property
-from tests.simulation.bugs.registry import bug
+from tests.simulation.bugs.bug import bug
 from tests.simulation.faults.injector import FaultInjector
 from tests.simulation.world.disk import DiskData, SimEngine
 from tests.simulation.world.store import SimStore

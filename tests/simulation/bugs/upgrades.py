@@ -17,7 +17,7 @@ from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import MachineRecord
 from tests.simulation import Property
-from tests.simulation.bugs.registry import bug
+from tests.simulation.bugs.bug import bug
 
 __all__: list[str] = []
 

@@ -18,7 +18,7 @@ from mosaik.consensus.raft import election, proposals
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.progress import Progress
 from tests.consensus.mutants import counts_old_terms, scenarios
-from tests.consensus.mutants.registry import nothing
+from tests.consensus.mutants.mutant import nothing
 from tests.simulation.core import Property, Scenario, Simulation, Violation
 from tests.simulation.core.runner import (
     MIN_COVERAGE,

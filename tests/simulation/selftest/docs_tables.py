@@ -9,7 +9,7 @@ import inspect
 from collections.abc import Iterator
 
 from tests.simulation import FAULTS
-from tests.simulation.bugs import BUGS, Bug
+from tests.simulation.bugs import BUGS, SimulatedBug
 
 __all__ = ["bugs", "faults"]
 
@@ -25,7 +25,7 @@ def bugs() -> Iterator[str]:
         yield f"| {description} | {properties} | {bug.seeds} | {_scenario_changes(bug)} |"
 
 
-def _scenario_changes(bug: Bug) -> str:
+def _scenario_changes(bug: SimulatedBug) -> str:
     """Describe how the bug's runs differ from those of `make simulate`."""
     rates = bug.faults if bug.scenario is None else bug.scenario.faults
     changes = [f"{name} every {mean:g} s" for name, mean in rates.items()]

@@ -7,7 +7,7 @@ import os
 import pytest
 
 from tests.simulation import Property, Simulation
-from tests.simulation.bugs import BUGS, Bug
+from tests.simulation.bugs import BUGS, SimulatedBug
 from tests.simulation.bugs.search import (
     detecting_seed,
     record_seed,
@@ -22,7 +22,7 @@ from tests.simulation.selftest.test_seeds import PARTS, SEEDS
 @pytest.mark.slow
 @pytest.mark.timeout(280)
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
-def test_planted_bug_is_detected(bug: Bug) -> None:
+def test_planted_bug_is_detected(bug: SimulatedBug) -> None:
     seed = detecting_seed(bug)
     assert seed is not None, f"not detected: {bug.name}"
     if os.environ.get("MOSAIK_RECORD_SEEDS"):

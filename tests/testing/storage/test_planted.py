@@ -14,7 +14,7 @@ from mosaik.testing.storage import (
     run_rule,
 )
 from tests.storage.stores import require
-from tests.testing.storage.planted import BUGS, Bug
+from tests.testing.storage.planted import BUGS, StorageBug
 from tests.testing.storage.test_mutants import ALSO_CAUGHT_BY, CAUGHT_BY, KILLED_SERVER
 
 #: Functional rules run in memory for speed. The others run on LMDB, the fastest durable backend.
@@ -46,7 +46,7 @@ def skip_without_root(result: RuleResult) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
-def test_planted_bug_fails_intended_rule(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_bug_fails_intended_rule(bug: StorageBug, monkeypatch: pytest.MonkeyPatch) -> None:
     rule = RULES[bug.rule]
     backend = backend_for(rule)
     bug.plant(monkeypatch)

@@ -18,8 +18,9 @@ from tests.consensus.rules.helpers import (
     mixed_group,
     replicate,
 )
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, skips
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, replaces, returns, skips
 from tests.simulation.core import Property
 
 __all__: list[str] = []

@@ -26,8 +26,9 @@ from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.position import Cursor
 from tests.consensus.rules.helpers import core_of, do, group, inject, matching, mixed_group
 from tests.consensus.rules.membership.bootstrap_decision import proposal_without_third_voter
-from tests.consensus.rules.registry import Replacement, bug, edits, replaces, returns, rule
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import Replacement, bug, edits, replaces, returns
 
 __all__: list[str] = []
 

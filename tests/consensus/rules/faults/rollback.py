@@ -14,8 +14,9 @@ from mosaik.consensus.membership import (
 )
 from mosaik.consensus.raft import follower, leader
 from tests.consensus.rules.helpers import core_of, do, group, matching
-from tests.consensus.rules.registry import bug, edits, replaces, rule
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, replaces
 from tests.simulation.core import Property
 
 __all__: list[str] = []

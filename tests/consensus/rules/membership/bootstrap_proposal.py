@@ -23,8 +23,9 @@ from mosaik.primitives.membership import (
     configuration_codec,
 )
 from tests.consensus.rules.helpers import core_of, do, inject, status
-from tests.consensus.rules.registry import bug, edits, returns, rule
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, returns
 from tests.simulation.core import Property
 
 __all__ = ["two_uninitialized"]

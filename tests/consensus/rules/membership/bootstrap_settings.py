@@ -12,8 +12,9 @@ from mosaik.consensus.membership import (
 )
 from mosaik.primitives.membership import GroupSettings
 from tests.consensus.rules.helpers import core_of, do, feed, group
-from tests.consensus.rules.registry import bug, edits, replaces, rule, skips
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, replaces, skips
 
 __all__: list[str] = []
 

@@ -8,7 +8,8 @@ from mosaik.consensus.membership import (
     reconfigure,
 )
 from tests.consensus.rules.helpers import core_of, do, group, voters
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, skips
+from tests.consensus.rules.rule import rule
+from tests.planting import bug, edits, replaces, returns, skips
 
 __all__: list[str] = []
 

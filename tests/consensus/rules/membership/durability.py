@@ -11,16 +11,9 @@ from mosaik.consensus.membership import (
     reconfigure,
 )
 from tests.consensus.rules.helpers import core_of, do, group, matching, voters
-from tests.consensus.rules.registry import (
-    bug,
-    edits,
-    replaces,
-    returns,
-    rule,
-    skips,
-    wraps,
-)
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, replaces, returns, skips, wraps
 
 __all__: list[str] = []
 

@@ -11,8 +11,9 @@ from mosaik.consensus.state.membership import ReconfigureState
 from mosaik.consensus.state.peers import PeerState
 from tests.consensus.rules.helpers import core_of, do, group, matching
 from tests.consensus.rules.membership.reconfigure import about_to_be_promoted
-from tests.consensus.rules.registry import bug, edits, returns, rule
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, returns
 
 __all__: list[str] = []
 

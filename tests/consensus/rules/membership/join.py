@@ -9,8 +9,9 @@ from mosaik.consensus.membership import (
 from mosaik.consensus.messages import AppendEntries, Envelope, Phase, Status, Target
 from mosaik.primitives.hard_state import LogId
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject, status
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, skips
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, replaces, returns, skips
 
 __all__: list[str] = []
 

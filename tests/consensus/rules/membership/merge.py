@@ -12,8 +12,9 @@ from mosaik.consensus.raft import proposals
 from mosaik.primitives.entry import EntryKind
 from tests.consensus.rules.helpers import core_of, do, group, inject, kinds, matching, status
 from tests.consensus.rules.membership.bootstrap_decision import proposal_without_third_voter
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, replaces, returns
 
 __all__: list[str] = []
 

@@ -13,8 +13,9 @@ from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Role
 from tests.consensus.rules.helpers import core_of, do, group, inject, kinds, replicate
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, wraps
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, replaces, returns, wraps
 
 __all__: list[str] = []
 

@@ -8,7 +8,8 @@ from mosaik.consensus import ChangeSettings, Consensus, View
 from mosaik.consensus.membership import reconfigure, settings
 from mosaik.consensus.raft import leader
 from mosaik.primitives.membership import GroupSettings, Timeouts
-from tests.consensus.rules.registry import bug, edits, returns, rule, skips
+from tests.consensus.rules.rule import rule
+from tests.planting import bug, edits, returns, skips
 from tests.simulation.core import NodePlan, Scenario, Simulation
 from tests.simulation.core.node import SimNode
 

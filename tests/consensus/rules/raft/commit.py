@@ -20,16 +20,9 @@ from mosaik.consensus.state.outbox import Outbox
 from mosaik.primitives.hard_state import LogId
 from tests.consensus.rules.helpers import core_of, do, group, inject, matching
 from tests.consensus.rules.membership.bootstrap_proposal import two_uninitialized
-from tests.consensus.rules.registry import (
-    bug,
-    edits,
-    replaces,
-    returns,
-    rule,
-    skips,
-    wraps,
-)
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, replaces, returns, skips, wraps
 from tests.simulation.core import Property
 
 __all__: list[str] = []

@@ -14,8 +14,9 @@ from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.run import runs_of
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching, view_of
-from tests.consensus.rules.registry import bug, edits, returns, rule, skips
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, returns, skips
 from tests.simulation.core import Property
 
 __all__: list[str] = []

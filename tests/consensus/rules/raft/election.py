@@ -16,8 +16,9 @@ from mosaik.consensus.state.roles import RaftRole
 from mosaik.primitives.membership import Member, Role
 from mosaik.primitives.position import Cursor
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, wraps
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, replaces, returns, wraps
 
 __all__: list[str] = []
 

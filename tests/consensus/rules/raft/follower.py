@@ -8,8 +8,9 @@ from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
 from mosaik.consensus.raft import follower
 from mosaik.primitives.hard_state import LogId
 from tests.consensus.rules.helpers import core_of, do, group, inject
-from tests.consensus.rules.registry import bug, edits, replaces, returns, rule, wraps
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, replaces, returns, wraps
 
 __all__: list[str] = []
 

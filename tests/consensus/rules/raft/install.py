@@ -23,8 +23,9 @@ from tests.consensus.rules.helpers import (
     view_of,
     voters,
 )
-from tests.consensus.rules.registry import bug, edits, returns, rule, skips
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, returns, skips
 from tests.simulation.core import Property
 
 __all__: list[str] = []

@@ -7,7 +7,8 @@ from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.membership import Configuration
 from tests.consensus.rules.helpers import core_of, do, group, inject
-from tests.consensus.rules.registry import bug, edits, rule
+from tests.consensus.rules.rule import rule
+from tests.planting import bug, edits
 
 __all__: list[str] = []
 

@@ -7,8 +7,9 @@ from msgspec.structs import replace
 from mosaik.consensus.messages import AppendEntries, ReadIndexReply
 from mosaik.consensus.raft import election, follower, leader, read_index
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject
-from tests.consensus.rules.registry import bug, edits, rule
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits
 
 __all__: list[str] = []
 

@@ -9,16 +9,9 @@ from mosaik.consensus.messages import AppendEntries
 from mosaik.consensus.raft import follower, leader
 from mosaik.consensus.state.core import Core
 from tests.consensus.rules.helpers import core_of, do, feed, group, matching
-from tests.consensus.rules.registry import (
-    bug,
-    edits,
-    replaces,
-    returns,
-    rule,
-    skips,
-    wraps,
-)
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, replaces, returns, skips, wraps
 
 __all__: list[str] = []
 

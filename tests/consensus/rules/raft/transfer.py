@@ -6,16 +6,9 @@ from mosaik.consensus import step
 from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.raft import election, transfer
 from tests.consensus.rules.helpers import core_of, do, group, matching
-from tests.consensus.rules.registry import (
-    bug,
-    edits,
-    replaces,
-    returns,
-    rule,
-    skips,
-    wraps,
-)
+from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, replaces, returns, skips, wraps
 
 __all__: list[str] = []
 

@@ -6,7 +6,11 @@ of its message. Bugs in an engine are modelled by the backends in `tests/testing
 
 from __future__ import annotations
 
-from . import group, hard_state, log, store
-from .bug import BUGS, Bug
+from tests.planting import registered
 
-__all__ = ["BUGS", "Bug", "group", "hard_state", "log", "store"]
+from . import group, hard_state, log, store
+from .bug import StorageBug
+
+BUGS = registered(StorageBug)
+
+__all__ = ["BUGS", "StorageBug", "group", "hard_state", "log", "store"]

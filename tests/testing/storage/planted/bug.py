@@ -1,42 +1,30 @@
-"""The definition and the registry of planted bugs."""
+"""A planted bug that a conformance rule must catch."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple
-
-import pytest
+from dataclasses import dataclass
+from typing import Any
 
 from mosaik.storage.store.batch import _BatchError
-
-__all__ = ["BUGS", "Bug", "Original", "caught_by", "missing_check"]
+from tests.planting import Bug, Patches, register
 
 #: A replacement function. It receives the original function, followed by the call's arguments.
 Replacement = Callable[..., Any]
 Original = Callable[..., Any]
 
 
-class Bug(NamedTuple):
-    """A planted bug and the rule that must catch it.
-
-    Attributes:
-        rule: The id of the rule that must fail.
-        message: Text that the failure message must contain.
-        name: The test id.
-        replacement: The faulty function.
-        targets: The functions to replace, each as its class or module and its name.
-    """
+@dataclass(frozen=True)
+class StorageBug(Bug):
+    """A bug in the storage framework, the id of the rule that must fail, and a part of its message."""
 
     rule: str
     message: str
-    name: str
-    replacement: Replacement
-    targets: tuple[tuple[Any, str], ...]
 
-    def plant(self, patch: pytest.MonkeyPatch) -> None:
-        """Patch the bug in."""
-        for owner, name in self.targets:
-            patch.setattr(owner, name, _wrap(getattr(owner, name), self.replacement))
+
+def _replace(target: tuple[Any, str], replacement: Replacement) -> Patches:
+    """Replace a function, given as its class or module and its name."""
+    return Patches(lambda patch: patch.setattr(*target, _wrap(getattr(*target), replacement)))
 
 
 def _wrap(original: Original, replacement: Replacement) -> Callable[..., Any]:
@@ -46,20 +34,18 @@ def _wrap(original: Original, replacement: Replacement) -> Callable[..., Any]:
     return call
 
 
-BUGS: list[Bug] = []
-
-
 def caught_by(
     rule: str, message: str, *targets: tuple[Any, str]
 ) -> Callable[[Replacement], Replacement]:
     """Register the decorated function as a replacement for `targets` that `rule` must catch."""
 
-    def register(replacement: Replacement) -> Replacement:
+    def decorate(replacement: Replacement) -> Replacement:
         name = f"{rule}-{replacement.__name__.replace('_', '-')}"
-        BUGS.append(Bug(rule, message, name, replacement, targets))
+        changes = tuple(_replace(target, replacement) for target in targets)
+        register(StorageBug(name, changes, rule, message))
         return replacement
 
-    return register
+    return decorate
 
 
 def missing_check(
@@ -88,4 +74,5 @@ def missing_check(
             return accept(*args)
 
     name = f"{rule}-accepts-{case.replace(' ', '-')}"
-    BUGS.append(Bug(rule, f"a batch with {case} should raise", name, replacement, (target,)))
+    message = f"a batch with {case} should raise"
+    register(StorageBug(name, (_replace(target, replacement),), rule, message))

@@ -1,28 +1,21 @@
-"""The definition of a mutant, and the list of all mutants."""
+"""A planted bug that the consensus simulator must detect."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-import pytest
-
 from mosaik.consensus.state.core import Core
 from tests.consensus.mutants.scenarios import CHURN
+from tests.planting import Bug, Patches, Plant, register
 from tests.simulation.core import Property, Scenario
-
-__all__ = ["MUTANTS", "Mutant", "Plant", "mutant", "nothing"]
-
-Plant = Callable[[pytest.MonkeyPatch], None]
 
 
 @dataclass(frozen=True)
-class Mutant:
-    """One planted bug.
+class Mutant(Bug):
+    """A bug in the core, and the runs that must detect it.
 
     Attributes:
-        name: What the broken core does.
-        plant: A function that applies the mutation.
         finds: The properties of which one must be violated.
         scenario: The scenario to simulate.
         seeds: The maximum number of seeds to try.
@@ -30,15 +23,10 @@ class Mutant:
             consequences.
     """
 
-    name: str
-    plant: Plant
     finds: frozenset[Property]
     scenario: Scenario = CHURN
     seeds: int = 100
     ignoring: frozenset[Property] = frozenset()
-
-
-MUTANTS: list[Mutant] = []
 
 
 def mutant(
@@ -49,12 +37,14 @@ def mutant(
 ) -> Callable[[Plant], Plant]:
     """Register a mutant under the name of the decorated function."""
 
-    def register(plant: Plant) -> Plant:
-        name = plant.__name__.replace("_", " ")
-        MUTANTS.append(Mutant(name, plant, frozenset(finds), scenario, seeds, frozenset(ignoring)))
+    def decorate(plant: Plant) -> Plant:
+        patches = Patches(plant)
+        register(
+            Mutant(patches.name, (patches,), frozenset(finds), scenario, seeds, frozenset(ignoring))
+        )
         return plant
 
-    return register
+    return decorate
 
 
 def nothing(core: Core) -> None:

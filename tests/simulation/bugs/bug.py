@@ -1,4 +1,4 @@
-"""The registry of planted bugs."""
+"""A planted bug that the simulator must detect."""
 
 from __future__ import annotations
 
@@ -6,24 +6,18 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-import pytest
-
+from tests.planting import Bug, Patches, Plant, register
 from tests.simulation import Property, Scenario
-
-__all__ = ["BUGS", "MIN_COMMANDS", "Bug", "Plant", "bug"]
 
 #: The `min_commands` of scenarios with extra faults, which leave the group less time to serve.
 MIN_COMMANDS: Final = 120
 
-Plant = Callable[[pytest.MonkeyPatch], None]
-
 
 @dataclass(frozen=True)
-class Bug:
+class SimulatedBug(Bug):
     """One planted bug, and the runs that must detect it.
 
     Attributes:
-        plant: Installs the bug.
         detected_by: One of these properties must be violated.
         seeds: The violation usually occurs within this many seeds.
         scenario: Replaces the scenario that each seed draws.
@@ -38,8 +32,6 @@ class Bug:
             consequence.
     """
 
-    name: str
-    plant: Plant
     detected_by: frozenset[Property]
     seeds: int
     scenario: Scenario | None
@@ -51,9 +43,6 @@ class Bug:
     upgrades: bool
     coordination: bool
     ignored: frozenset[Property]
-
-
-BUGS: list[Bug] = []
 
 
 def bug(
@@ -69,14 +58,14 @@ def bug(
     coordination: bool = False,
     ignored: Iterable[Property] = (),
 ) -> Callable[[Plant], Plant]:
-    """Register a planted bug under the name of its function. See `Bug` for the arguments."""
+    """Register a planted bug under the name of its function. See `SimulatedBug` for the arguments."""
 
-    def register(plant: Plant) -> Plant:
-        name = plant.__name__.strip("_").replace("_", " ")
-        BUGS.append(
-            Bug(
-                name=name,
-                plant=plant,
+    def decorate(plant: Plant) -> Plant:
+        patches = Patches(plant)
+        register(
+            SimulatedBug(
+                name=patches.name,
+                changes=(patches,),
                 detected_by=frozenset(detected_by),
                 seeds=seeds,
                 scenario=scenario,
@@ -92,4 +81,4 @@ def bug(
         )
         return plant
 
-    return register
+    return decorate

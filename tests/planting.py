@@ -1,11 +1,12 @@
-"""Rules, and the planted bugs that their scenarios must catch.
+"""Planted bugs, which show that a test, a simulator or a conformance rule can fail.
 
-A bug consists of one or more changes to the core:
+A bug consists of one or more changes to the library, which last for one test:
 
 * `returns`, `skips`, `replaces` and `wraps` attach to a whole function, method or property by name. Prefer
   them: they survive any change to that function's body.
 * `edits` replaces a piece of source text within one function. It is for a single clause or statement that
   has no name of its own. It raises `LookupError` if the text no longer matches.
+* `Patches` takes a function that makes any other change through `pytest.MonkeyPatch`.
 """
 
 from __future__ import annotations
@@ -23,26 +24,10 @@ import pytest
 
 from mosaik.consensus import step
 
-__all__ = [
-    "RULES",
-    "Bug",
-    "Change",
-    "Edit",
-    "Replacement",
-    "Rule",
-    "bug",
-    "edits",
-    "replaces",
-    "returns",
-    "rule",
-    "skips",
-    "wraps",
-]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 
-ScenarioFunction = Callable[[], None]
+Plant = Callable[[pytest.MonkeyPatch], None]
 Target = Callable[..., Any] | property
 
 
@@ -91,7 +76,17 @@ class Edit(NamedTuple):
         patch.setattr(function, "__code__", code)
 
 
-Change = Replacement | Edit
+class Patches(NamedTuple):
+    """The changes that a function makes."""
+
+    plant: Plant
+
+    @property
+    def name(self) -> str:
+        return self.plant.__name__.strip("_").replace("_", " ")
+
+
+Change = Replacement | Edit | Patches
 
 
 def replaces(target: Callable[P, R], substitute: Callable[P, R]) -> Replacement:
@@ -123,8 +118,12 @@ def edits(target: Target, right: str, wrong: str) -> Edit:
     return Edit(target, right, wrong)
 
 
-class Bug(NamedTuple):
-    """A violation of a rule. If it has several changes, none of them is enough alone."""
+@dataclass(frozen=True)
+class Bug:
+    """A planted bug. If it has several changes, none of them is enough alone.
+
+    A subclass adds the check that must detect it.
+    """
 
     name: str
     changes: tuple[Change, ...]
@@ -134,38 +133,21 @@ class Bug(NamedTuple):
             change.plant(patch)
 
 
-@dataclass(frozen=True)
-class Rule:
-    """One rule of the core.
-
-    Attributes:
-        sentence: What the rule says.
-        scenario: A function that fails an assertion if the rule is broken.
-        bugs: Ways to break the rule.
-    """
-
-    sentence: str
-    scenario: ScenarioFunction
-    bugs: tuple[Bug, ...]
-
-    @property
-    def name(self) -> str:
-        return self.scenario.__name__.strip("_").replace("_", " ")
-
-
-RULES: list[Rule] = []
+B = TypeVar("B", bound=Bug)
+_REGISTERED: list[Bug] = []
 
 
 def bug(name: str, *changes: Change) -> Bug:
-    """Return a bug. ``name`` says what the broken core does."""
+    """Return a bug. ``name`` says what the broken code does."""
     return Bug(name, changes)
 
 
-def rule(sentence: str, *bugs: Bug) -> Callable[[ScenarioFunction], ScenarioFunction]:
-    """Register the decorated scenario as the test of a rule."""
+def register(new: Bug) -> None:
+    """Add a bug to the registry. Its name identifies it among the bugs of its class."""
+    assert all(each.name != new.name for each in registered(type(new))), new.name
+    _REGISTERED.append(new)
 
-    def register(scenario: ScenarioFunction) -> ScenarioFunction:
-        RULES.append(Rule(sentence, scenario, bugs))
-        return scenario
 
-    return register
+def registered(kind: type[B]) -> list[B]:
+    """Return the bugs of one class, in the order in which their modules have registered them."""
+    return [each for each in _REGISTERED if isinstance(each, kind)]
