@@ -106,11 +106,8 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
         peer: The peer id of the node that owns the store.
         store: The store's id.
         engine: The name and version of the storage engine.
-        sync: The sync mode.
         capabilities: The capabilities that the backend declares.
         settings: The engine's settings.
-        boot: The id of the operating system boot during which the store was written. It is recorded only
-            for stores that do not sync.
         logs: The logs in the store.
         corruption: Why the store could not be opened; empty if it could.
     """
@@ -120,10 +117,8 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     peer: str = ""
     store: str = ""
     engine: str = ""
-    sync: str = ""
     capabilities: tuple[str, ...] = ()
     settings: Mapping[str, str] = {}
-    boot: str = ""
     logs: tuple[StoredLogReport, ...] = ()
     corruption: str = ""
 
@@ -159,17 +154,15 @@ def inspect_store(url: str, *, data_dir: Path | None = None) -> StoreReport:
 
 
 def _store_report(store: EngineStore, size: int) -> StoreReport:
-    description, record, header = store.describe(), store.record, store.header
+    description, record = store.describe(), store.record
     return StoreReport(
         url=description.url,
         bytes=size,
         peer=record.peer.hex(),
         store=record.store.hex(),
         engine=description.engine,
-        sync=description.sync,
         capabilities=tuple(sorted(description.capabilities)),
         settings=description.settings,
-        boot=header.boot.hex() if header is not None and any(header.boot) else "",
         logs=tuple(_log_report(store, group, identity) for group, identity in survey_logs(store)),
     )
 

@@ -25,7 +25,6 @@ from mosaik.storage.contract import (
     LogIdentity,
     Repairable,
     Store,
-    SyncMode,
 )
 from mosaik.storage.engine import SEGMENT_SIZE, Change, Engine, Layout, Location
 from mosaik.storage.log_stores import (
@@ -70,7 +69,6 @@ __all__ = [
     "Storage",
     "StorageURL",
     "Store",
-    "SyncMode",
     "WrapperPlugin",
     "Writer",
     "examine_storage",

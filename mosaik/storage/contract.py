@@ -57,32 +57,18 @@ class Capability(StrEnum):
     SHARED_SYNC = "shared-sync"
 
 
-class SyncMode(StrEnum):
-    """The failure that an acknowledged batch survives.
-
-    Attributes:
-        FULL: A power loss. Every commit is synced to stable storage.
-        OS: A killed process. Commits are handed to the operating system without a sync.
-    """
-
-    FULL = "full"
-    OS = "os"
-
-
 class Description(msgspec.Struct, frozen=True, kw_only=True):
     """The effective configuration of an open store, as read back from the engine.
 
     Attributes:
         url: The store's URL, with any password hidden.
         engine: The engine's name and version.
-        sync: The failure that an acknowledged batch survives.
         capabilities: The guarantees that the backend declares under these settings.
         settings: The engine's own settings that these guarantees depend on, by name.
     """
 
     url: str
     engine: str
-    sync: SyncMode
     capabilities: frozenset[Capability]
     settings: Mapping[str, str] = {}
 

@@ -55,15 +55,12 @@ class Probe(NamedTuple):
         url: The store's complete URL, with any password hidden.
         missing: The reason why there is no store. Empty if there is one.
         dangling: The path leads through a symbolic link whose target does not exist.
-        unsynced: The store was open with ``sync=os`` when the machine stopped, so opening will
-            empty it.
         watermark: The path of the store's watermark, whether or not that file exists.
     """
 
     url: str
     missing: str = ""
     dangling: bool = False
-    unsynced: bool = False
     watermark: Path | None = None
 
 
@@ -118,10 +115,9 @@ class Engine(Protocol):
     def sync(self) -> None:
         """Make everything that this engine can read durable.
 
-        The framework calls this after opening, before it reads anything, and before closing a store
-        with ``sync=os``. After a failed ``fsync``, the kernel may consider pages clean that never
-        reached the disk, and another ``fsync`` does not write them. An engine that replays a
-        write-ahead log must therefore rewrite that log's contents.
+        The framework calls this after opening, before it reads anything. After a failed ``fsync``, the
+        kernel may consider pages clean that never reached the disk, and another ``fsync`` does not write
+        them. An engine that replays a write-ahead log must therefore rewrite that log's contents.
         """
         ...
 

@@ -17,7 +17,6 @@ from pathlib import Path
 from mosaik.errors import ConfigError
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.backends.user.builtin import LogStore
-from mosaik.storage.contract import SyncMode
 from mosaik.storage.engine import Engine
 from mosaik.storage.url import Size, StorageURL
 
@@ -43,7 +42,6 @@ class SqliteLogStore(LogStore):
     Args:
         path: The database file. A relative path is resolved immediately, against the working
             directory.
-        sync: ``"full"`` to survive a power loss, or ``"os"`` to survive only a killed process.
 
     Raises:
         ConfigError: An argument is invalid.
@@ -51,8 +49,8 @@ class SqliteLogStore(LogStore):
 
     _plugin = ("mosaik.storage.backends.sql.sqlite", "sqlite")
 
-    def __init__(self, path: str | os.PathLike[str], *, sync: str = "full") -> None:
-        super().__init__(_url("sqlite", path, sync))
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        super().__init__(_url("sqlite", path))
 
 
 class LmdbLogStore(LogStore):
@@ -60,7 +58,6 @@ class LmdbLogStore(LogStore):
 
     Args:
         path: The directory. A relative path is resolved immediately, against the working directory.
-        sync: ``"full"`` to survive a power loss, or ``"os"`` to survive only a killed process.
         map_size: The initial size of the memory map, in bytes or as text such as ``"8GiB"``.
         max_map_size: The size at which the store is full, in the same form.
 
@@ -74,11 +71,10 @@ class LmdbLogStore(LogStore):
         self,
         path: str | os.PathLike[str],
         *,
-        sync: str = "full",
         map_size: int | str | None = None,
         max_map_size: int | str | None = None,
     ) -> None:
-        super().__init__(_url("lmdb", path, sync, map_size=map_size, max_map_size=max_map_size))
+        super().__init__(_url("lmdb", path, map_size=map_size, max_map_size=max_map_size))
 
 
 class RocksDbLogStore(LogStore):
@@ -86,7 +82,6 @@ class RocksDbLogStore(LogStore):
 
     Args:
         path: The directory. A relative path is resolved immediately, against the working directory.
-        sync: ``"full"`` to survive a power loss, or ``"os"`` to survive only a killed process.
         write_buffer: The size of a memtable, in bytes or as text such as ``"4MiB"``.
 
     Raises:
@@ -99,22 +94,17 @@ class RocksDbLogStore(LogStore):
         self,
         path: str | os.PathLike[str],
         *,
-        sync: str = "full",
         write_buffer: int | str | None = None,
     ) -> None:
-        super().__init__(_url("rocksdb", path, sync, write_buffer=write_buffer))
+        super().__init__(_url("rocksdb", path, write_buffer=write_buffer))
 
 
-def _url(
-    scheme: str, path: str | os.PathLike[str], sync: str, **sizes: int | str | None
-) -> StorageURL:
+def _url(scheme: str, path: str | os.PathLike[str], **sizes: int | str | None) -> StorageURL:
     if not _is_path(path):
         raise ConfigError(
             f"a {scheme} store class takes a file system path; pass a URL to with_log_storage directly"
         )
-    if sync not in list(SyncMode):
-        raise ConfigError(f"sync is one of {', '.join(SyncMode)}, not {sync!r}")
-    query = {} if sync == SyncMode.FULL else {"sync": str(sync)}
+    query: dict[str, str] = {}
     for name, size in sizes.items():
         if size is not None:
             try:

@@ -111,8 +111,7 @@ class EnginePlugin(Generic[O]):
 
     Args:
         scheme: The URL scheme. It is also the store's name within a data directory.
-        options: The frozen msgspec struct of URL options. By convention it has a field ``sync`` of
-            type `SyncMode`.
+        options: The frozen msgspec struct of URL options.
         connect: Opens the engine at a location with these options. It raises ``ImportError`` if the
             driver is missing, and `StorageUnavailable` if the database cannot be opened.
         layout: Whether ``Location.path`` is a directory, a file or None.
@@ -120,9 +119,8 @@ class EnginePlugin(Generic[O]):
         drivers: The names of the modules that the backend needs.
         install: The shell command that installs them.
         suffix: The suffix of the store's name within a data directory, such as ``.db``.
-        files: Glob patterns for the engine's own files in the store's directory. These files are
-            deleted when a store with ``sync=os`` is recreated after a machine crash. The default
-            matches every file.
+        files: Glob patterns for the engine's own files in the store's directory. They tell an
+            empty store from a used one. The default matches every file.
         inspect: Checks a closed store's files without the engine, and raises `CorruptEntry` if they
             are corrupt. Provide it if corrupt files can make the engine crash the process.
     """
@@ -176,8 +174,8 @@ class EnginePlugin(Generic[O]):
         Raises:
             StorageUnavailable: The store's location cannot be read.
         """
-        del options
-        return probe_store(self, url, data_dir=data_dir, peer=peer)
+        del options, peer
+        return probe_store(self, url, data_dir=data_dir)
 
     def examine(self, url: StorageURL, *, data_dir: Path | None) -> None:
         """Run the ``inspect`` check on a closed store. Does nothing if there is no check or no store.

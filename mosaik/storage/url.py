@@ -230,6 +230,11 @@ def is_memory_url(url: str) -> bool:
     return url.partition(":")[0] == "memory"
 
 
+_SYNC_REMEDY: Final = (
+    'every write is synced, so remove the option. For speed without durability, use "memory"'
+)
+
+
 def option_names(options: type[msgspec.Struct]) -> list[str]:
     """Return the option names that a URL may use."""
     return [field.encode_name for field in msgspec.structs.fields(options)]
@@ -244,7 +249,7 @@ def check_option_names(url: StorageURL, options: Sequence[type[msgspec.Struct]])
     names = [name for each in options for name in option_names(each)]
     for name in url.query:
         if name not in names:
-            hint = did_you_mean(name, names)
+            hint = _SYNC_REMEDY if name == "sync" else did_you_mean(name, names)
             raise ConfigError(f"{url.scheme} storage has no option {name!r}; {hint}")
 
 

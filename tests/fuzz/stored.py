@@ -39,7 +39,7 @@ from mosaik.storage import backup
 from mosaik.storage.backends.rocksdb import wal as rocksdb_wal
 from mosaik.storage.backends.sql import sqlite_wal
 from mosaik.storage.backup import LogHeader
-from mosaik.storage.contract import LogIdentity, SyncMode
+from mosaik.storage.contract import LogIdentity
 from mosaik.storage.store.format import metadata, segments, watermark
 from mosaik.storage.url import StorageURL
 from mosaik.tickets import load_signing_key, load_verifying_key
@@ -212,7 +212,7 @@ def marks_resealed(data: bytes) -> None:
 
 
 def slots() -> Iterator[bytes]:
-    header = watermark.Header(bytes(16), SyncMode.FULL, bytes(16), clean=False)
+    header = watermark.Header(bytes(16), clean=False)
     pairs = [watermark._Pair(number) for number in range(2)]
     bodies = (watermark._header_body(header), watermark._LOG_BODY.pack(bytes(32), 1, 2, 3, 4))
     image = bytearray(4 * watermark.SLOT_SIZE)

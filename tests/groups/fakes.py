@@ -18,7 +18,7 @@ from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBat
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.position import Cursor, IndexRange
-from mosaik.storage.contract import Capability, Description, LogIdentity, SyncMode
+from mosaik.storage.contract import Capability, Description, LogIdentity
 from mosaik.transport import Link, MemoryHub, MemoryTransport
 
 
@@ -281,7 +281,6 @@ class FakeStore:
         return Description(
             url="fake://" if self.durable else "memory://fake",
             engine="fake",
-            sync=SyncMode.FULL,
             capabilities=frozenset(survives),
             settings=settings,
         )

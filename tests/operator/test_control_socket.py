@@ -375,7 +375,6 @@ def test_node_report_fits_80_columns() -> None:
     log = LogReport(
         url="sqlite:///var/lib/app/raft.db",
         engine="SQLite 3",
-        sync="full",
         capabilities=("kill-safe",),
         settings={},
         pruned_index=0,

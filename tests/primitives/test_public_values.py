@@ -63,7 +63,7 @@ SAMPLES: dict[Any, Any] = {
         Put("key", b"value", ttl=3),
         Since(2),
         GroupKey.from_secret("secret"),
-        StorageURL.parse("sqlite:///log.db?sync=os"),
+        StorageURL.parse("sqlite:///log.db?mode=fast"),
         SnapshotPolicy(entries=7, url="memory"),
         StoredLog([seal(EntryKind.NOOP, 4, 1, 0, b"", 9)], LogId(1, 3, 9)),
         ENTRY,

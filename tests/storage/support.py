@@ -13,7 +13,7 @@ from mosaik.errors import StorageFull
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.run import Run
-from mosaik.storage import Change, Description, LogIdentity, SyncMode
+from mosaik.storage import Change, Description, LogIdentity
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.engine import Layout
 from mosaik.storage.store.log import EngineLog
@@ -114,12 +114,11 @@ class Disk:
 
 
 class DiskEngine(MemoryEngine):
-    """An engine that writes every commit to a `Disk`, and syncs it unless the mode is ``os``."""
+    """An engine that writes every commit to a `Disk`, and syncs it."""
 
-    def __init__(self, disk: Disk, *, sync: SyncMode = SyncMode.FULL) -> None:
+    def __init__(self, disk: Disk) -> None:
         super().__init__("disk")
         self.disk = disk
-        self._mode = sync
         for log, first in disk.cache:
             blob = disk.cache[log, first]
             super().commit(
@@ -140,14 +139,13 @@ class DiskEngine(MemoryEngine):
             raise StorageFull("no space left on the disk")
         super().commit(changes)
         self.disk.write(self._pages())
-        if self._mode is SyncMode.FULL:
-            self.sync_commit()
+        self.sync_commit()
 
     def sync_commit(self) -> None:
         self.disk.sync()
 
     def describe(self) -> Description:
-        return Description(url="disk", engine="disk", sync=self._mode, capabilities=frozenset())
+        return Description(url="disk", engine="disk", capabilities=frozenset())
 
     def _pages(self) -> dict[Key, bytes]:
         pages = {(log, _META): meta for log, meta in self._metas.items()}
@@ -165,13 +163,12 @@ def open_disk(
     path: Path,
     *,
     engine: type[DiskEngine] = DiskEngine,
-    sync: SyncMode = SyncMode.FULL,
     peer: bytes = PEER,
 ) -> EngineStore:
     """Open a store on a simulated disk. Its lock and watermark are real files under ``path``."""
     path.mkdir(exist_ok=True)
     return open_engine_store(
-        lambda: engine(disk, sync=sync),
+        lambda: engine(disk),
         key=f"disk:{path}",
         url=f"disk://{path}",
         peer=peer,

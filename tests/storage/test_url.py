@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import traceback
+from enum import StrEnum
 from pathlib import Path
 from urllib.parse import quote
 
@@ -10,13 +11,18 @@ import msgspec
 import pytest
 
 from mosaik.errors import ConfigError
-from mosaik.storage import Size, StorageURL, SyncMode
+from mosaik.storage import Size, StorageURL
 from mosaik.storage.url import read_options
+
+
+class Mode(StrEnum):
+    SLOW = "slow"
+    FAST = "fast"
 
 
 class Options(msgspec.Struct, frozen=True):
     map_size: Size = Size(1024)
-    sync: SyncMode = SyncMode.FULL
+    mode: Mode = Mode.SLOW
     flag: bool = False
     count: int = 1
 
@@ -32,7 +38,7 @@ class RequiredOptions(msgspec.Struct, frozen=True):
         ("memory://", None),
         ("lmdb:///", None),
         ("sqlite:///var/lib/app/raft.db", "/var/lib/app/raft.db"),
-        ("lmdb:///with%20space?sync=os", "/with space"),
+        ("lmdb:///with%20space?mode=fast", "/with space"),
     ],
 )
 def test_file_path_is_decoded_or_none_for_bare_name(text: str, path: str | None) -> None:
@@ -44,7 +50,7 @@ def test_file_path_is_decoded_or_none_for_bare_name(text: str, path: str | None)
     [
         "lmdb",
         "sqlite:///a/b%20c.db",
-        "lmdb:///a?map_size=8GiB&sync=os",
+        "lmdb:///a?map_size=8GiB&mode=fast",
         "postgresql://me@[::1]:5432/db",
         "postgresql://host/db",
         "postgresql://me@",
@@ -123,8 +129,8 @@ def test_file_path_error_suggests_three_slashes() -> None:
 
 
 def test_read_options_converts_types_and_applies_defaults() -> None:
-    url = StorageURL.parse("x:///a?map_size=8GiB&sync=os&flag=true&count=3")
-    assert read_options(url, Options) == Options(Size(8 << 30), SyncMode.OS, flag=True, count=3)
+    url = StorageURL.parse("x:///a?map_size=8GiB&mode=fast&flag=true&count=3")
+    assert read_options(url, Options) == Options(Size(8 << 30), Mode.FAST, flag=True, count=3)
     assert read_options(StorageURL.parse("x"), Options) == Options()
 
 
@@ -132,9 +138,10 @@ def test_read_options_converts_types_and_applies_defaults() -> None:
     ("query", "message"),
     [
         ("map_sise=1", "did you mean map_size"),
-        ("zzz=1", "known names: count, flag, map_size, sync"),
+        ("zzz=1", "known names: count, flag, map_size, mode"),
         ("map_size=lots", "not a size"),
-        ("sync=never", "never"),
+        ("mode=never", "never"),
+        ("sync=os", "every write is synced.*memory"),
         ("count=two", "int"),
     ],
 )
@@ -163,6 +170,8 @@ def test_size_refuses_malformed_text(text: str) -> None:
 
 
 def test_from_path_refuses_relative_path() -> None:
-    assert StorageURL.from_path("lmdb", Path("/a"), {"sync": "os"}).text() == "lmdb:///a?sync=os"
+    assert (
+        StorageURL.from_path("lmdb", Path("/a"), {"mode": "fast"}).text() == "lmdb:///a?mode=fast"
+    )
     with pytest.raises(ConfigError, match="absolute"):
         StorageURL.from_path("lmdb", Path("a"))

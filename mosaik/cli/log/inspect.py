@@ -49,18 +49,15 @@ def _store_fields(report: StoreReport) -> _Fields:
     size: _Fields = [("size", format_size(report.bytes))] if report.bytes else []
     if report.corruption:
         return [*size, ("corruption", report.corruption)]
-    fields: _Fields = [
+    return [
         ("node", report.peer[:10]),
         ("store id", report.store),
         *size,
         ("engine", report.engine),
-        ("sync", report.sync),
         ("capabilities", ", ".join(report.capabilities) or "none"),
         ("settings", ", ".join(f"{name}={value}" for name, value in report.settings.items())),
+        ("logs", len(report.logs)),
     ]
-    if report.boot:
-        fields.append(("boot id", report.boot))
-    return [*fields, ("logs", len(report.logs))]
 
 
 def _log_fields(log: StoredLogReport) -> _Fields:

@@ -51,7 +51,7 @@ def check(
 ) -> None:
     """Run the conformance tests on a backend, and print a report card.
 
-    URL is a backend name such as sqlite, or a template such as 'sqlite://{dir}/raft.db?sync=os' or
+    URL is a backend name such as sqlite, or a template such as 'lmdb://{dir}/raft?map_size=1GiB' or
     'postgresql://host/db?store={name}'. Each rule creates its own stores, replacing {dir} with an
     empty directory and {name} with a unique name. To test a Storage class whose constructor takes a
     path, pass module:Class instead. The module may be in the working directory.

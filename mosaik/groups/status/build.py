@@ -228,7 +228,6 @@ def _log_report(running: RunningGroup) -> LogReport | None:
     return LogReport(
         url=described.url,
         engine=described.engine,
-        sync=described.sync,
         capabilities=tuple(sorted(described.capabilities)),
         settings=described.settings,
         pruned_index=view.pruned_index,

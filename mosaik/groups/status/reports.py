@@ -69,7 +69,6 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         url: The store's URL.
         engine: The name of the storage engine.
-        sync: The store's sync mode.
         capabilities: The store's capabilities, such as the failures that it survives.
         settings: The engine's effective settings, as read back from it.
         pruned_index: The index of the last pruned entry, or 0.
@@ -82,7 +81,6 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
 
     url: str
     engine: str
-    sync: str
     capabilities: tuple[str, ...]
     settings: Mapping[str, str]
     pruned_index: int

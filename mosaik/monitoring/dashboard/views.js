@@ -133,7 +133,7 @@ export function logView(group) {
       fact("Snapshot", snapshot ? `up to ${count(snapshot.index)} (${bytes(snapshot.size)})` : "none yet"),
       fact("Uncommitted", counted(Math.max(last - committed, 0), "entry", "entries")),
       fact("Applied index", count(group.applied), group.restoring && " (restoring a snapshot)"),
-      log && fact("Store", html("span", { title: log.url }, `${log.engine}, sync: ${log.sync}`)),
+      log && fact("Store", html("span", { title: log.url }, log.engine)),
       group.transfers.map(({ direction, peer, transferred, size }) =>
         fact(`Snapshot ${direction === "upload" ? "to" : "from"} ${shortId(peer)}`, `${bytes(transferred)} of ${bytes(size)}`),
       ),

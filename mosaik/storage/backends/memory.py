@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from mosaik.storage.contract import Description, SyncMode
+from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Layout, Location
 from mosaik.storage.plugin import EnginePlugin
 
@@ -100,10 +100,7 @@ class MemoryEngine:
                 self._logs.pop(change.log, None)
 
     def describe(self) -> Description:
-        # No sync mode would make a difference. The empty capabilities say that nothing is durable.
-        return Description(
-            url=self._url, engine="memory", sync=SyncMode.FULL, capabilities=frozenset()
-        )
+        return Description(url=self._url, engine="memory", capabilities=frozenset())
 
     def close(self) -> None:
         self._metas.clear()

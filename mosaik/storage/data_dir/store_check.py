@@ -114,10 +114,6 @@ class StoreCheck:
             self._url = without_secrets(probe.url if probe else str(where))
             if probe is not None and probe.missing:
                 self._permit_creation(probe)
-            elif probe is not None and probe.unsynced:
-                # The documented price of sync=os: after a machine crash, opening empties the store.
-                for entry in self._entries_here():
-                    self._manifest.mark_reset(entry)
             with self._naming_the_expected_store():
                 return open_storage(where, peer=peer, data_dir=data_dir)
 

@@ -233,7 +233,7 @@ def reset_log(store: EngineStore, group: bytes) -> HardState | None:
         record = None
         with suppress(CorruptEntry):
             old = store.catalog.get(group)
-            record = reset_log_record(old, store_id, old.hard_state.store)
+            record = reset_log_record(old, store_id)
         meta = log_record.encode(record) if record is not None else b""
         _replace_log(store, engine, Change(log=group, drop=True, meta=meta), next_store_record)
         # The mark goes last. After a crash, a corrupt log without its mark would appear complete.

@@ -16,11 +16,9 @@ Theory of operation
 from __future__ import annotations
 
 import errno
-import logging
 import os
-import shutil
 from collections.abc import Callable, Generator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from glob import escape
 from itertools import count
 from pathlib import Path
@@ -34,22 +32,18 @@ from mosaik._util.fs import make_directory, sync_directory
 from mosaik.errors import (
     ConfigError,
     MosaikError,
-    StorageError,
     StorageFull,
     StorageLocked,
     StorageUnavailable,
 )
-from mosaik.storage.contract import Store, SyncMode
+from mosaik.storage.contract import Store
 from mosaik.storage.engine import Engine, Fenced, Layout, Location, Probe, SavesCopy
 from mosaik.storage.store.crash_recovery import is_complete
 from mosaik.storage.store.fork_safety import close_engine, register_engine, store_file_matcher
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.ownership import (
-    RECREATED_WARNING,
     claim,
-    is_invalidated_by_reboot,
     read_owner,
-    require_not_invalidated,
 )
 from mosaik.storage.store.pool import share
 from mosaik.storage.store.rollback import claim_remote_store
@@ -58,7 +52,6 @@ from mosaik.storage.url import StorageURL
 
 O_contra = TypeVar("O_contra", bound=msgspec.Struct, contravariant=True)
 
-_logger = logging.getLogger(__name__)
 _memory_store_numbers: Final = count(1)
 
 #: The lock files of the stores that were open when this process was forked. Engines keep
@@ -176,16 +169,6 @@ def open_store(
         sidecars = _locate_sidecars(spec, url, data_dir)
     display_url = url.text() if location.path is None else f"{spec.scheme}://{location.path}"
 
-    def connect() -> Engine:
-        if (
-            location.path
-            and sidecars
-            and is_invalidated_by_reboot(sidecars.watermark, peer, display_url)
-        ):
-            _logger.warning(RECREATED_WARNING, display_url)
-            _delete_store_files(location.path, sidecars, spec.files)
-        return _connect(spec, location, options, display_url)
-
     def open_() -> Store:
         if sidecars is not None:
             _make_directory(sidecars.lock.parent)
@@ -194,7 +177,7 @@ def open_store(
             _make_directory(remote_watermark.parent)
         try:
             return open_engine_store(
-                connect,
+                lambda: _connect(spec, location, options, display_url),
                 key=key,
                 url=display_url,
                 peer=peer,
@@ -211,7 +194,7 @@ def open_store(
 
 
 def probe_store(
-    spec: EngineSpec[O_contra], url: StorageURL, *, data_dir: Path | None, peer: bytes
+    spec: EngineSpec[O_contra], url: StorageURL, *, data_dir: Path | None
 ) -> Probe | None:
     """See `EnginePlugin.probe`."""
     if spec.layout is Layout.NO_FILES:
@@ -223,9 +206,6 @@ def probe_store(
         probe = Probe(display_url, watermark=sidecars.watermark)
         if not path.exists():
             return probe_missing_path(probe, named)
-        with suppress(StorageError):  # Opening reports a corrupt or foreign watermark.
-            if is_invalidated_by_reboot(sidecars.watermark, peer, display_url):
-                return probe._replace(unsynced=True)
         if path.is_dir():
             empty = all(each in sidecars for pattern in spec.files for each in path.glob(pattern))
         else:
@@ -282,7 +262,6 @@ def read_store_owner(
                 )
             stack.callback(StoreLock(sidecars.lock).release)
             stack.callback(track_files(store_file_matcher(path, spec.files)))
-            require_not_invalidated(sidecars.watermark, display_url)
         try:
             engine = register_engine(_connect(spec, location, options, display_url))
             try:
@@ -330,27 +309,6 @@ def measure_store(spec: EngineSpec[O_contra], url: StorageURL, *, data_dir: Path
         # The names of an engine's auxiliary files begin with the name of its main file, as ours do.
         files = [path, *path.parent.glob(f"{escape(path.name)}[-.]*")]
     return sum(each.stat().st_blocks * 512 for each in files if each.is_file())
-
-
-def _delete_store_files(path: Path, sidecars: SidecarFiles, files: Sequence[str]) -> None:
-    """Delete the files of a store that a reboot invalidated, so that it is recreated.
-
-    Any subset of the unsynced writes may have reached the disk. The engine might refuse such files,
-    or crash on them. Other files in the directory, such as a key, are kept.
-    """
-    if path.is_dir():
-        for each in [match for pattern in files for match in path.glob(pattern)]:
-            if each.is_dir() and not each.is_symlink():
-                shutil.rmtree(each)
-            elif each not in sidecars:
-                each.unlink()
-    else:
-        # The files next to it are useless to the engine without it, and may belong to something
-        # else.
-        path.unlink(missing_ok=True)
-    sync_directory(sidecars.watermark.parent)
-    # The watermark goes last: after a crash, it causes the deletion to be repeated.
-    sidecars.watermark.unlink()
 
 
 def _connect(
@@ -412,7 +370,7 @@ def open_engine_store(
             record, watermark = claim_remote_store(engine, engine, peer, url, remote_watermark)
         else:
             path = sidecars.watermark if sidecars is not None else None
-            record, watermark = claim(engine, peer, url, engine.describe().sync, path)
+            record, watermark = claim(engine, peer, url, path)
         if watermark is not None:
             undo.callback(watermark.close)
         store = EngineStore(
@@ -421,7 +379,7 @@ def open_engine_store(
             url=url,
             record=record,
             watermark=watermark,
-            released=lambda clean: _release(clean, watermark, lock, untrack),
+            released=lambda: _release(watermark, lock, untrack),
         )
         if (
             isinstance(engine, SavesCopy)
@@ -434,13 +392,11 @@ def open_engine_store(
 
 
 def _release(
-    clean: bool, watermark: Watermark | None, lock: StoreLock | None, untrack: Callable[[], object]
+    watermark: Watermark | None, lock: StoreLock | None, untrack: Callable[[], object]
 ) -> None:
     try:
         if watermark is not None:
-            with closing(watermark):
-                if clean and watermark.header.sync is SyncMode.OS:
-                    watermark.write_header(watermark.header._replace(clean=True))
+            watermark.close()
     finally:
         untrack()
         if lock is not None:

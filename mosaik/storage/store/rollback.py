@@ -50,7 +50,6 @@ import msgspec
 from mosaik._util.fs import sync_directory
 from mosaik.errors import CorruptEntry, InternalError, StorageError
 from mosaik.primitives.ids import short
-from mosaik.storage.contract import SyncMode
 from mosaik.storage.engine import Engine, Fenced
 from mosaik.storage.store.batch import STORE_ID_SIZE
 from mosaik.storage.store.crash_recovery import is_complete
@@ -77,14 +76,13 @@ def claim_remote_store(
     """
     _adopt_newest_watermark(engine, fenced, url, path)
     _compare(engine, fenced, url, path)
-    # The watermark is on the local disk and is always synced, whatever the server does.
-    record, watermark = claim(engine, peer, url, SyncMode.FULL, path)
+    record, watermark = claim(engine, peer, url, path)
     if watermark is None:
         raise InternalError("a store was claimed without its watermark")
     # Record the current epoch before the first write can happen in it.
     try:
         watermark.write_header(
-            watermark.header._replace(write_epoch=fenced.last_write_epoch, open_epoch=fenced.epoch)
+            Header(record.store, write_epoch=fenced.last_write_epoch, open_epoch=fenced.epoch)
         )
     except BaseException:
         watermark.close()
@@ -223,7 +221,7 @@ def _compare(engine: Engine, fenced: Fenced, url: str, path: Path) -> None:
             else:
                 _archive_watermark(path, header)
     if store is not None:
-        Watermark.create(path, Header(store, SyncMode.FULL, bytes(16), clean=True)).close()
+        Watermark.create(path, Header(store)).close()
 
 
 def _unreplaced_logs(engine: Engine, store: bytes, url: str) -> list[bytes]:

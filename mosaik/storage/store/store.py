@@ -47,7 +47,7 @@ from mosaik.errors import (
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
-from mosaik.storage.contract import Description, GroupLog, LogIdentity, SyncMode
+from mosaik.storage.contract import Description, GroupLog, LogIdentity
 from mosaik.storage.engine import Change, Engine, Fenced
 from mosaik.storage.store.batch import BatchPlan, plan_batch
 from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
@@ -80,7 +80,7 @@ class EngineStore:
         url: The store's URL, for messages.
         record: The store's own record.
         watermark: The store's watermark, or None if it has none.
-        released: Called once after the engine is closed, with True if everything was synced.
+        released: Called once after the engine is closed.
 
     Attributes:
         record: The store's own record, which holds its id and its owner.
@@ -95,7 +95,7 @@ class EngineStore:
         url: str,
         record: StoreRecord,
         watermark: Watermark | None,
-        released: Callable[[bool], None],
+        released: Callable[[], None],
     ) -> None:
         self.url: Final = url
         self.record = record
@@ -687,7 +687,7 @@ class EngineStore:
             with suppress(OSError):  # The next server may be a standby that lacks the last commits.
                 self._watermark.flush()
         try:
-            self._release(clean=False)
+            self._release()
         except Exception as close_error:  # noqa: BLE001
             # The first failure is the one to report. The second adds nothing about the disk.
             error.add_note(f"closing the engine then failed, too: {close_error!r}")
@@ -695,26 +695,20 @@ class EngineStore:
     def _close_engine(self) -> None:
         """Release the engine, and convert a driver's exception into `StorageUnavailable`."""
         try:
-            self._release(clean=self._poison is None)
+            self._release()
         except MosaikError:
             raise
         except Exception as error:  # A driver may raise anything.
             raise StorageUnavailable(f"closing failed: {error}", url=self.url) from error
 
-    def _release(self, *, clean: bool) -> None:
+    def _release(self) -> None:
         engine, self._engine = self._engine, None
         if engine is None:
             return
-        durable = False
         try:
-            try:
-                if clean and self._description.sync is SyncMode.OS:
-                    engine.sync()
-            finally:
-                close_engine(engine)
-            durable = clean
+            close_engine(engine)
         finally:
-            self._on_release(durable)
+            self._on_release()
 
     def __repr__(self) -> str:
         state = "poisoned" if self._poison else "open" if self._engine else "closed"

@@ -61,7 +61,7 @@ class BackendUnderTest:
 
         Args:
             directory: The directory that identifies the store.
-            query: Extra URL options, such as `sync=os`.
+            query: Extra URL options, such as `map_size=2MiB`.
         """
         name = blake2s(str(directory).encode(), digest_size=10).hexdigest()
         text = self.template.replace("{dir}", str(directory)).replace("{name}", f"kit{name}")
@@ -78,7 +78,7 @@ class BackendUnderTest:
         Args:
             directory: The directory that identifies the store.
             peer: The id of the node that opens it.
-            query: Extra URL options, such as `sync=os`.
+            query: Extra URL options, such as `map_size=2MiB`.
         """
         url = self.url(directory, query)
         return open_storage(url, peer=peer, data_dir=data_dir(url, directory))

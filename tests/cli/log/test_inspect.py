@@ -31,7 +31,7 @@ def test_inspect_reports_store_and_log_fields(backend: str, tmp_path: Path, caps
     assert result["url"] == f"{backend}://{place_of(backend, tmp_path)}"
     assert result["peer"] == PEER.hex()
     assert result["bytes"] > 1000 * 200
-    assert (result["sync"], result["corruption"], result["boot"]) == ("full", "", "")
+    assert result["corruption"] == ""
     assert "power-safe" in result["capabilities"]
     last = {"term": tail.term, "index": 1000, "checksum": f"{tail.checksum:08x}"}
     (shown,) = result["logs"]
@@ -79,14 +79,6 @@ def test_storage_size_includes_sidecar_files(tmp_path: Path) -> None:
     (tmp_path / "sqlite.dbx").write_bytes(bytes(1 << 20))
     assert storage_size(url) == before + (1 << 20)
     assert storage_size("memory") == 0
-
-
-def test_inspect_shows_boot_id_of_unsynced_store(tmp_path: Path, capsys: Capsys) -> None:
-    url = f"{make_store('sqlite', tmp_path)}sync=os"
-    open_storage(url, peer=PEER).close()
-    result = run_json(capsys, "log", "inspect", url)
-    assert result["sync"] == "os"
-    assert len(result["boot"]) == 32
 
 
 def test_inspect_reports_missing_tail_as_corruption(tmp_path: Path, capsys: Capsys) -> None:

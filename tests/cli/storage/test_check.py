@@ -51,7 +51,7 @@ def test_check_exits_with_status_one_on_failed_rule(capsys: pytest.CaptureFixtur
     ("url", "template"),
     [
         ("lmdb", "lmdb://{dir}/store"),
-        ("sqlite://{dir}/raft.db?sync=os", "sqlite://{dir}/raft.db?sync=os"),
+        ("lmdb://{dir}/raft?map_size=1GiB", "lmdb://{dir}/raft?map_size=1GiB"),
         ("postgresql://host/db?store={name}", "postgresql://host/db?store={name}"),
     ],
 )

@@ -13,12 +13,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from mosaik.errors import InvalidTicket, SnapshotUnavailable, StorageUnavailable
+from mosaik.errors import InvalidTicket, SnapshotUnavailable
 from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.snapshots import manager
 from mosaik.storage.backends.sql.sqlite import SqliteEngine
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from mosaik.storage.store import ownership
 from mosaik.tickets.validator import validate_ticket
 from tests.groups.fakes import World
 from tests.groups.runtime.snapshots.harness import (
@@ -164,12 +163,6 @@ async def test_writes_that_keep_failing_for_lack_of_descriptors_do_not_end_group
         await group.when().online()
         await pending
         assert (await group.execute(ONE)).result in (1, 2)
-
-
-def test_lack_of_descriptors_does_not_pass_for_a_reboot() -> None:
-    """A reboot would empty a store with sync=os."""
-    with spare_descriptors(0), pytest.raises(StorageUnavailable, match="Too many open files"):
-        ownership.boot_id()
 
 
 def test_ticket_is_checked_again_if_its_validator_lacked_descriptors() -> None:

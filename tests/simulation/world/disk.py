@@ -26,7 +26,7 @@ from mosaik.errors import (
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.backends.memory import MemoryEngine
-from mosaik.storage.contract import Capability, Description, SyncMode
+from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import Change
 from mosaik.storage.store.format.metadata import STORE_KEY
 from tests.simulation.checks import PlainStore
@@ -289,7 +289,6 @@ class SimEngine:
         return Description(
             url=self._disk.url,
             engine="simulated",
-            sync=SyncMode.FULL,
             capabilities=frozenset() if self._disk.volatile else _CAPABILITIES,
         )
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from mosaik.errors import CorruptEntry, MosaikError, StorageError
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.storage.contract import GroupLog, LogIdentity, SyncMode
+from mosaik.storage.contract import GroupLog, LogIdentity
 from mosaik.storage.engine import Engine
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.ownership import claim
@@ -30,7 +30,7 @@ class SimStore(EngineStore):
 
     def __init__(self, context: RunContext, node: MonitoredNode, disk: SimDisk) -> None:
         engine = SimEngine(disk)
-        record, watermark = claim(engine, node.peer, disk.url, SyncMode.FULL, disk.watermark)
+        record, watermark = claim(engine, node.peer, disk.url, disk.watermark)
         assert watermark is not None
         super().__init__(
             engine,
@@ -38,7 +38,7 @@ class SimStore(EngineStore):
             url=disk.url,
             record=record,
             watermark=watermark,
-            released=lambda _: watermark.close(),
+            released=watermark.close,
         )
         self.disk: Final = disk
         self.has_opened_log = False

@@ -16,7 +16,7 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from mosaik.storage import Capability, Change, Description, SyncMode
+from mosaik.storage import Capability, Change, Description
 from mosaik.storage.engine import Engine
 from tests.storage.backends.engines import ENGINES, LOG, OTHER_LOG, opened
 
@@ -74,9 +74,7 @@ class ModelEngine(Model):
         return max(self.tables.get(log, {}).items(), default=None)
 
     def describe(self) -> Description:
-        return Description(
-            url="table", engine="table 1", sync=SyncMode.OS, capabilities=frozenset()
-        )
+        return Description(url="table", engine="table 1", capabilities=frozenset())
 
     def close(self) -> None:
         """Keep the data."""
@@ -148,9 +146,7 @@ def test_engine_matches_the_model_for_random_commits(
     durable_backend: str, steps: list[Any], queries: list[Any]
 ) -> None:
     with tempfile.TemporaryDirectory() as directory:
-        assert_matches_model(
-            lambda: ENGINES[durable_backend](Path(directory), SyncMode.OS), steps, queries
-        )
+        assert_matches_model(lambda: ENGINES[durable_backend](Path(directory)), steps, queries)
 
 
 def never_prunes(change: Change) -> Change:
@@ -191,15 +187,11 @@ def test_model_comparison_catches_planted_bug(plant: Plant) -> None:
         check()
 
 
-def test_describe_reports_the_sync_mode_and_matching_capabilities(
-    durable_backend: str, tmp_path: Path
-) -> None:
-    for sync in (SyncMode.FULL, SyncMode.OS):
-        with opened(durable_backend, tmp_path, sync) as engine:
-            description = engine.describe()
-        assert description.sync is sync
-        assert (Capability.POWER_SAFE in description.capabilities) is (sync is SyncMode.FULL)
-        assert description.settings
-        assert any(character.isdigit() for character in description.engine), (
-            "the engine's name includes its version"
-        )
+def test_describe_reports_capabilities_and_settings(durable_backend: str, tmp_path: Path) -> None:
+    with opened(durable_backend, tmp_path) as engine:
+        description = engine.describe()
+    assert Capability.POWER_SAFE in description.capabilities
+    assert description.settings
+    assert any(character.isdigit() for character in description.engine), (
+        "the engine's name includes its version"
+    )

@@ -392,28 +392,6 @@ def test_any_store_is_accepted_after_leave(node: Path) -> None:
     assert add(node, "sqlite") == 1
 
 
-def test_unsynced_store_starts_empty_after_a_machine_crash(
-    node: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    url = f"lmdb://{tmp_path}/store?sync=os"
-
-    async def crash() -> None:
-        async with (
-            Network("test", data_dir=node) as network,
-            join(network, url, allow_unserved_logs=True) as group,
-        ):
-            await group.when().online()
-            shutil.copytree(tmp_path / "store", tmp_path / "crashed")
-
-    add(node, url, key=OTHER_KEY)
-    asyncio.run(crash())
-    shutil.rmtree(tmp_path / "store")
-    monkeypatch.setattr("mosaik.storage.store.ownership.boot_id", lambda: b"n" * 16)
-    refusal(node, url)  # A reboot does not excuse a missing volume.
-    (tmp_path / "crashed").rename(tmp_path / "store")
-    assert [add(node, url, key=key, allow_unserved_logs=True) for key in (KEY, OTHER_KEY)] == [1, 1]
-
-
 @pytest.mark.parametrize("resets", [0, 2], ids=["same-replica", "backup-of-an-earlier-replica"])
 def test_restored_store_is_accepted(resets: int, node: Path, tmp_path: Path) -> None:
     backup, url = str(tmp_path / "backup"), f"lmdb://{tmp_path}/restored"

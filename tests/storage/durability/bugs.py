@@ -10,9 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from msgspec.structs import replace
-
-from mosaik.storage import Change, Description, SyncMode
+from mosaik.storage import Change
 
 __all__ = ["plant"]
 
@@ -35,19 +33,16 @@ def _nothing(*_: object) -> None:
     """Do nothing."""
 
 
-def _syncs_nothing(name: str, _: Path) -> None:
-    """Run the engine without syncs, while it reports full sync."""
-    engine = _engine(name)
-    init, describe = engine.__init__, engine.describe
+def _syncs_nothing(*_: object) -> None:
+    """Run LMDB without syncs."""
+    import lmdb
 
-    def init_without_sync(self: Any, path: Any, options: Any, url: str) -> None:
-        init(self, path, replace(options, sync=SyncMode.OS), url)
+    open_ = lmdb.open
 
-    def describe_as_synced(self: Any) -> Description:
-        honest: Description = describe(self)
-        return replace(honest, sync=SyncMode.FULL)
+    def open_without_sync(path: str, **options: Any) -> Any:
+        return open_(path, **{**options, "sync": False})
 
-    engine.__init__, engine.describe = init_without_sync, describe_as_synced
+    vars(lmdb)["open"] = open_without_sync
 
 
 def _forgets_directories(name: str, _: Path) -> None:
@@ -86,7 +81,7 @@ def _keeps_a_statement(name: str, _: Path) -> None:
     close = engine.close
 
     def closes(self: Any) -> None:
-        if self._open:
+        if self._is_open:
             self.held = self._driver.execute("SELECT 1 UNION SELECT 2")
         close(self)
 

@@ -66,14 +66,6 @@ def test_planted_bug_that_writes_after_sync_is_caught(durable_backend: str) -> N
         assert_commits_are_synced(store, trace)
 
 
-@pytest.mark.slow
-def test_commit_with_sync_os_makes_no_sync(durable_backend: str) -> None:
-    store, trace = run(durable_backend, "sync=os")
-    for part in commits(trace):
-        assert not any(call.is_sync for call in part)
-        assert trace.unsynced(part, store)
-
-
 def assert_directories_are_synced(store: Path, trace: Trace) -> None:
     new = store.parents[1]
     before = Trace(trace[: trace.position(f"ack {SIZE}")])

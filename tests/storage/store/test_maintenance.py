@@ -17,7 +17,7 @@ from mosaik.primitives.entry import HEADER_SIZE
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import open_existing, open_storage
 from mosaik.storage.store.format.segments import HEAD_SIZE
-from mosaik.storage.store.format.watermark import Header, Watermark
+from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.maintenance import inspect_log, reset_log, scan_inspected_log
 from mosaik.storage.store.pool import SharedStore
 from mosaik.storage.store.store import EngineStore
@@ -88,25 +88,6 @@ def test_open_existing_refuses_store_in_use(durable_backend: str, tmp_path: Path
     store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
     with pytest.raises(StorageLocked, match="process"):
         open_existing(url_of(durable_backend, tmp_path))
-    store.close()
-
-
-def test_open_existing_leaves_invalidated_store_untouched(
-    durable_backend: str, tmp_path: Path
-) -> None:
-    fill(f"{url_of(durable_backend, tmp_path)}sync=os", tmp_path)
-    path = place_of(durable_backend, tmp_path)
-    watermark_path = Path(f"{path}.watermark") if path.is_file() else path / "mosaik.watermark"
-    watermark = Watermark.open(watermark_path)
-    assert watermark is not None
-    header = watermark.header
-    watermark.write_header(Header(header.store, header.sync, b"another boot....", clean=False))
-    with pytest.raises(StorageUnavailable, match="when the machine stopped"):
-        open_existing(url_of(durable_backend, tmp_path))
-    watermark.write_header(header)
-    watermark.close()
-    store = open_existing(url_of(durable_backend, tmp_path))
-    assert store.log(identity()).get_range(0, 999) == RUN
     store.close()
 
 

@@ -1,8 +1,7 @@
-"""Tests of the checks on a store's owner, on its logs' identities, and on reboots with ``sync=os``."""
+"""Tests of the checks on a store's owner and on its logs' identities."""
 
 from __future__ import annotations
 
-import logging
 import sqlite3
 from pathlib import Path
 
@@ -16,18 +15,14 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.ids import short
-from mosaik.primitives.position import Cursor
-from mosaik.storage import Change, SyncMode, open_storage
+from mosaik.storage import open_storage
 from mosaik.storage.store import catalog, ownership
 from mosaik.storage.store.format import metadata
 from mosaik.storage.store.format.metadata import STORE_KEY, StoreRecord
-from tests.storage.stores import child, place_of, url_of
 from tests.storage.support import (
     OTHER,
     PEER,
     Disk,
-    DiskEngine,
-    abandon,
     entries,
     identity,
     open_disk,
@@ -161,7 +156,7 @@ def test_foreign_sqlite_database_is_refused_untouched(tmp_path: Path) -> None:
 
 
 def test_foreign_lmdb_database_is_refused_untouched(tmp_path: Path) -> None:
-    """Otherwise mosaik would add its keys to it, and delete the whole database after a machine crash."""
+    """Otherwise mosaik would add its keys to it."""
     lmdb = pytest.importorskip("lmdb")
     with lmdb.open(str(tmp_path)) as foreign, foreign.begin(write=True) as transaction:
         transaction.put(b"their", b"value")
@@ -170,7 +165,7 @@ def test_foreign_lmdb_database_is_refused_untouched(tmp_path: Path) -> None:
         with pytest.raises(
             StorageUnavailable, match=r"data\.mdb does not belong to a store of mosaik"
         ):
-            open_storage(f"lmdb://{tmp_path}?sync=os", peer=PEER)
+            open_storage(f"lmdb://{tmp_path}", peer=PEER)
     assert {each.name: each.read_bytes() for each in tmp_path.iterdir()} == before
 
 
@@ -182,203 +177,6 @@ def test_store_of_newer_format_is_refused(
     monkeypatch.undo()
     with pytest.raises(StorageMismatch, match="format 3"):
         open_disk(disk, tmp_path)
-
-
-class _Boots:
-    """A fake boot id. Incrementing ``number`` simulates a reboot."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.number = 0
-        monkeypatch.setattr(ownership, "boot_id", lambda: bytes([self.number]) * 16)
-
-
-@pytest.fixture
-def boots(monkeypatch: pytest.MonkeyPatch) -> _Boots:
-    return _Boots(monkeypatch)
-
-
-def test_unsynced_store_survives_killed_process(disk: Disk, tmp_path: Path, boots: _Boots) -> None:
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = store.log(identity())
-    log.append(entries(3))
-    store_id = log.hard_state.store
-    abandon(store)
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = store.log(identity())
-    assert (log.last().index, log.hard_state.store) == (3, store_id)
-    store.close()
-
-
-@pytest.mark.parametrize("then", SyncMode)
-def test_unsynced_store_is_emptied_with_new_id_after_reboot(
-    disk: Disk, tmp_path: Path, boots: _Boots, caplog: pytest.LogCaptureFixture, then: SyncMode
-) -> None:
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = store.log(identity(machine="counter"))
-    log.append(entries(3))
-    store.idle()
-    store_id = log.hard_state.store
-    abandon(store)
-    boots.number += 1
-    with caplog.at_level(logging.WARNING):
-        store = open_disk(disk, tmp_path, sync=then)
-    assert "new store id" in caplog.text
-    assert store.logs() == [identity(machine="counter")]
-    log = store.log(identity(machine="counter"))
-    assert log.last() == Cursor(0, 0)
-    assert log.hard_state.store != store_id
-    store_id = log.hard_state.store
-    store.close()
-    store = open_disk(disk, tmp_path, sync=then)
-    assert store.log(identity(machine="counter")).hard_state.store == store_id
-    store.close()
-
-
-def test_invalidated_store_refuses_another_node(disk: Disk, tmp_path: Path, boots: _Boots) -> None:
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    store.log(identity()).append(entries(3))
-    abandon(store)
-    boots.number += 1
-    with pytest.raises(StorageMismatch, match="belongs to node"):
-        open_disk(disk, tmp_path, sync=SyncMode.OS, peer=OTHER)
-    open_disk(disk, tmp_path, sync=SyncMode.OS).close()
-
-
-@pytest.mark.slow_variants
-def test_files_of_invalidated_store_are_deleted_before_engine_opens(
-    durable_backend: str, tmp_path: Path, boots: _Boots
-) -> None:
-    """The engine might refuse the files or crash on them. Unrelated files in the directory are kept."""
-    url = url_of(durable_backend, tmp_path, "sync=os")
-    store = open_storage(url, peer=PEER)
-    store.log(identity()).append(entries(3))
-    store.close()
-    with child("append", durable_backend, str(tmp_path), "9", "99", "sync=os") as writer:
-        writer.until("idle")
-        writer.kill()
-    ours = {"mosaik.lock", "mosaik.watermark", "sqlite.db.lock", "sqlite.db.watermark"}
-    for path in tmp_path.rglob("*"):
-        if path.is_file() and path.name not in ours:
-            path.write_bytes(b"\xff" * path.stat().st_size)
-    place = place_of(durable_backend, tmp_path)
-    inside = place if place.is_dir() else tmp_path
-    others = [inside / "ledger.db", inside / "key", inside / "more" / "data.mdb"]
-    for other in others:
-        other.parent.mkdir(exist_ok=True)
-        other.write_text("unrelated data")
-    # The child used the real boot id, and this process uses a fake one.
-    with pytest.raises(StorageMismatch, match="belongs to node"):
-        open_storage(url, peer=OTHER)
-    for count in (3, 6):
-        store = open_storage(url, peer=PEER)
-        log = store.log(identity())
-        assert log.last_id.index == count - 3
-        log.append(entries(3, log.last_id))
-        store.close()
-    assert [other.read_text() for other in others] == ["unrelated data"] * 3
-
-
-def test_synced_store_reopened_with_sync_os_is_invalidated_by_reboot(
-    disk: Disk, tmp_path: Path, boots: _Boots
-) -> None:
-    open_disk(disk, tmp_path).close()
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    store.log(identity()).append(entries(3))
-    abandon(store)
-    boots.number += 1
-    store = open_disk(disk, tmp_path)
-    assert store.log(identity()).last() == Cursor(0, 0)
-    store.close()
-
-
-def test_unsynced_store_survives_reboot_after_clean_close(
-    disk: Disk, tmp_path: Path, boots: _Boots
-) -> None:
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = store.log(identity())
-    log.append(entries(3))
-    store_id = log.hard_state.store
-    store.close()
-    disk.lose_power()
-    boots.number += 1
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = store.log(identity())
-    assert (log.last().index, log.hard_state.store) == (3, store_id)
-    store.close()
-
-
-def test_close_with_failed_sync_is_not_recorded_as_clean(
-    disk: Disk, tmp_path: Path, boots: _Boots
-) -> None:
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    store.log(identity()).append(entries(3))
-    disk.fail_syncs = 1
-    with pytest.raises(StorageUnavailable, match="Input/output"):
-        store.close()
-    disk.lose_power()
-    boots.number += 1
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    assert store.log(identity()).last() == Cursor(0, 0)
-    store.close()
-
-
-def test_interrupted_recreation_is_repeated(
-    disk: Disk, tmp_path: Path, boots: _Boots, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    store.log(identity()).append(entries(3))
-    abandon(store)
-    boots.number += 1
-    with monkeypatch.context() as patch:
-        patch.setattr(Path, "rename", _fail)
-        with pytest.raises(StorageUnavailable):
-            open_disk(disk, tmp_path, sync=SyncMode.OS)
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    assert store.log(identity()).last() == Cursor(0, 0)
-    store.close()
-
-
-def _fail(*_: object) -> None:
-    raise OSError(5, "Input/output error")
-
-
-def test_planted_bug_with_constant_boot_id_misses_reboot(
-    disk: Disk, tmp_path: Path, boots: _Boots
-) -> None:
-    # Planted bug: the machine reboots, but the boot id stays. Only some of the unsynced writes
-    # survive.
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = store.log(identity())
-    disk.sync()
-    log.append(entries(3))
-    store_id = log.hard_state.store
-    abandon(store)
-    disk.lose_power()
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = store.log(identity())
-    # The same replica, without its entries.
-    assert (log.last().index, log.hard_state.store) == (0, store_id)
-    store.close()
-
-
-def test_boot_id_is_stable_or_random_if_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert ownership.boot_id() == ownership.boot_id()
-    assert len(ownership.boot_id()) == 16
-    monkeypatch.setattr(ownership, "_SOURCE", Path("/nowhere"))
-    assert ownership.boot_id() != ownership.boot_id()
-
-
-def test_recreation_deletes_log_with_unreadable_record(
-    disk: Disk, tmp_path: Path, boots: _Boots
-) -> None:
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    store.log(identity())
-    abandon(store)
-    DiskEngine(disk, sync=SyncMode.OS).commit([Change(log=identity().group, meta=b"garbage")])
-    boots.number += 1
-    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    assert store.logs() == []
-    store.close()
 
 
 def test_bit_flip_in_format_version_is_reported_as_corruption() -> None:

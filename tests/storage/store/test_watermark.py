@@ -14,15 +14,13 @@ from mosaik.errors import (
     StorageFull,
     StorageMismatch,
     StoragePoisoned,
-    StorageUnavailable,
 )
 from mosaik.primitives.hard_state import LogId, WriteBatch
-from mosaik.storage import SyncMode
 from mosaik.storage.store.format import watermark
 from mosaik.storage.store.format.watermark import SLOT_SIZE, Header, Mark, Watermark
 from tests.storage.support import Disk, abandon, end_of, entries, identity, open_disk
 
-HEADER = Header(b"s" * 16, SyncMode.FULL, bytes(16), clean=True)
+HEADER = Header(b"s" * 16)
 A, B = b"a" * 32, b"b" * 32
 
 
@@ -449,36 +447,14 @@ def test_retried_lower_syncs_the_mark(
     assert reopen(path).mark(A).last_id.index == 2
 
 
-def test_marks_are_synced_before_clean_header(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The marks are in other pages of the file, and the power may fail between two page writes."""
-    mark = Watermark.create(path, HEADER._replace(sync=SyncMode.OS, clean=False))
-    mark.acknowledge(A, Mark(LogId(1, 10, 3)))
-    mark.flush()
-    steps: list[str] = []
-    write, sync = os.pwrite, os.fdatasync
-
-    def writes(descriptor: int, content: bytes, at: int) -> int:
-        steps.append("write")
-        return write(descriptor, content, at)
-
-    def syncs(descriptor: int) -> None:
-        steps.append("sync")
-        sync(descriptor)
-
-    monkeypatch.setattr(os, "pwrite", writes)
-    monkeypatch.setattr(os, "fdatasync", syncs)
-    mark.write_header(mark.header._replace(clean=True))
-    mark.close()
-    assert steps == ["sync", "write", "sync"]
-
-
 def test_watermark_is_closed_even_if_last_write_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store = open_disk(Disk(), tmp_path, sync=SyncMode.OS)
+    store = open_disk(Disk(), tmp_path)
+    store.log(identity()).append(entries(1))
     watermark = store._watermark
     assert watermark is not None
     monkeypatch.setattr(os, "pwrite", _disk_full)
-    with pytest.raises(StorageUnavailable, match="No space"):
+    with pytest.raises(StorageFull, match="no space"):
         store.close()
     assert watermark._descriptor < 0

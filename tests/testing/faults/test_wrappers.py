@@ -217,7 +217,7 @@ def test_wrapped_bare_scheme_uses_data_directory(opened: Opener, tmp_path: Path)
         ("faulty+sqlite:///x.db?synk=os", r"faulty\+sqlite .*did you mean sync"),
         ("faulty+sqlite:///x.db?fail_sync_at=soon", "is invalid"),
         ("faulty+sqlite:///x.db?fail_sync_at=-1", "is invalid"),
-        ("faulty+sqlite:///x.db?sync=never", "is one of full, os, not .never."),
+        ("faulty+sqlite:///x.db?sync=os", "every write is synced"),
         ("slow+sqlite:///x.db?delay=long", "not a length of time such as"),
         ("slow+sqlite:///x.db", "needs the option 'delay'"),
         ("faulty", r"name that one too, as in faulty\+sqlite"),

@@ -137,7 +137,6 @@ ALSO_CAUGHT_BY = (
     ("mixes-groups", "GROUP-04", "it is not the entry that was acknowledged"),
     ("swallows-writes", "ERR-05", "at the file size limit, after ack"),
     ("careless", "ERR-07", "untyped PermissionError"),
-    ("buffers-unsynced", "KILL-05", "observed the state of step 0"),
 )
 
 

@@ -34,7 +34,7 @@ from zlib import crc32
 import msgspec
 
 from mosaik.errors import CorruptEntry, StorageFull, StorageMismatch
-from mosaik.storage import Capability, Change, Description, Size, SyncMode
+from mosaik.storage import Capability, Change, Description, Size
 
 __all__ = ["FileEngine", "FileOptions"]
 
@@ -150,7 +150,6 @@ class FileEngine:
         return Description(
             url=self._url,
             engine="file 1",
-            sync=SyncMode.FULL,
             capabilities=frozenset(Capability),
             settings={"sync": "fdatasync"},
         )

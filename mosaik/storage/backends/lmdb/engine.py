@@ -50,7 +50,7 @@ from mosaik._util.fs import rewrite_and_sync, sync_directory
 from mosaik.errors import ConfigError, CorruptEntry, StorageFull, StorageUnavailable
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
 from mosaik.storage.backends.lmdb.preflight import LMDB_REMEDY, check_meta_pages
-from mosaik.storage.contract import Capability, Description, SyncMode
+from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import Change, Location
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.url import Size
@@ -80,13 +80,10 @@ class LmdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Options of an ``lmdb://`` URL.
 
     Attributes:
-        sync: ``full`` syncs every commit. ``os`` leaves that to the operating system, so a power
-            failure can lose acknowledged writes.
         map_size: The initial size of the memory map, in bytes. It grows automatically.
         max_map_size: The size in bytes beyond which writes fail with `StorageFull`.
     """
 
-    sync: SyncMode = SyncMode.FULL
     map_size: Size = Size(1 << 28)
     max_map_size: Size = Size(1 << 40)
 
@@ -105,7 +102,6 @@ class LmdbEngine:
         self._lmdb = lmdb
         self._url = url
         self._path = path
-        self._sync = options.sync
         self._max_map_size = options.max_map_size
         self._data = path / "data.mdb"
         self._space = FreeSpace(path)
@@ -148,7 +144,7 @@ class LmdbEngine:
             str(self._path),
             map_size=options.map_size,
             max_dbs=2,
-            sync=options.sync is SyncMode.FULL,
+            sync=True,
             metasync=True,
             readahead=False,  # the log is read in order, and the map shares the page cache
             meminit=False,
@@ -243,7 +239,7 @@ class LmdbEngine:
             size += PAGESIZE * sum([len(each.segments) for each in changes])
             self._require_space(size)
             self._ahead -= size
-            if self._ahead < 0 and size <= _SMALL_COMMIT and self._sync is SyncMode.FULL:
+            if self._ahead < 0 and size <= _SMALL_COMMIT:
                 self._write_ahead(size)
         try:
             self._commit_growing(changes)
@@ -380,7 +376,6 @@ class LmdbEngine:
         return Description(
             url=self._url,
             engine=f"LMDB {version}",
-            sync=SyncMode.FULL if full else SyncMode.OS,
             capabilities=_CAPABILITIES if full else _CAPABILITIES - {Capability.POWER_SAFE},
             settings={
                 "sync": str(bool(flags["sync"])),
@@ -391,13 +386,7 @@ class LmdbEngine:
         )
 
     def close(self) -> None:
-        try:
-            if self._sync is SyncMode.OS:
-                # A clean close promises that everything is on disk.
-                with self._translate_errors(opening=False):
-                    self._environment.sync(True)
-        finally:
-            self._environment.close()
+        self._environment.close()
 
 
 def _key(log: bytes, index: int) -> bytes:

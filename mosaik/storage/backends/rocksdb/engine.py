@@ -58,7 +58,7 @@ from mosaik.storage.backends.rocksdb.preflight import (
     truncate_torn_batch,
 )
 from mosaik.storage.backends.rocksdb.reclaim import Reclaimer
-from mosaik.storage.contract import Capability, Description, SyncMode
+from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import Change, Location
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.url import Size
@@ -112,13 +112,10 @@ class RocksdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Options of a ``rocksdb://`` URL.
 
     Attributes:
-        sync: ``full`` syncs every commit. ``os`` leaves that to the operating system, so a power
-            failure can lose acknowledged writes.
         write_buffer: Bytes that collect in memory and in the write-ahead log before a flush to a
             table file.
     """
 
-    sync: SyncMode = SyncMode.FULL
     write_buffer: Size = Size(4 << 20)
 
 
@@ -172,7 +169,6 @@ class RocksdbEngine:
         self._rocksdict = rocksdict
         self._url = url
         self._path = path
-        self._sync = options.sync
         self._reserve = _RESERVE * options.write_buffer
         self._space = FreeSpace(path, self._reserve)
         #: For each log that was pruned since the open, an index below which it has no segment.
@@ -316,8 +312,7 @@ class RocksdbEngine:
                     ) from error
             # RocksDB offers no event to wait on. This blocks only the store's own thread.
             time.sleep(_STALL_PAUSE)
-        if self._sync is SyncMode.FULL:
-            self._db.flush_wal(True)
+        self._db.flush_wal(True)
         self._floors.update(floors)
         for change in changes:
             if change.drop:
@@ -380,15 +375,13 @@ class RocksdbEngine:
         self._saved_copy.discard()
 
     def describe(self) -> Description:
-        full = self._sync is SyncMode.FULL
         settings = dict(self._settings)
         version = settings.pop("rocksdb_version", "of unknown version")
         return Description(
             url=self._url,
             engine=f"RocksDB {version}",
-            sync=self._sync,
-            capabilities=_CAPABILITIES if full else _CAPABILITIES - {Capability.POWER_SAFE},
-            settings={"flush_wal": "sync" if full else "none", **settings},
+            capabilities=_CAPABILITIES,
+            settings={"flush_wal": "sync", **settings},
         )
 
     def close(self) -> None:

@@ -46,7 +46,7 @@ from mosaik.errors import (
 )
 from mosaik.primitives.ids import short
 from mosaik.storage.backends.sql.dialect import Dialect, ServerOptions
-from mosaik.storage.contract import Capability, Description, Store, SyncMode
+from mosaik.storage.contract import Capability, Description, Store
 from mosaik.storage.engine import SEGMENT_SIZE, Change, Layout, Location, Probe
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.url import StorageURL
@@ -395,7 +395,6 @@ class ServerEngine:
         return Description(
             url=self._url,
             engine=settings.engine,
-            sync=SyncMode.FULL if settings.power_safe else SyncMode.OS,
             capabilities=frozenset(capabilities),
             settings=settings.values,
         )

@@ -48,7 +48,7 @@ from mosaik.errors import (
 )
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
 from mosaik.storage.backends.sql.sqlite_wal import SavedWal, require_database
-from mosaik.storage.contract import Capability, Description, SyncMode
+from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import Change, Layout, Location
 from mosaik.storage.plugin import EnginePlugin
 
@@ -82,14 +82,7 @@ _MAX_INDEX: Final = (1 << 63) - 1
 
 
 class SqliteOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options of a ``sqlite://`` URL.
-
-    Attributes:
-        sync: ``full`` syncs every commit. ``os`` leaves that to the operating system, so a power
-            failure can lose acknowledged writes.
-    """
-
-    sync: SyncMode = SyncMode.FULL
+    """Options of a ``sqlite://`` URL, which has none."""
 
 
 #: This stays below the limit of 999 parameters that older versions of SQLite have.
@@ -169,7 +162,7 @@ class _Statements:
 class SqliteEngine:
     """An `Engine` on the SQLite database file ``path``."""
 
-    def __init__(self, path: Path, options: SqliteOptions, url: str) -> None:
+    def __init__(self, path: Path, url: str) -> None:
         from sqlalchemy import create_engine
         from sqlalchemy.pool import StaticPool
 
@@ -177,7 +170,6 @@ class SqliteEngine:
 
         self._url = url
         self._path = path
-        self._sync = options.sync
         self._is_open = True
         self._wal_bytes = 0
         self._space = FreeSpace(path.parent)
@@ -217,19 +209,18 @@ class SqliteEngine:
     def _configure(self) -> None:
         """Apply the settings that durability depends on, and verify them by reading them back."""
         run = self._cursor.execute
-        wanted = "FULL" if self._sync is SyncMode.FULL else "NORMAL"
         run(f"PRAGMA page_size={_PAGE_SIZE}")  # affects only a new file
         run("PRAGMA locking_mode=EXCLUSIVE")
         mode = run("PRAGMA journal_mode=WAL").fetchone()[0]
-        run(f"PRAGMA synchronous={wanted}")
+        run("PRAGMA synchronous=FULL")
         run("PRAGMA wal_autocheckpoint=0")
         run(f"PRAGMA journal_size_limit={_WAL_LIMIT}")
         run("PRAGMA secure_delete=OFF")  # some distributions enable it by default
         level = _SYNCHRONOUS[run("PRAGMA synchronous").fetchone()[0]]
-        if mode != "wal" or level != wanted:
+        if mode != "wal" or level != "FULL":
             raise StorageUnavailable(
                 f"SQLite uses journal_mode={mode}, synchronous={level} instead of WAL and "
-                f"{wanted}; put the store on a local file system",
+                "FULL; put the store on a local file system",
                 url=self._url,
             )
 
@@ -411,7 +402,6 @@ class SqliteEngine:
         return Description(
             url=self._url,
             engine=f"SQLite {sqlite3.sqlite_version}",
-            sync=SyncMode.FULL if full else SyncMode.OS,
             capabilities=_CAPABILITIES if full else _CAPABILITIES - {Capability.POWER_SAFE},
             settings={
                 "journal_mode": str(mode),
@@ -481,10 +471,10 @@ def _create_file(path: Path, url: str) -> None:
         ) from error
 
 
-def _connect(location: Location, options: SqliteOptions) -> SqliteEngine:
+def _connect(location: Location, _options: SqliteOptions) -> SqliteEngine:
     if location.path is None:
         raise ConfigError("an SQLite store needs a file")
-    return SqliteEngine(location.path, options, location.url.text())
+    return SqliteEngine(location.path, location.url.text())
 
 
 sqlite: Final = EnginePlugin(

@@ -39,7 +39,7 @@ from msgspec.structs import replace
 from mosaik.errors import CorruptEntry, StorageFull, StorageLocked
 from mosaik.storage.backends.user.self_test import self_test
 from mosaik.storage.backends.user.thread import StoreThread
-from mosaik.storage.contract import Description, SyncMode
+from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
 from mosaik.storage.protocol import Batch, Storage, capabilities_of
 from mosaik.storage.store.format.metadata import RecordCodec
@@ -116,7 +116,6 @@ class StorageEngine:
         self._description = Description(
             url=url,
             engine=type(store).__qualname__,
-            sync=SyncMode.FULL,
             capabilities=capabilities_of(store),
         )
         self._store = StoreThread(store, url)

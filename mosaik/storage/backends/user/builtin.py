@@ -19,9 +19,8 @@ from typing import Any, ClassVar, Final
 
 from mosaik._util.descriptors import track_files
 from mosaik._util.fs import make_directory
-from mosaik.errors import ConfigError, StorageClosed, StorageMismatch
+from mosaik.errors import StorageClosed, StorageMismatch
 from mosaik.storage.backends.user.adapter import WINDOW
-from mosaik.storage.contract import SyncMode
 from mosaik.storage.engine import Change, Engine, Location
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.protocol import METHODS, Batch
@@ -69,7 +68,6 @@ class LogStore:
         Raises:
             StorageMismatch: The store was written through its URL.
             StorageLocked, StorageUnavailable: As for `open_storage`.
-            ConfigError: The URL has ``sync="os"``, which `Storage.write` does not allow.
         """
         with ExitStack() as resources:
             engine = self._connect(resources)
@@ -118,8 +116,6 @@ class LogStore:
     def _connect(self, resources: ExitStack) -> Engine:
         plugin, path = self.plugin, self.path
         assert path is not None, "the in-memory store overrides this"
-        if self.url.query.get("sync") == SyncMode.OS:
-            raise ConfigError(f'a wrapped or subclassed {plugin.scheme} store needs sync="full"')
         lock = SidecarFiles.of(path, plugin.layout).lock
         make_directory(lock.parent)
         resources.callback(StoreLock(lock).release)

@@ -18,9 +18,6 @@ Marks lag behind the acknowledgements, so that a commit needs no second sync.
 sync, when the writer is idle or the oldest one has waited `MAX_LAG` seconds. A mark that is too low
 only detects less. A mark that is too high would cause a false alarm, so it is lowered durably
 *before* a transaction that removes entries below it.
-
-For a store with ``sync=os``, the header also records the boot id and whether the store was closed
-cleanly; see `mosaik.storage.store.ownership`.
 """
 
 from __future__ import annotations
@@ -41,7 +38,6 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.hard_state import LogId
-from mosaik.storage.contract import SyncMode
 
 #: The version of the watermark's own format.
 FORMAT: Final = 1
@@ -54,10 +50,9 @@ MAX_LOGS: Final = 1_000_000
 
 _FREE, _HEADER, _LOG = 0, 1, 2
 _SLOT: Final = struct.Struct(">IBxxxQ")  # Checksum, kind, sequence number.
-# Magic, format, store id, unsynced, boot id, clean, write epoch, open epoch, peer.
-_HEADER_BODY: Final = struct.Struct(">4sH16sB16sBQQ32s")
-# Log key, term, index, checksum, revision. The revision is 0 in slots from before that field
-# existed.
+# Magic, format, store id, 17 unused bytes, clean, write epoch, open epoch.
+_HEADER_BODY: Final = struct.Struct(">4sH16s17xBQQ")
+# Log key, term, index, checksum, revision.
 _LOG_BODY: Final = struct.Struct(">32sQQIQ")
 _MAGIC: Final = b"MSKW"
 _EMPTY: Final = bytes(SLOT_SIZE)
@@ -70,25 +65,17 @@ class Header(NamedTuple):
 
     Attributes:
         store: The store's id, 16 bytes. It reveals a watermark that belongs to another store.
-        sync: The sync mode with which the store was last opened.
-        boot: The machine's boot id at that time.
-        clean: The store was then closed with everything synced. For a remote store, False means
-            that it was refused as rolled back.
+        clean: False if a remote store was refused as rolled back.
         write_epoch: The last epoch in which a remote store is known to have been written. 0 for a
             local store.
         open_epoch: The epoch in which this watermark was last used. The store may have been written
             in it too.
-        peer: The id of the node that owns the store. All zero in headers from before that field
-            existed.
     """
 
     store: bytes
-    sync: SyncMode
-    boot: bytes
-    clean: bool
+    clean: bool = True
     write_epoch: int = 0
     open_epoch: int = 0
-    peer: bytes = bytes(32)
 
 
 class Mark(NamedTuple):
@@ -190,10 +177,8 @@ class Watermark:
         return cls(path, descriptor, [pair], header)
 
     @classmethod
-    def open(cls, path: Path, *, header_only: bool = False) -> Self | None:
+    def open(cls, path: Path) -> Self | None:
         """Open a watermark, or return None if the file does not exist.
-
-        With ``header_only``, the marks are not read, and only `header` and `close` may be used.
 
         Raises:
             CorruptEntry: Both slots of a pair are corrupt, or the file is not a watermark.
@@ -207,7 +192,7 @@ class Watermark:
         except OSError as error:
             raise _storage_error(path, error) from error
         try:
-            content = _read_all(descriptor, path)[: 2 * SLOT_SIZE if header_only else None]
+            content = _read_all(descriptor, path)
             pairs = [
                 _read_pair(content, position, path)
                 for position in range(max(1, len(content) // (2 * SLOT_SIZE)))
@@ -321,13 +306,9 @@ class Watermark:
         self._pending.pop(log, None)
 
     def write_header(self, header: Header) -> None:
-        """Replace the header. It is synced in every sync mode, because it records unsynced use."""
-        if self._unsynced:
-            # A header that says "clean" must not reach the disk before the marks do.
-            os.fdatasync(self._descriptor)
+        """Replace the header durably."""
         self._put(self._header_pair, _HEADER, _header_body(header))
-        os.fdatasync(self._descriptor)
-        self._unsynced = False
+        self._sync()
         self.header = header
 
     def close(self) -> None:
@@ -361,9 +342,8 @@ class Watermark:
         self._unsynced = True
 
     def _sync(self) -> None:
-        if self.header.sync is SyncMode.FULL:
-            os.fdatasync(self._descriptor)
-            self._unsynced = False
+        os.fdatasync(self._descriptor)
+        self._unsynced = False
 
 
 def _log_body(log: bytes, mark: Mark) -> bytes:
@@ -371,18 +351,7 @@ def _log_body(log: bytes, mark: Mark) -> bytes:
 
 
 def _header_body(header: Header) -> bytes:
-    unsynced = header.sync is SyncMode.OS
-    return _HEADER_BODY.pack(
-        _MAGIC,
-        FORMAT,
-        header.store,
-        unsynced,
-        header.boot,
-        header.clean,
-        header.write_epoch,
-        header.open_epoch,
-        header.peer,
-    )
+    return _HEADER_BODY.pack(_MAGIC, FORMAT, *header)
 
 
 def _read_all(descriptor: int, path: Path) -> bytes:
@@ -423,15 +392,12 @@ def _read_pair(content: bytes, position: int, path: Path) -> _Pair:
 def _read_header(pair: _Pair, path: Path) -> Header:
     if pair.kind != _HEADER:
         raise CorruptEntry(0, f"the watermark {path} has no header")
-    magic, version, store, unsynced, boot, clean, write_epoch, open_epoch, peer = (
-        _HEADER_BODY.unpack_from(pair.body)
-    )
+    magic, version, store, clean, write_epoch, open_epoch = _HEADER_BODY.unpack_from(pair.body)
     if magic != _MAGIC:
         raise CorruptEntry(0, f"{path} is not a watermark")
     if version > FORMAT:
         raise StorageMismatch(f"{path} has format {version}; this mosaik reads up to {FORMAT}")
-    sync = SyncMode.OS if unsynced else SyncMode.FULL
-    return Header(store, sync, boot, bool(clean), write_epoch, open_epoch, peer)
+    return Header(store, bool(clean), write_epoch, open_epoch)
 
 
 def _storage_error(path: Path, error: OSError) -> StorageUnavailable | StorageFull:

@@ -11,13 +11,11 @@ from typing import Final
 import msgspec
 
 from mosaik.errors import (
-    ConfigError,
     CorruptEntry,
     StorageError,
     StorageMismatch,
 )
 from mosaik.storage import Store
-from mosaik.storage.store import ownership
 from mosaik.storage.store.format import metadata
 from mosaik.storage.store.pool import SharedStore
 from mosaik.storage.store.store import EngineStore
@@ -26,7 +24,6 @@ from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_raises, view_of
-from mosaik.testing.storage.workload import LOG_NAMES
 
 #: A peer id other than the kit's.
 _OTHER_PEER: Final = b"x" * 32
@@ -220,38 +217,6 @@ def newer_format(context: RuleContext) -> None:
             make_entries(3),
             "after an older version refused to open the store",
         )
-
-
-@rule(
-    "IDENT-09",
-    (
-        "With `sync=os`, a store that was open when the machine rebooted comes back with "
-        "empty logs and new store ids, so that a replica that may have lost writes cannot "
-        "vote as before."
-    ),
-    Guarantee.KILL_SAFE,
-)
-def reboot(context: RuleContext) -> None:
-    directory = context.make_fast_directory("boot")
-    url = context.backend.url(directory, "sync=os")
-    try:
-        context.backend.open(directory, query="sync=os").close()
-    except ConfigError as error:
-        raise NotApplicable(f"the store has no sync=os option: {error}") from error
-    _require_files(context, directory, "lost in a reboot")
-    worker = context.start_worker()
-    worker.call("open", url, str(directory))
-    worker.run(context.seed, 1, 6)
-    observed = worker.read(context.seed, 6, url, directory)
-    worker.kill()
-    with _patched(ownership, "boot_id", lambda: b"another boot ..."):
-        store = context.backend.open(directory, query="sync=os")
-        logs = [store.log(make_identity(name)) for name in LOG_NAMES]
-        for log, store_id in zip(logs, observed.store_ids, strict=True):
-            assert_entries(log, [], "after a reboot")
-            if log.hard_state.store.hex() == store_id:
-                raise RuleViolation("after a reboot, an unsynced log kept its store id")
-        store.close()
 
 
 @contextmanager

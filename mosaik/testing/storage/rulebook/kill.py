@@ -10,7 +10,6 @@ from typing import Final
 
 import msgspec
 
-from mosaik.errors import ConfigError
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import crash_states, extreme_states, write_tree
@@ -137,11 +136,11 @@ def _kill_at_every_call(context: RuleContext) -> None:
         raise NotVerifiable("a commit makes no call at which it could be killed")
 
 
-def _kill_at_random(context: RuleContext, rounds: int, query: str = "") -> None:
+def _kill_at_random(context: RuleContext, rounds: int) -> None:
     """Kill the writer after each kind of batch, and then `rounds` times during a commit."""
-    rng = random.Random(f"{context.seed} {query}")
+    rng = random.Random(f"{context.seed} ")
     directory = context.make_fast_directory("kill")
-    url, seed = context.backend.url(directory, query), context.seed
+    url, seed = context.backend.url(directory), context.seed
     workload = Workload(seed)
     store_ids: tuple[str, ...] = ()
     minimum = maximum = 0
@@ -347,17 +346,3 @@ def killed_server(context: RuleContext) -> None:
         step = expect_step(
             observed, minimum, maximum, f"the server was killed after step {minimum}"
         )
-
-
-@rule(
-    "KILL-05",
-    "With `sync=os`, acknowledged batches still survive SIGKILL.",
-    Guarantee.KILL_SAFE,
-)
-def killed_while_writing_unsynced(context: RuleContext) -> None:
-    directory = context.make_fast_directory("os")
-    try:
-        context.backend.open(directory, query="sync=os").close()
-    except ConfigError as error:
-        raise NotApplicable(f"the store has no sync=os option: {error}") from error
-    _kill_at_random(context, _RANDOM_KILLS, "sync=os")

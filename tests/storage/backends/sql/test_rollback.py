@@ -14,7 +14,6 @@ from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import short
 from mosaik.storage import Store, open_storage
 from mosaik.storage.backends.sql.mariadb import mariadb
-from mosaik.storage.contract import SyncMode
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.store import rollback
 from mosaik.storage.store.format.watermark import Header, Watermark
@@ -381,7 +380,7 @@ def test_archiving_a_watermark_keeps_the_one_with_the_highest_epoch(
     tmp_path: Path, known: int, kept: int
 ) -> None:
     """Two URLs led to one store, and now both lead to another."""
-    header = Header(b"x" * 16, SyncMode.FULL, bytes(16), clean=True, write_epoch=known)
+    header = Header(b"x" * 16, write_epoch=known)
     place = tmp_path / f"postgresql-{header.store.hex()}.watermark"
     Watermark.create(place, header).close()
     path = tmp_path / "postgresql-one.watermark"
@@ -402,7 +401,7 @@ def test_watermark_is_found_by_store_id_rather_than_file_name(node: Node) -> Non
     [ours] = node.place.glob("*.watermark")
     moved = ours.rename(ours.with_name(f"{ours.name.partition('-')[0]}-{'5' * 20}.watermark"))
     kept = moved.read_bytes()
-    Watermark.create(ours, Header(b"x" * 16, SyncMode.FULL, bytes(16), clean=True)).close()
+    Watermark.create(ours, Header(b"x" * 16)).close()
     moved.with_name(moved.name.replace("5", "6")).write_bytes(b"torn")
     for _ in range(2):
         with pytest.raises(CorruptEntry, match="3 entries were acknowledged"):

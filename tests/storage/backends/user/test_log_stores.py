@@ -114,8 +114,8 @@ def test_constructor_resolves_the_path_and_passes_options(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    store = LmdbLogStore("raft", sync="os", map_size="1MiB")
-    assert store.url.text() == f"lmdb://{tmp_path}/raft?sync=os&map_size=1048576"
+    store = LmdbLogStore("raft", map_size="1MiB")
+    assert store.url.text() == f"lmdb://{tmp_path}/raft?map_size=1048576"
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,6 @@ def test_constructor_resolves_the_path_and_passes_options(
     [
         {"path": ""},
         {"path": "lmdb:///a"},
-        {"path": "a", "sync": "no"},
         {"path": "a", "map_size": "x"},
     ],
 )

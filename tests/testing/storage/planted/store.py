@@ -9,7 +9,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from mosaik.errors import StorageClosed, StorageFull
-from mosaik.primitives.hard_state import HardState
 from mosaik.storage import Change, LogIdentity
 from mosaik.storage.backends.lmdb.engine import LmdbEngine
 from mosaik.storage.backends.rocksdb.engine import RocksdbEngine
@@ -17,7 +16,7 @@ from mosaik.storage.backends.rocksdb.reclaim import Reclaimer
 from mosaik.storage.store import catalog, open, ownership
 from mosaik.storage.store import store as store_module
 from mosaik.storage.store.format import metadata
-from mosaik.storage.store.format.metadata import RecordCodec, log_record
+from mosaik.storage.store.format.metadata import RecordCodec
 from mosaik.storage.store.format.watermark import Mark, Watermark
 from mosaik.storage.store.pool import SharedStore
 from mosaik.storage.store.store import EngineStore
@@ -135,22 +134,3 @@ def formats_are_not_compared(original: Original, codec: Any, blob: bytes, **kwar
     body = blob[metadata._HEAD.size :]
     old = metadata._HEAD.pack(metadata.FORMAT, metadata._checksum(metadata.FORMAT, body)) + body
     return original(codec, old, **kwargs)
-
-
-@caught_by("IDENT-09", "after a reboot", (ownership, "_was_unsynced_at_reboot"))
-def boot_id_is_not_compared(*_: object) -> bool:
-    return False
-
-
-@caught_by(
-    "IDENT-09", "kept its store id", (open, "is_invalidated_by_reboot"), (ownership, "_emptied")
-)
-def emptied_log_keeps_its_store_id(original: Original, *args: Any) -> Any:
-    if original.__name__ == "is_invalidated_by_reboot":
-        # Act as if the watermark named no owner, so that the store is emptied, not removed.
-        return False
-    engine, key, *_ = args
-    old = log_record.decode(engine.meta(key), url="")
-    fresh = log_record.decode(original(*args), url="")
-    kept = HardState(store=old.hard_state.store)
-    return log_record.encode(replace(fresh, hard_state=kept))

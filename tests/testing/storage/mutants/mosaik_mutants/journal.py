@@ -18,7 +18,7 @@ from zlib import crc32
 import msgspec
 
 from mosaik.errors import CorruptEntry, StorageFull
-from mosaik.storage import Capability, Change, Description, EnginePlugin, Location, SyncMode
+from mosaik.storage import Capability, Change, Description, EnginePlugin, Location
 from mosaik.storage.backends.memory import MemoryEngine
 
 __all__ = ["JournalEngine", "Options", "frame", "plugin", "plugin_for"]
@@ -139,7 +139,6 @@ class JournalEngine(MemoryEngine):
         return Description(
             url=self._url,
             engine="journal",
-            sync=SyncMode.FULL,
             capabilities=frozenset(Capability),
         )
 

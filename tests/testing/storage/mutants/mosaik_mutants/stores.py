@@ -9,7 +9,6 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from mosaik.errors import CorruptEntry, InvalidBatch
@@ -22,7 +21,6 @@ from mosaik.storage import (
     LogIdentity,
     StorageURL,
     Store,
-    SyncMode,
 )
 from mosaik.storage.engine import Location
 from mosaik.storage.offline import as_engine_store
@@ -30,7 +28,7 @@ from mosaik.storage.store.format.segments import HEAD_SIZE, all_segments, expand
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.open import SidecarFiles, open_engine_store
 
-from .engines import Buffers, DropsAfterCorruption, FallsBack, Trusts
+from .engines import DropsAfterCorruption, FallsBack, Trusts
 from .journal import JournalEngine, Options
 
 _HEADER = struct.Struct(">BBHIQQQII")
@@ -231,12 +229,6 @@ class Careless(Plugin):
         return super().open(url, options, data_dir=data_dir, peer=peer)
 
 
-class SyncOptions(Struct, frozen=True):
-    """The `sync` option of the built-in backends."""
-
-    sync: SyncMode = SyncMode.FULL
-
-
 class MarksEnds(StoreProxy):
     """Records only the end of each log in the watermark, and not the metadata revision."""
 
@@ -248,20 +240,8 @@ class MarksEnds(StoreProxy):
         marks.acknowledge = lambda log, mark: acknowledge(log, mark._replace(revision=0))  # type: ignore[method-assign]  # the planted bug
 
 
-def _connect_unsynced(location: Location, options: SyncOptions) -> JournalEngine:
-    """With `sync=os`, return an engine that buffers each commit until the next."""
-    assert location.path is not None
-    return (Buffers if options.sync is SyncMode.OS else JournalEngine)(location.path)
-
-
 accepts_gaps = Plugin("journal-accepts-gaps", AcceptsGaps)
 admits_all = Plugin("journal-admits-all", lock=False)
-buffers_unsynced = EnginePlugin(
-    "journal-buffers-unsynced",
-    SyncOptions,
-    _connect_unsynced,
-    capabilities=frozenset(Capability),
-)
 careless = Careless("journal-careless")
 cuts_suspects = Plugin("journal-cuts-suspects", CutsSuspects, Trusts)
 falls_back = Plugin("journal-falls-back", engine=FallsBack, watermark=False)
