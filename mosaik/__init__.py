@@ -12,6 +12,7 @@ from mosaik._version import __version__
 
 if TYPE_CHECKING:
     from mosaik.client import Client as Client
+    from mosaik.client.operator import Operator as Operator
     from mosaik.errors import ApplyError as ApplyError
     from mosaik.errors import BatchRejected as BatchRejected
     from mosaik.errors import ConfigError as ConfigError
@@ -36,7 +37,6 @@ if TYPE_CHECKING:
     from mosaik.machines import command as command
     from mosaik.machines import query as query
     from mosaik.network import Network as Network
-    from mosaik.operator.remote import Operator as Operator
     from mosaik.primitives.encoding.since import Since as Since
     from mosaik.primitives.ids import Digest as Digest
     from mosaik.primitives.ids import PeerId as PeerId
@@ -112,7 +112,7 @@ _HOMES = {
     "NetworkError": _ERRORS,
     "SequenceConflict": _ERRORS,
     "Offline": _ERRORS,
-    "Operator": "mosaik.operator.remote",
+    "Operator": "mosaik.client.operator",
     "OutcomeUnknown": _ERRORS,
     "PeerId": _DIGEST,
     "QueryOffline": _ERRORS,

@@ -195,7 +195,7 @@ class ClientsSection(msgspec.Struct, frozen=True, kw_only=True):
             clients to the other members. The maximum leaves the node enough links for its peers.
         max_requests: The most unanswered requests per client. Further calls wait in the client.
         max_bytes: The bytes of unanswered requests at which a client must wait.
-        allow_admin: Accept changes from operators, such as `mosaik member remove`. With False, an
+        allow_admin: Let operators make changes and take backups. With False, an
             operator can only read the status.
         timeout: For `Client.from_config`, the seconds for connecting and for each call.
         identity_file: For `Client.from_config`, the client's key file. A ticket is issued for it.

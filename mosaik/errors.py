@@ -461,7 +461,7 @@ class WrongKey(GroupError):
 
 
 class AdminDisabled(GroupError):
-    """A member refused an operator's change, because it sets ``[clients] allow_admin = false``."""
+    """A member refused a change or a backup, because it sets ``[clients] allow_admin = false``."""
 
 
 class UnknownMember(GroupError):

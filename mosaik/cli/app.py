@@ -30,6 +30,9 @@ _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 _COMMANDS: Final = {
+    "backup": LazyCommand(
+        "mosaik.cli.cluster.maintenance:backup", "Back up a running group to FILE."
+    ),
     "cluster": LazyCommand(
         "mosaik.cli.cluster.up:cluster", "Run a local cluster to experiment with."
     ),
@@ -48,9 +51,10 @@ _COMMANDS: Final = {
         "mosaik.cli.log:log", "Inspect, copy, back up and restore a stopped node's logs."
     ),
     "member": LazyCommand(
-        "mosaik.cli.cluster.members:member", "List and remove the members of a running group."
+        "mosaik.cli.cluster.members:member",
+        "List, inspect and remove the members of a running group.",
     ),
-    "node": LazyCommand("mosaik.cli.node:node", "Run a node, or inspect or back up a running one."),
+    "node": LazyCommand("mosaik.cli.node:node", "Run one node of a group until SIGTERM or SIGINT."),
     "reconfigure": LazyCommand(
         "mosaik.cli.cluster.maintenance:reconfigure", "Change the timeouts of a running group."
     ),

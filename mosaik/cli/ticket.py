@@ -42,8 +42,7 @@ def _parse_peer(_: click.Context, __: click.Parameter, value: str) -> PeerId:
         return PeerId.from_bytes(bytes.fromhex(value))
     except ValueError as error:
         raise click.BadParameter(
-            f"invalid peer id {value!r}: expected 64 hex digits; `mosaik node inspect "
-            "--json` shows a node's id"
+            f"invalid peer id {value!r}: expected 64 hex digits; a node logs its id when it starts"
         ) from error
 
 

@@ -1,8 +1,11 @@
-"""`Client`: commands and queries for a group, from a process that holds no replica.
+"""Access to a group from a process that holds no replica.
 
-`client` is the public class. It passes each call to the `dispatcher`, which sends it and retries it.
-The `router` chooses the member to use, and `connection` is the link to one member. `settings` reads
-the configuration. The members' side is `mosaik.groups.clients`.
+`Client` sends commands and queries. It passes each call to the `dispatcher`, which sends it and retries
+it, and the `router` chooses the member to use. `operator` holds `Operator`, which administers a
+group. It is not imported here, because it loads consensus and storage, which a client does not need.
+
+Both check their arguments in `settings`, find a member with `search`, and authenticate it in
+`connection`. The members' side is `mosaik.groups.clients`.
 """
 
 from mosaik.client.client import Client

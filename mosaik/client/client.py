@@ -13,10 +13,14 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, overload
 from mosaik._util.loops import require_loop
 from mosaik._util.validation import Seconds, seconds
 from mosaik.client.batch import combine
-from mosaik.client.connection import Credentials
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.router import Router
-from mosaik.client.settings import check_addresses, load_secret, read_settings, require_instance
+from mosaik.client.settings import (
+    check_addresses,
+    make_credentials,
+    read_settings,
+    require_instance,
+)
 from mosaik.config import Config
 from mosaik.errors import CodecError, ConfigError, FrameTooLarge, GroupTerminated
 from mosaik.groups.clients.outcomes import OutcomeCodec
@@ -97,23 +101,13 @@ class Client(Generic[C, Q, R]):
         validators: Sequence[TicketValidator] = (),
         transport: Callable[[SecretKey, Digest], Transport] | None = None,
     ) -> None:
-        if not name:
-            raise ConfigError("the network has no name; pass the members' network name")
-        require_instance("key", key, GroupKey, "GroupKey.from_file(path)")
         require_instance("machine", machine, StateMachine, "KeyValue()")
         self._name = str(name)
         self._bootstrap = check_addresses(bootstrap, is_tcp=transport is None)
         self._timeout = seconds("timeout", timeout, least=0.001)
         self._exactly_once = exactly_once
         self._has_random_identity = identity is None
-        self._credentials = Credentials(
-            network=name if isinstance(name, Digest) else Digest(name),
-            secret=load_secret(identity),
-            key=key,
-            machine=machine,
-            tickets=tickets if callable(tickets) else lambda: tickets,
-            validators=tuple(validators),
-        )
+        self._credentials = make_credentials(name, key, machine, identity, tickets, validators)
         self._make_transport = transport or TlsTransport
         self._machine = machine
         self._required_version = internals_of(machine).required_version

@@ -5,8 +5,7 @@ Theory of operation
 A client uses one member at a time. Any member will do, because a follower forwards commands. The
 leader is better, because it saves a round trip and fails only when a failover is needed anyway.
 
-Without a connection, the router dials all known addresses, a moment apart, and takes the first member
-that answers. The known addresses are the bootstrap addresses and those from the latest `Status`.
+Without a connection, the router takes the first member that answers; see `search`.
 
 While the client has calls, the router looks for a better member: the leader, or any member that can
 serve commands if the current one cannot. It keeps the current connection until it has a better one,
@@ -22,14 +21,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
-from mosaik.client.connection import Connection, Credentials, MemberUnavailable, connect
+from mosaik.client.connection import Connection, Credentials, connect
 from mosaik.client.dispatcher import Dispatcher
+from mosaik.client.search import MemberSearch, addresses_of, most_specific
 from mosaik.errors import DialCause, DialError, MosaikError
-from mosaik.groups.clients.wire import ALL_ANSWERED, Member, Replies
+from mosaik.groups.clients.wire import ALL_ANSWERED, Replies
 from mosaik.transport.contract import CloseReason, Transport
 
 log = logging.getLogger("mosaik.client")
@@ -42,19 +43,10 @@ _MIN_DELAY: Final = 0.05
 _MAX_URGENT_DELAY: Final = 1.0
 _MAX_OVERLOAD_DELAY: Final = 4.0
 _MAX_DELAY: Final = 10.0
-#: The most addresses that are learned from members.
-_MAX_ADDRESSES: Final = 64
 
 
 class Router:
-    """The task that keeps a dispatcher connected to the best reachable member.
-
-    Args:
-        transport: Dials the members.
-        credentials: What the client presents and requires.
-        bootstrap: The addresses to try first.
-        dispatcher: Gets the connections.
-    """
+    """The task that keeps a dispatcher connected to the best reachable member."""
 
     def __init__(
         self,
@@ -64,12 +56,10 @@ class Router:
         dispatcher: Dispatcher,
     ) -> None:
         self._transport = transport
-        self._credentials = credentials
-        self._bootstrap = bootstrap
+        self._search = MemberSearch(
+            lambda address: connect(transport, address, credentials), bootstrap, _STAGGER
+        )
         self._dispatcher = dispatcher
-        self._learned: list[str] = []
-        #: The address of the last member that failed. It is tried last.
-        self._failed = ""
         #: Set when the connection closes or the member's status changes.
         self._changed = asyncio.Event()
         self._delay = _MIN_DELAY
@@ -107,7 +97,8 @@ class Router:
     async def _reconnect(self) -> None:
         # Do not spin if a member accepts the client and then disconnects it at once.
         await self._wait(self._connected_at + _MIN_DELAY - asyncio.get_running_loop().time())
-        found, errors = await self._search(self._addresses(), lambda _: True)
+        errors: list[MosaikError] = []
+        found = await self._search.find(lambda _: True, partial(self._on_dial_error, errors))
         if found is not None:
             self._use(found)
             return
@@ -121,17 +112,19 @@ class Router:
     async def _improve(self, current: Connection) -> None:
         status = current.status
         if status.problem:
-            own = _addresses_of(m for m in status.members if m.peer == current.link.remote)
-            addresses = [a for a in self._addresses() if a not in (*own, current.address)]
+            own = addresses_of(m for m in status.members if m.peer == current.link.remote)
+            addresses = [a for a in self._search.addresses() if a not in (*own, current.address)]
         else:
-            addresses = _addresses_of(m for m in status.members if m.peer == status.leader)
+            addresses = addresses_of(m for m in status.members if m.peer == status.leader)
 
         def is_better(other: Connection) -> bool:
             if current.link.closed or current.status.draining:
                 return True
             return not other.status.problem and (other.is_leader or bool(current.status.problem))
 
-        found, _ = await self._search(addresses, is_better, until_changed=not status.draining)
+        stop = None if status.draining else self._changed
+        on_error = partial(self._on_dial_error, [])
+        found = await self._search.find(is_better, on_error, among=addresses, stop=stop)
         if found is None:
             await self._back_off(_MAX_URGENT_DELAY if status.problem else _MAX_DELAY)
             return
@@ -150,7 +143,7 @@ class Router:
 
         def on_replies(replies: Replies) -> None:
             if replies.status is not None:
-                self._learn(replies.status.members)
+                self._search.learn(replies.status.members)
                 self._delay = _MIN_DELAY
                 self._changed.set()
             dispatcher.on_replies(replies)
@@ -158,7 +151,7 @@ class Router:
         def on_close(code: int, reason: str) -> None:
             if dispatcher.connection is connection:
                 log.info("the connection to %s closed: %s", connection.address, reason)
-                self._failed = connection.address
+                self._search.failed = connection.address
                 self._changed.set()
                 dispatcher.detach(
                     f"the connection to {connection.address} closed: {reason}",
@@ -166,72 +159,16 @@ class Router:
                 )
 
         log.debug("connected to %s", connection.address)
-        self._learn(connection.status.members)
+        self._search.learn(connection.status.members)
         self._delay = _MIN_DELAY
         self._connected_at = asyncio.get_running_loop().time()
         connection.start(on_replies, on_close, dispatcher.is_waiting)
         dispatcher.attach(connection)
 
-    def _learn(self, members: Iterable[Member]) -> None:
-        # Keep the older addresses too: a member that is cut off lists only itself.
-        newest_first = dict.fromkeys((*_addresses_of(members), *self._learned))
-        self._learned = list(newest_first)[:_MAX_ADDRESSES]
-
-    def _addresses(self) -> list[str]:
-        addresses = dict.fromkeys((*self._learned, *self._bootstrap))
-        return sorted(addresses, key=lambda address: address == self._failed)
-
-    async def _search(
-        self,
-        addresses: Sequence[str],
-        accepts: Callable[[Connection], bool],
-        *,
-        until_changed: bool = False,
-    ) -> tuple[Connection | None, list[MosaikError]]:
-        """Return the first accepted connection to one of the addresses, and the errors so far.
-
-        With ``until_changed``, give up when the current connection closes or reports a new status.
-        """
-        found: list[Connection] = []
-        errors: list[MosaikError] = []
-
-        async def attempt(address: str) -> None:
-            try:
-                connection = await connect(self._transport, address, self._credentials)
-            except MosaikError as error:
-                errors.append(error)
-                if isinstance(error, MemberUnavailable):
-                    self._learn(error.members)
-                if self._dispatcher.connection is None:
-                    self._dispatcher.dial_error = _most_specific(errors)
-                return
-            if not found and accepts(connection):
-                found.append(connection)
-            else:
-                connection.link.close(CloseReason.SUCCESS, "the client uses another member")
-
-        changed = asyncio.create_task(self._changed.wait())
-        stop = {changed} if until_changed else set[asyncio.Task[bool]]()
-        attempts: list[asyncio.Task[None]] = []
-        remaining = list(reversed(addresses))
-        try:
-            while (remaining or attempts) and not found and not (stop and changed.done()):
-                if remaining:
-                    attempts.append(asyncio.create_task(attempt(remaining.pop())))
-                await asyncio.wait(
-                    {*attempts, *stop},
-                    timeout=_STAGGER if remaining else None,
-                    return_when=asyncio.FIRST_COMPLETED,
-                )
-                attempts = [task for task in attempts if not task.done()]
-        except asyncio.CancelledError:
-            for connection in found:
-                connection.link.close(CloseReason.SUCCESS, "the client was closed")
-            raise
-        finally:
-            for task in (*attempts, changed):
-                task.cancel()
-        return next(iter(found), None), errors
+    def _on_dial_error(self, errors: list[MosaikError], error: MosaikError) -> None:
+        errors.append(error)
+        if self._dispatcher.connection is None:
+            self._dispatcher.dial_error = most_specific(errors)
 
     async def _back_off(self, limit: float) -> None:
         """Wait before the next search. A delay above ``limit`` ends when the client has a call."""
@@ -248,19 +185,3 @@ class Router:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds * random.uniform(0.5, 1.0)):  # noqa: S311 - jitter
                 await self._changed.wait()
-
-
-def _addresses_of(members: Iterable[Member]) -> list[str]:
-    return [address for member in members for address in member.addresses]
-
-
-def _most_specific(errors: Sequence[MosaikError]) -> MosaikError:
-    """Return the first refusal, or else one error that lists all failures."""
-    failures = [error for error in errors if isinstance(error, DialError)]
-    if len(failures) < len(errors):
-        return next(error for error in errors if not isinstance(error, DialError))
-    causes = {error.cause for error in failures}
-    return DialError(
-        f"no member is reachable: {'; '.join(map(str, failures))}",
-        causes.pop() if len(causes) == 1 else DialCause.OTHER,
-    )

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, TypedDict
+from typing import TYPE_CHECKING, Any, TypedDict
 
 from mosaik._util.secret_file import KeyFile
+from mosaik.client.connection import Credentials
 from mosaik.config import Config
 from mosaik.errors import ConfigError
 from mosaik.groups.key import GroupKey
+from mosaik.machines.state_machine import StateMachine
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
 from mosaik.transport.address import HostPort
@@ -55,11 +58,30 @@ def read_settings(config: Config) -> Settings:
     )
 
 
-def load_secret(identity: SecretKey | str | os.PathLike[str] | None) -> SecretKey:
-    """Return the given key, the key in the given file, or a new random key for None."""
+def make_credentials(
+    name: str | Digest,
+    key: GroupKey,
+    machine: StateMachine[Any, Any, Any] | None,
+    identity: SecretKey | str | os.PathLike[str] | None,
+    tickets: Sequence[Ticket] | Callable[[], Sequence[Ticket]],
+    validators: Sequence[TicketValidator],
+) -> Credentials:
+    """Check and convert the arguments of `Client` that have these names."""
+    if not name:
+        raise ConfigError("the network has no name; pass the members' network name")
+    require_instance("key", key, GroupKey, "GroupKey.from_file(path)")
     if identity is None:
-        return SecretKey.from_bytes(os.urandom(32))  # The simulator seeds `urandom`.
-    return identity if isinstance(identity, SecretKey) else Identity.from_key_file(identity).secret
+        identity = SecretKey.from_bytes(os.urandom(32))  # The simulator seeds `urandom`.
+    elif not isinstance(identity, SecretKey):
+        identity = Identity.from_key_file(identity).secret
+    return Credentials(
+        network=name if isinstance(name, Digest) else Digest(name),
+        secret=identity,
+        key=key,
+        machine=machine,
+        tickets=tickets if callable(tickets) else lambda: tickets,
+        validators=tuple(validators),
+    )
 
 
 def require_instance(name: str, value: object, cls: type[object], example: str) -> None:

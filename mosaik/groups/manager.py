@@ -16,7 +16,7 @@ from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.wire import PROTOCOL
 from mosaik.groups.builder import KeyStage
 from mosaik.groups.clients.acceptor import ClientAcceptor
-from mosaik.groups.clients.operator_wire import OPERATOR_PROTOCOL
+from mosaik.groups.clients.operator_protocol import OPERATOR_PROTOCOL
 from mosaik.groups.clients.wire import PROTOCOL as CLIENT_PROTOCOL
 from mosaik.groups.config import ConsensusConfig, GroupConfig, Observer
 from mosaik.groups.group import Group

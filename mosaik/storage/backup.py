@@ -27,10 +27,10 @@ from __future__ import annotations
 
 import functools
 import struct
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing
 from pathlib import Path
-from typing import Any, BinaryIO, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 from zlib import crc32
 
 import msgspec
@@ -405,18 +405,50 @@ def read_backup(path: Path) -> Iterator[Piece]:
     """
     try:
         with path.open("rb") as file:
-            yield from _Reader(file, str(path)).pieces()
+            yield from _Reader(file.read, str(path)).pieces()
     except InvalidSnapshot as error:
         raise CorruptEntry(0, f"the backup {path} is corrupt: {error}") from error
     except OSError as error:
         raise StorageUnavailable(f"the backup {path} cannot be read: {error.strerror}") from error
 
 
+async def verify_stream(blocks: AsyncIterator[bytes], name: str) -> AsyncGenerator[bytes, None]:
+    """Yield the blocks of a backup, and verify it meanwhile. It buffers about one frame.
+
+    Raises:
+        CorruptEntry, InvalidSnapshot: Instead of ending, if the backup is corrupt or truncated.
+    """
+    unread = bytearray()
+    start = _PREAMBLE.size
+
+    def read(size: int) -> bytes:
+        data = bytes(unread[:size])
+        del unread[:size]
+        return data
+
+    def verify_complete_frames() -> None:
+        nonlocal start
+        while len(unread) > start + _FRAME_HEADER.size:
+            length = min(_FRAME_HEADER.unpack_from(unread, start)[0], _MAX_FRAME)
+            # The last frame waits for the end of the stream, because nothing may follow a trailer.
+            if len(unread) <= start + _FRAME_HEADER.size + length:
+                return
+            next(pieces)
+            start = 0
+
+    pieces = _Reader(read, name).pieces()
+    async for block in blocks:
+        unread.extend(block)
+        await run_in_thread(verify_complete_frames)
+        yield block
+    await run_in_thread(lambda: list(pieces))
+
+
 class _Reader:
     """A single verifying pass over a backup file."""
 
-    def __init__(self, file: BinaryIO, name: str) -> None:
-        self._file = file
+    def __init__(self, read: Callable[[int], bytes], name: str) -> None:
+        self._read = read
         self._name = name
         self._digest = blake3()
         self._log: LogHeader | None = None
@@ -450,7 +482,7 @@ class _Reader:
                 raise self._corrupt(f"it has a frame of unknown kind {kind}")
 
     def _read_preamble(self) -> None:
-        header = self._file.read(_PREAMBLE.size)
+        header = self._read(_PREAMBLE.size)
         if len(header) < _PREAMBLE.size or not header.startswith(_MAGIC):
             raise StorageUnavailable(f"{self._name} is not a backup made by mosaik")
         version = _PREAMBLE.unpack(header)[1]
@@ -467,13 +499,13 @@ class _Reader:
         self._digest.update(header)
 
     def _frame(self) -> tuple[int, bytes]:
-        header = self._file.read(_FRAME_HEADER.size)
+        header = self._read(_FRAME_HEADER.size)
         if len(header) < _FRAME_HEADER.size:
             raise self._corrupt("it is truncated")
         length, checksum, kind = _FRAME_HEADER.unpack(header)
         if length > _MAX_FRAME:
             raise self._corrupt(f"a frame has the invalid length {length}")
-        body = self._file.read(length)
+        body = self._read(length)
         if len(body) < length:
             raise self._corrupt("it is truncated")
         if crc32(bytes([kind]) + body) != checksum:
@@ -525,7 +557,7 @@ class _Reader:
     def _finish(self, trailer: BackupTrailer) -> BackupTrailer:
         if trailer.digest != self._digest.digest() or trailer.entries != self._count:
             raise self._corrupt("its digest or entry count does not match the trailer")
-        if self._file.read(1):
+        if self._read(1):
             raise self._corrupt("there is data after the trailer")
         return trailer
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
 from collections.abc import Callable
 from pathlib import Path
 
@@ -13,7 +12,6 @@ from mosaik import GroupKey, Network
 from mosaik.cli import main
 from mosaik.config import Config
 from mosaik.errors import ConfigError
-from mosaik.operator.socket import SOCKET_NAME, create_listener
 from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import EdDsaSigningKey, load_signing_key, load_verifying_key
 from mosaik.transport.identity import read_key_file, write_key_file
@@ -138,15 +136,3 @@ def test_commands_take_the_setting_from_option_or_file(tmp_path: Path) -> None:
     assert [main([*command, "--allow-group-access"]) for command in commands] == [0, 0]
     (tmp_path / "mosaik.toml").write_text("[network]\nallow_group_access = true\n")
     assert [main(command) for command in commands] == [0, 0]
-
-
-def test_stale_control_socket_of_another_user_is_replaced_with_the_setting(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with socket.socket(socket.AF_UNIX) as stale:
-        stale.bind(SOCKET_NAME)
-    user = os.geteuid() + 1
-    monkeypatch.setattr(os, "geteuid", lambda: user)
-    with pytest.raises(ConfigError, match="allow_group_access"):
-        create_listener(tmp_path)
-    create_listener(tmp_path, allow_group_access=True).close()

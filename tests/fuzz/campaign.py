@@ -14,7 +14,7 @@ from random import Random
 from types import FunctionType
 from typing import Any, Final, NoReturn
 
-from tests.fuzz import clients, network, requests, stored
+from tests.fuzz import clients, network, stored
 from tests.fuzz.mutation import mutate, mutate_bytes
 from tests.fuzz.target import MAX_INPUT, check_input
 
@@ -26,7 +26,7 @@ except ImportError as error:
     print(f"atheris is not available ({error}); mutating at random, without coverage guidance")
     atheris = None
 
-TARGETS: Final = {**network.TARGETS, **stored.TARGETS, **requests.TARGETS, **clients.TARGETS}
+TARGETS: Final = {**network.TARGETS, **stored.TARGETS, **clients.TARGETS}
 
 #: JSON and MessagePack nested deeper than the interpreter's stack. Decoders must reject them.
 _DEEP: Final = (b"[" * 8000, b'{"value":' * 1500, b"\x91" * 8000, b"\x81\xa1a" * 4000)

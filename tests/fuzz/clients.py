@@ -9,7 +9,7 @@ from functools import cache
 from typing import Any, Final
 
 from mosaik.client.connection import connect
-from mosaik.groups.clients import operator_wire, wire
+from mosaik.groups.clients import operator_protocol, wire
 from mosaik.groups.clients.outcomes import OutcomeCodec
 from mosaik.machines import Counter
 from mosaik.machines.events import EventRequest
@@ -30,9 +30,9 @@ CODECS: Final[tuple[Codec[Any], ...]] = (
     wire.requests_codec,
     wire.replies_codec,
     wire.event_page_codec,
-    operator_wire.greeting_codec,
-    operator_wire.request_codec,
-    operator_wire.reply_codec,
+    operator_protocol.greeting_codec,
+    operator_protocol.request_codec,
+    operator_protocol.reply_codec,
 )
 OUTCOMES: Final = OutcomeCodec(Counter())
 

@@ -39,6 +39,10 @@ async def mosaik(*arguments: str, status: int = 0) -> Any:
     return errors.decode() if status else json.loads(output)
 
 
+async def inspect(node: ClusterNode) -> Any:
+    return await mosaik("member", "inspect", node.address, "--config", str(node._config_file))
+
+
 async def keep_writing(node: ClusterNode, written: list[int]) -> None:
     while True:
         index, _ = await node.execute(Map.Insert(f"later-{len(written)}", "x"))
@@ -54,31 +58,22 @@ async def test_running_node_can_be_inspected_backed_up_and_restored(tmp_path: Pa
         for number in range(20):
             last, _ = await node.execute(Map.Insert(f"key-{number}", "red"))
         data_dir = str(node.data_dir)
-        report = await mosaik("node", "inspect", "--data-dir", data_dir)
-        assert (report["peer"], report["group"]["role"]) == (str(node.peer), "leader")
-        assert report["group"]["commit_index"] >= last
+        report = await inspect(node)
+        assert (report["peer"], report["role"]) == (str(node.peer), "leader")
+        assert report["commit_index"] >= last
         assert "only one process can open a store" in await mosaik(
             "log", "inspect", "sqlite", "--data-dir", data_dir, status=1
         )
 
         file, written = tmp_path / "the.backup", list[int]()
         writing = asyncio.create_task(keep_writing(node, written))
-        backup = await mosaik("node", "backup", str(file), "--data-dir", data_dir)
+        backup = await mosaik("backup", str(file), "--config", str(node._config_file))
         assert backup == {"file": str(file), "bytes": file.stat().st_size}
         writing.cancel()
         with pytest.raises(asyncio.CancelledError):
             await writing
         assert written, "the node kept serving during the backup"
-        await node.kill()
-        assert "no `mosaik node` runs" in await mosaik(
-            "node", "inspect", "--data-dir", data_dir, status=1
-        )
-        # The stale socket does not prevent a restart.
-        await node.start()
-        await node.wait_for_event("online")
-        await mosaik("node", "inspect", "--data-dir", data_dir)
         await node.stop()
-        assert not (node.data_dir / "node.sock").exists()
 
         # The only voter loses its disk permanently.
         (node.data_dir / "sqlite.db").unlink()
@@ -106,8 +101,8 @@ async def test_node_leaves_on_shutdown_unless_it_is_the_last_voter(tmp_path: Pat
         await first.execute(Map.Insert("key", "red"))
         await first.stop()
         assert "left" in [event["event"] for event in first.process.events]
-        report = await mosaik("node", "inspect", "--data-dir", str(last.data_dir))
-        assert [member["peer"] for member in report["group"]["members"]] == [str(last.peer)]
+        report = await inspect(last)
+        assert [member["peer"] for member in report["members"]] == [str(last.peer)]
         await last.stop()
         assert "left" not in [event["event"] for event in last.process.events]
         await last.start()
@@ -123,12 +118,12 @@ async def test_backup_of_a_volatile_group_restored_as_a_new_cluster_is_durable(
         node = await cluster.leader()
         await node.execute(Map.Insert("key", "red"))
         data_dir, file = ("--data-dir", str(node.data_dir)), str(tmp_path / "the.backup")
-        assert (await mosaik("node", "inspect", *data_dir))["group"]["kind"] == "volatile"
-        await mosaik("node", "backup", file, *data_dir)
+        assert (await inspect(node))["kind"] == "volatile"
+        await mosaik("backup", file, "--config", str(node._config_file))
         await node.stop()
         await mosaik("log", "restore", file, "sqlite", *data_dir, "--new-cluster", "--yes")
         node.settings["storage"]["url"] = "sqlite"
         await node.start()
         await node.wait_for_event("online")
         assert await node.query(Map.Get("key")) == "red"
-        assert (await mosaik("node", "inspect", *data_dir))["group"]["kind"] == "durable"
+        assert (await inspect(node))["kind"] == "durable"

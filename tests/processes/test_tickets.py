@@ -11,10 +11,11 @@ from typing import Any, Final, cast
 
 import pytest
 
-from mosaik.errors import DialError, StorageUnavailable
+from mosaik import Operator
+from mosaik.errors import DialError
 from mosaik.groups.status import GroupReport
 from mosaik.machines import Map
-from mosaik.operator.client import inspect_node
+from mosaik.primitives.peer import SecretKey
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
 from mosaik.transport import Identity
@@ -61,7 +62,7 @@ class TicketCluster:
 
     async def refusals(self) -> int:
         """Return how many connections the members refused for lack of a valid ticket."""
-        reports = [await report(node) for node in self.members]
+        reports = [await self.report(node) for node in self.members]
         return sum(each.refused.get("NOT_ALLOWED", 0) for each in reports)
 
     async def assert_refuses_guest(self) -> None:
@@ -73,7 +74,9 @@ class TicketCluster:
         assert not await self.has_guest()
 
     async def has_guest(self) -> bool:
-        return any([str(self.guest.peer) in (await report(node)).bonds for node in self.members])
+        return any(
+            [str(self.guest.peer) in (await self.report(node)).bonds for node in self.members]
+        )
 
     async def wait_for_guest(self, *, bonded: bool, within: float = 20) -> None:
         async with asyncio.timeout(within):
@@ -86,14 +89,24 @@ class TicketCluster:
         await self.members[1].wait_applied(index)
         return index
 
-
-async def report(node: ClusterNode) -> GroupReport:
-    async with asyncio.timeout(20):
-        while True:
-            try:
-                return (await inspect_node(node.data_dir)).group
-            except (DialError, StorageUnavailable):  # the node is still starting
-                await asyncio.sleep(0.02)  # poll, since there is no event for this
+    async def report(self, node: ClusterNode) -> GroupReport:
+        cluster, secret = self.cluster, SecretKey.generate()
+        builder = JwtTicketBuilder(OPS).issuer(node.settings["group"]["issuer"]).expires_in(600)
+        async with (
+            Operator(
+                cluster.network,
+                bootstrap=[node.address],
+                key=cluster.key,
+                identity=secret,
+                tickets=[builder.build(secret.peer)],
+            ) as operator,
+            asyncio.timeout(20),
+        ):
+            while True:
+                try:
+                    return await operator.status(node.address)
+                except DialError:  # the node is still starting
+                    await asyncio.sleep(0.02)  # poll, since there is no event for this
 
 
 @pytest.fixture
@@ -117,8 +130,8 @@ async def test_node_without_valid_ticket_is_never_admitted(nodes: TicketCluster)
     await nodes.guest.start()
     with pytest.raises(TimeoutError):  # its ticket requirements differ, so its group id differs
         await nodes.wait_for_guest(bonded=True, within=1)
-    assert (await report(nodes.guest)).group != (await report(nodes.members[0])).group
-    assert (await report(nodes.guest)).bonds == ()
+    assert (await nodes.report(nodes.guest)).group != (await nodes.report(nodes.members[0])).group
+    assert (await nodes.report(nodes.guest)).bonds == ()
     await nodes.commit()
 
 

@@ -14,6 +14,7 @@ from mosaik.cli.config import load_config
 from mosaik.cli.options import GROUP_ACCESS_HELP, config_option, group_option
 from mosaik.cli.output import format_error, print_warning
 from mosaik.client import Client
+from mosaik.client.operator import Operator
 from mosaik.client.settings import Settings, read_settings
 from mosaik.errors import (
     AdminDisabled,
@@ -29,8 +30,6 @@ from mosaik.errors import (
     WrongKey,
 )
 from mosaik.machines import KeyValue
-from mosaik.operator.remote import Operator
-from mosaik.operator.search import UNREACHABLE_REMEDY
 
 #: A command's body. It takes the connection and its own options, and may return an exit status.
 _Body = Callable[..., Awaitable[int | None]]
@@ -111,8 +110,6 @@ def with_client(body: _Body) -> Callable[..., int]:
         try:
             async with Client(**settings, machine=KeyValue()) as client:
                 return await body(client, **options)
-        except DialError as error:
-            raise DialError(f"{error}. {UNREACHABLE_REMEDY}") from None
         except GroupMismatch:
             raise GroupMismatch(
                 "`mosaik kv` and `mosaik lock` need a key that belongs to exactly one KeyValue "

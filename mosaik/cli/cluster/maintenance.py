@@ -1,4 +1,4 @@
-"""``mosaik snapshot``, ``upgrade`` and ``reconfigure``."""
+"""``mosaik backup``, ``snapshot``, ``upgrade`` and ``reconfigure``."""
 
 from __future__ import annotations
 
@@ -15,11 +15,32 @@ from mosaik.cli.output import (
     print_lines,
     print_result,
     print_warning,
+    progress_bar,
 )
+from mosaik.client.operator import Operator
 from mosaik.errors import MosaikError
 from mosaik.groups.clients.operations import SETTINGS
 from mosaik.groups.status import SnapshotReport
-from mosaik.operator.remote import Operator
+
+
+@click.command()
+@with_operator
+@click.argument("file", type=click.Path())
+@click.option("--member", metavar="PEER", help="Read from this member.  [default: the leader]")
+@json_option
+async def backup(operator: Operator, file: str, member: str | None, as_json: bool) -> None:
+    """Back up a running group to FILE.
+
+    The member keeps serving while it sends its snapshot and committed entries, which are verified as they
+    arrive. FILE must not exist. If it is a directory, a file named after the member and the time is
+    created in it. It can also be a URL, such as s3://bucket/app.backup.
+
+    The backup contains every command unencrypted, and only you can read it. Restore it with `mosaik
+    log restore`.
+    """
+    with progress_bar("backing up", None, "bytes") as count:
+        target, size = await operator.backup(file, member, on_progress=count)
+    print_result({"file": target, "bytes": size}, f"{target}: {format_size(size)}", as_json=as_json)
 
 
 @click.command()
@@ -30,7 +51,7 @@ async def snapshot(operator: Operator, peer: str | None, as_json: bool) -> int:
     """Take a snapshot on PEER, or on each connected member in turn.
 
     Each member then prunes its log as its snapshot policy allows. PEER is a unique prefix of a member's
-    id, or its address. No quorum is needed. For a copy to keep elsewhere, use `mosaik node backup`.
+    id, or its address. No quorum is needed. For a copy to keep elsewhere, use `mosaik backup`.
     """
     if peer is None:
         peers = [each.peer for each in (await operator.status()).members if each.bonded]

@@ -21,9 +21,9 @@ from mosaik.cli.output import (
     print_warning,
     printable,
 )
+from mosaik.client.operator import Operator
 from mosaik.errors import DialError
 from mosaik.groups.status import GroupReport
-from mosaik.operator.remote import Operator
 
 #: Seconds between two reports of ``--watch``.
 _WATCH_INTERVAL: Final = 1.0
@@ -112,7 +112,7 @@ def _find_obstacle(report: GroupReport, voters: int, target: int) -> str | None:
     if found < voters:
         return f"It has {found} of {voters} voters. Start the missing nodes, or wait longer."
     for member in report.members:
-        # A member of an earlier release does not report these indices.
+        # An index is None until the member has reported it.
         if any(each is not None and each < target for each in (member.match_index, member.applied)):
             return f"The member {member.peer[:10]} has not caught up. Wait longer."
     return None

@@ -17,12 +17,12 @@ from typing import Final
 import click
 
 from mosaik.cli.output import format_table, print_lines
+from mosaik.client.operator import Operator
 from mosaik.client.settings import read_settings
 from mosaik.config import Config
 from mosaik.errors import ConfigError, DialError, GroupError
 from mosaik.groups import GroupKey
 from mosaik.groups.status import GroupReport
-from mosaik.operator.remote import Operator
 from mosaik.testing.processes.ports import free_ports
 
 #: Seconds that the nodes have to form a group, and between two checks of that.

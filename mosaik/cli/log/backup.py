@@ -28,7 +28,7 @@ def backup(
     FILE must not exist. If it is a directory, a file named after the node and the time is created in it.
     It can also be a URL, such as s3://bucket/app.backup, or s3://bucket/backups/ for such a name.
     The backup contains every command unencrypted, and only you can read it. For a running node, use
-    `mosaik node backup`.
+    `mosaik backup`.
 
     Use --salvage only if the last copy of a log is corrupt. All entries from the first corrupt one on are
     omitted, even acknowledged ones. Then use `mosaik log restore --new-cluster`.

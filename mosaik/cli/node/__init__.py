@@ -1,33 +1,16 @@
-"""``mosaik node``: run a node, or inspect or back up a running one."""
+"""``mosaik node``: run a node."""
 
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
 
 import click
 
 from mosaik.cli.config import load_config
-from mosaik.cli.lazy import LazyCommand, LazyGroup
 from mosaik.cli.options import GROUP_ACCESS_HELP, config_option
 
-_COMMANDS: Final = {
-    "inspect": LazyCommand(
-        "mosaik.cli.node.status:inspect", "Show the details of one running node."
-    ),
-    "backup": LazyCommand(
-        "mosaik.cli.node.status:backup", "Back up a running node's log to a file."
-    ),
-}
 
-
-@click.group(
-    cls=LazyGroup,
-    lazy=_COMMANDS,
-    invoke_without_command=True,
-    subcommand_metavar="[COMMAND [ARGS]...]",
-)
-@click.pass_context
+@click.command()
 @config_option
 @click.option("--data-dir", metavar="DIR", help="Directory for the node's key, lock and store.")
 @click.option("--listen", metavar="HOST:PORT", help="Address to listen on.")
@@ -61,7 +44,6 @@ _COMMANDS: Final = {
 @click.option("--parent", type=int, hidden=True, help="Exit when the process with this id exits.")
 @click.option("--apply-trace", is_flag=True, hidden=True, help="Record every applied command.")
 def node(
-    ctx: click.Context,
     config_file: str | None,
     data_dir: str | None,
     listen: str | None,
@@ -79,15 +61,11 @@ def node(
     parent: int | None,
     apply_trace: bool,
 ) -> None:
-    """Run a node, or inspect or back up a running one.
+    """Run one node of a group until SIGTERM or SIGINT.
 
-    Without a command, runs one node of a group until SIGTERM or SIGINT. The options override the
-    configuration file. If the group requires tickets, SIGHUP reloads the ticket and the issuer's keys.
+    The options override the configuration file. If the group requires tickets, SIGHUP reloads the
+    ticket and the issuer's keys.
     """
-    if ctx.invoked_subcommand is not None:
-        defaults = {"config_file": config_file, "data_dir": data_dir}
-        ctx.default_map = dict.fromkeys(_COMMANDS, defaults)
-        return
     from mosaik.cli.node.run import exit_with_parent, run_node
 
     if parent is not None:

@@ -10,8 +10,8 @@ import os
 import resource
 import signal
 import sys
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import Callable, Coroutine, Generator
+from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeVar
 
 import click
@@ -26,7 +26,6 @@ from mosaik.errors import ConfigError, GroupTerminated, MosaikError, OutcomeUnkn
 from mosaik.groups import ConsensusConfig, Group
 from mosaik.groups.runtime.lifecycle import ENDED
 from mosaik.network import Network
-from mosaik.operator.server import serve_control_socket
 
 T = TypeVar("T")
 
@@ -164,8 +163,7 @@ async def _serve(
             ]
             if control:
                 coroutines.append(serve_requests(group, machine, report))
-            async with _control_socket(network, group):
-                await _wait_first(coroutines)
+            await _wait_first(coroutines)
             if config.group.leave_on_shutdown:
                 await _leave(group, report)
     report("stopped")
@@ -198,24 +196,6 @@ async def _renew_tickets(
         await requested.wait()
         requested.clear()
         network.renew_tickets(reload)
-
-
-@asynccontextmanager
-async def _control_socket(
-    network: Network, group: Group[Any, Any, Any]
-) -> AsyncGenerator[None, None]:
-    """Serve the control socket, if the node has a data directory."""
-    if network.data_dir is None:
-        yield
-        return
-    async with serve_control_socket(
-        network.data_dir,
-        group,
-        network.peer,
-        lambda: tuple(network.addresses),
-        allow_group_access=network.config.network.allow_group_access,
-    ):
-        yield
 
 
 async def _wait_first(coroutines: list[Coroutine[Any, Any, Any]]) -> None:

@@ -1,9 +1,7 @@
-"""The members' side of `mosaik.Client`.
+"""The members' side of `mosaik.Client` and `mosaik.Operator`.
 
-`wire` defines the protocol, and `outcomes` the encoding of results and errors. Both sides use them.
-`acceptor` authenticates a new link and passes it to the `service` of its group, which keeps one
-`connection` per client.
+`acceptor` authenticates each new link. It passes a client to the `service` of its group, which keeps one
+`connection` per client. `wire` defines that protocol, and `outcomes` the encoding of results and errors.
 
-`mosaik.Operator` passes the same handshake. `operator_wire` defines its requests, `operator_service`
-serves them, and `operations` carries them out.
+An operator's link carries one of the `operations`, as `operator_protocol` describes.
 """

@@ -1,4 +1,4 @@
-"""Authentication of incoming client links, and their routing to a group."""
+"""The admission of clients and operators: their key, their tickets, and the node's limits."""
 
 from __future__ import annotations
 
@@ -6,18 +6,34 @@ import asyncio
 import hmac
 import logging
 import resource
+import time
 from collections.abc import Callable, Iterable
 from typing import Final
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik.config import ClientsSection
-from mosaik.errors import CodecError, LinkClosed
+from mosaik.errors import CodecError, InvalidTicket, LinkClosed
 from mosaik.groups._host import HostNode
-from mosaik.groups.clients.operator_service import OperatorService
-from mosaik.groups.clients.operator_wire import OPERATOR_PROTOCOL
-from mosaik.groups.clients.service import ClientService, refuse
-from mosaik.groups.clients.wire import Hello, Refusal, RefusalCause, hello_codec, prove
+from mosaik.groups.bonds.admission import NO_TICKET
+from mosaik.groups.clients.operator_protocol import (
+    OPERATOR_PROTOCOL,
+    Greeting,
+    HostedGroup,
+    greeting_codec,
+    serve_operator,
+    summarize,
+)
+from mosaik.groups.clients.service import ClientService
+from mosaik.groups.clients.wire import (
+    Hello,
+    Refusal,
+    RefusalCause,
+    answer_codec,
+    hello_codec,
+    prove,
+)
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.primitives.peer import PeerEntry, SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
@@ -28,16 +44,13 @@ _HELLO_TIMEOUT: Final = 5.0
 _MAX_HALF_OPEN: Final = 256
 #: File descriptors that clients may not use, because the stores and the bonds need them.
 _RESERVED_FILES: Final = 256
+#: The most operators that a node serves at once. They do not count as clients, so that a node that
+#: is full of clients can still be administered.
+_MAX_OPERATORS: Final = 32
 
 
 class ClientAcceptor:
-    """The handler of incoming client links. A node has one, shared by all its groups.
-
-    Args:
-        node: The node that hosts the groups.
-        limits: The node's limits for clients.
-        groups: Returns the groups that run on the node.
-    """
+    """The handler of incoming links of clients and operators. A node has one for all its groups."""
 
     def __init__(
         self, node: HostNode, limits: ClientsSection, groups: Callable[[], Iterable[RunningGroup]]
@@ -47,7 +60,7 @@ class ClientAcceptor:
         self._groups = groups
         #: A group gets its service when its first client connects.
         self._services: dict[RunningGroup, ClientService] = {}
-        self._operators = OperatorService(node, allow_admin=limits.allow_admin)
+        self._operators: dict[Link, asyncio.Task[None]] = {}
         self._half_open: dict[Link, asyncio.Task[None]] = {}
 
     def accept(self, link: Link) -> None:
@@ -88,24 +101,64 @@ class ClientAcceptor:
             return
         proof = prove(key, link, me, network, by_client=False)
         groups = [running for running in groups if running.config.key == key]
+        # The link has authenticated the peer, so the entry's signature would prove nothing more.
+        entry = SignedPeerEntry.peek(hello.entry)
+        if entry.peer != link.remote or entry.network != network:
+            raise CodecError("the entry belongs to another peer or another network")
         if link.protocol == OPERATOR_PROTOCOL:
-            self._operators.admit(link, hello, proof, groups)
-            return
+            refusal = self._admit_operator(link, proof, entry, groups)
+        else:
+            refusal = self._admit_client(link, proof, entry, groups, hello)
+        if refusal is not None:
+            link.send(answer_codec.encode(refusal))
+            link.close(CloseReason.NOT_ALLOWED, refusal.reason)
+
+    def _admit_operator(
+        self, link: Link, proof: bytes, entry: PeerEntry, groups: list[RunningGroup]
+    ) -> Refusal | None:
+        authorized = {
+            each.config.group_id: each for each in groups if _authorize(entry, each) is not None
+        }
+        if not authorized:
+            return Refusal(proof, RefusalCause.TICKET, NO_TICKET)
+        if len(self._operators) >= _MAX_OPERATORS:
+            reason = f"it serves at most {_MAX_OPERATORS} operators at once"
+            return Refusal(proof, RefusalCause.UNAVAILABLE, reason)
+        hosted = tuple(
+            summarize(authorized[id]) if id in authorized else HostedGroup(id)
+            for id in (each.config.group_id for each in groups)
+        )
+        link.send(greeting_codec.encode(Greeting(proof, self._node.entry().raw, hosted)))
+        serving = serve_operator(link, authorized, allow_admin=self._limits.allow_admin)
+        task = self._operators[link] = asyncio.create_task(serving, name="mosaik operator")
+        task.add_done_callback(lambda _: self._operators.pop(link))
+        return None
+
+    def _admit_client(
+        self, link: Link, proof: bytes, entry: PeerEntry, groups: list[RunningGroup], hello: Hello
+    ) -> Refusal | None:
         family = [
             each for each in groups if each.config.components["machine"] == hello.machine.hex()
         ]
-        if len(family) == 1:
-            self._service(family[0]).admit(link, hello, proof, self._limit_reached())
-            return
-        if family:
+        if len(family) > 1:
             reason = "several groups have this key and this machine; give each group its own key"
-        else:
+            return Refusal(proof, RefusalCause.MACHINE, reason)
+        if not family:
             names = ", ".join(sorted({type(running.machine).__name__ for running in groups}))
             reason = (
                 f"the group runs {names}, and the client's machine has another signature; "
                 "give the client the members' machine, created with the same arguments"
             )
-        refuse(link, Refusal(proof, RefusalCause.MACHINE, reason))
+            return Refusal(proof, RefusalCause.MACHINE, reason)
+        expires = _authorize(entry, family[0])
+        if expires is None:
+            return Refusal(proof, RefusalCause.TICKET, NO_TICKET)
+        service = self._service(family[0])
+        status, limit = service.publish_status(), self._limit_reached()
+        if limit or status.draining:
+            return Refusal(proof, RefusalCause.UNAVAILABLE, limit or status.problem, status.members)
+        service.admit(link, hello.version, proof, entry, expires)
+        return None
 
     def _limit_reached(self) -> str:
         """Return the limit that keeps the node from serving another client, or an empty string."""
@@ -125,10 +178,22 @@ class ClientAcceptor:
         return service
 
     async def close(self) -> None:
-        """Close the unfinished handshakes, and wait for the services. Call it after the groups end."""
-        for link in self._half_open:
+        """Close the handshakes and the operators, and wait for the services. The groups have ended."""
+        for link in (*self._half_open, *self._operators):
             link.close(CloseReason.CANCELLED, "the node is shutting down")
-        await self._operators.close()
+        for task in self._operators.values():
+            task.cancel()
+        await asyncio.gather(*self._operators.values(), return_exceptions=True)
         await asyncio.gather(
             *self._half_open.values(), *(service.task for service in self._services.values())
         )
+
+
+def _authorize(entry: PeerEntry, running: RunningGroup) -> float | None:
+    """Return the Unix time until which a group accepts the peer's tickets, or None if it refuses."""
+    try:
+        return running.config.authorize_peer(entry, time.time()).seconds
+    except InvalidTicket as error:
+        client = entry.peer.short
+        _limited_log.warning("%s: the client %s is refused: %s", running.config, client, error)
+        return None

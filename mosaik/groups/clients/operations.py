@@ -1,6 +1,8 @@
-"""The operations that a member carries out for an operator.
+"""The operations that a member carries out for an operator: one class each, listed in `Operation`.
 
-Each one does what the `Group` method of the same purpose does. The checks here only explain at once
+The fields are encoded by position, and the tag identifies the class on the wire.
+
+Each operation does what the `Group` method of the same purpose does. The checks here only explain at once
 why a change cannot succeed. Safety does not depend on them: the leader removes a voter only after a
 majority of the others has stored a new entry; see `mosaik.consensus.membership.reconfigure`.
 """
@@ -8,23 +10,17 @@ majority of the others has stored a new entry; see `mosaik.consensus.membership.
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import AsyncGenerator
+from typing import Annotated, ClassVar, Final
+
+import msgspec
 
 from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError, GroupError, Offline, UnknownMember
-from mosaik.groups.clients.operator_wire import (
-    GetStatus,
-    Operation,
-    Reconfigure,
-    RemoveMember,
-    TakeSnapshot,
-    TransferLeader,
-    Upgrade,
-)
 from mosaik.groups.reconfigure import reconfigure
+from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.status import inspect_group, snapshot_report
+from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.status.build import is_connected
 from mosaik.groups.status.problems import is_disabled
 from mosaik.primitives.ids import PeerId
@@ -36,94 +32,141 @@ log = logging.getLogger("mosaik.groups")
 SETTINGS: Final = (*Timeouts.__struct_fields__, "max_voters")
 
 
-async def perform(running: RunningGroup, operation: Operation, sender: PeerId) -> object:
-    """Carry out an operation and return its result. The errors are those of `mosaik.Operator`."""
+class _Operation(msgspec.Struct, frozen=True, array_like=True):
+    #: The member refuses it with `Offline` unless an entry could be committed now.
+    needs_quorum: ClassVar[bool] = True
 
-    def record(action: str) -> None:
-        log.info("%s: the operator %s asks to %s", running.config, sender.short, action)
 
-    if isinstance(operation, GetStatus):
+class GetStatus(_Operation, frozen=True, tag=0):
+    """Report the member's view of the group."""
+
+    async def run(self, running: RunningGroup) -> GroupReport:
         # An operator may ask only once, and stop a node if all is well. So detect a frozen member now.
         await running.mesh.statuses.probe()
         return await inspect_group(running)
-    if running.has_ended:
-        raise running.terminated()
-    if isinstance(operation, TakeSnapshot):
-        record("take a snapshot")
+
+
+class RemoveMember(_Operation, frozen=True, tag=1):
+    """Remove a member that has stopped."""
+
+    peer: PeerId
+
+    async def run(self, running: RunningGroup) -> None:
+        peer, configuration = self.peer, _configuration(running)
+        _require_member(configuration, peer)
+        remaining = [voter.peer for voter in configuration.voters if voter.peer != peer]
+        if not remaining:
+            raise GroupError(f"{peer.short} is the only voter; removing it would end the cluster")
+        if missing := _missing_for_quorum(running, remaining):
+            raise GroupError(
+                f"removing {peer.short} would lose the quorum: without it, {missing}. Restore or "
+                "remove these voters first"
+            )
+        if is_connected(running, peer):
+            remedy = "stop it first"
+            if len(remaining) == 1 and len(configuration.voters) == 2:
+                remedy = (
+                    "the other voter has no quorum alone, so start a third node, then stop this one"
+                )
+            raise GroupError(
+                f"{peer.short} is still running and would join again at once; {remedy}"
+            )
+        await running.remove(peer)
+
+
+class TransferLeader(_Operation, frozen=True, tag=2):
+    """Transfer leadership to a voter, or for None to the best one. The result is the new leader."""
+
+    peer: PeerId | None
+
+    async def run(self, running: RunningGroup) -> bytes:
+        peer = self.peer
+        if running.state.leader.value != running.node.peer:
+            raise Offline("the leader has just changed; repeat the command")
+        if peer == running.node.peer:
+            return bytes(running.node.peer)
+        if peer is not None:
+            if _require_member(_configuration(running), peer).role is not Role.VOTER:
+                raise GroupError(f"{peer.short} is a learner and cannot lead; choose a voter")
+            if not _is_available(running, peer):
+                raise GroupError(
+                    f"{peer.short} is unreachable or cannot write; choose another voter"
+                )
+        await running.transfer(peer)
+        return bytes(peer or running.state.leader.value or b"")
+
+
+class TakeSnapshot(_Operation, frozen=True, tag=3):
+    """Take a snapshot on the member."""
+
+    needs_quorum: ClassVar[bool] = False
+
+    async def run(self, running: RunningGroup) -> SnapshotReport:
         snapshots = running.driver.snapshots
         url = snapshots.require_inventory().archive.store.url
         return snapshot_report(await snapshots.take(), url)
-    # Not logged, because the operator repeats its request until there is a quorum.
-    await running.mesh.statuses.refresh()
-    configuration = _require_quorum(running)
-    match operation:
-        case RemoveMember(peer):
-            record(f"remove {peer.short}")
-            await _remove(running, configuration, peer)
-            return None
-        case TransferLeader(target):
-            record(f"transfer leadership to {target.short if target else 'another voter'}")
-            return await _transfer(running, configuration, target)
-        case Upgrade():
-            record("upgrade the machine version")
-            return await running.upgrade()
-        case Reconfigure(changes):
-            record(f"reconfigure {changes!r:.500}")
-            return await _reconfigure(running, changes)
 
 
-async def _remove(running: RunningGroup, configuration: Configuration, peer: PeerId) -> None:
-    _require_member(configuration, peer)
-    remaining = [voter.peer for voter in configuration.voters if voter.peer != peer]
-    if not remaining:
-        raise GroupError(f"{peer.short} is the only voter; removing it would end the cluster")
-    if missing := _missing_for_quorum(running, remaining):
-        raise GroupError(
-            f"removing {peer.short} would lose the quorum: without it, {missing}. Restore or remove "
-            "these voters first"
-        )
-    if is_connected(running, peer):
-        remedy = "stop it first"
-        if len(remaining) == 1 and len(configuration.voters) == 2:
-            remedy = (
-                "the other voter has no quorum alone, so start a third node, then stop this one"
-            )
-        raise GroupError(f"{peer.short} is still running and would join again at once; {remedy}")
-    await running.remove(peer)
+class Upgrade(_Operation, frozen=True, tag=4):
+    """Put the newest common machine version in force."""
+
+    async def run(self, running: RunningGroup) -> int:
+        return await running.upgrade()
 
 
-async def _transfer(
-    running: RunningGroup, configuration: Configuration, peer: PeerId | None
-) -> bytes:
-    if running.state.leader.value != running.node.peer:
-        raise Offline("the leader has just changed; repeat the command")
-    if peer == running.node.peer:
-        return bytes(running.node.peer)
-    if peer is not None:
-        if _require_member(configuration, peer).role is not Role.VOTER:
-            raise GroupError(f"{peer.short} is a learner and cannot lead; choose a voter")
-        if not _is_available(running, peer):
-            raise GroupError(f"{peer.short} is unreachable or cannot write; choose another voter")
-    await running.transfer(peer)
-    return bytes(peer or running.state.leader.value or b"")
+class Reconfigure(_Operation, frozen=True, tag=5):
+    """Change settings. The result has all that are in force."""
+
+    changes: Annotated[dict[str, int | float], msgspec.Meta(max_length=64)]
+
+    async def run(self, running: RunningGroup) -> dict[str, int | float]:
+        for name in self.changes:
+            if name not in SETTINGS:
+                raise ConfigError(
+                    f"{name!r} cannot be reconfigured; {did_you_mean(name, SETTINGS)}"
+                )
+        settings = await reconfigure(running, self.changes)
+        return {name: getattr(settings, name) for name in SETTINGS}
 
 
-async def _reconfigure(
-    running: RunningGroup, changes: Mapping[str, int | float]
-) -> dict[str, int | float]:
-    for name in changes:
-        if name not in SETTINGS:
-            raise ConfigError(f"{name!r} cannot be reconfigured; {did_you_mean(name, SETTINGS)}")
-    settings = await reconfigure(running, changes)
-    return {name: getattr(settings, name) for name in SETTINGS}
+class TakeBackup(_Operation, frozen=True, tag=6):
+    """Send a backup of the member's snapshot and committed entries."""
+
+    # The backup confirms the commit index itself, except in a cluster that has lost its log.
+    needs_quorum: ClassVar[bool] = False
+
+    async def run(self, running: RunningGroup) -> AsyncGenerator[bytes, None]:
+        return stream_group(running)
 
 
-def _require_quorum(running: RunningGroup) -> Configuration:
-    """Return the latest configuration, or raise `Offline` if no change could be committed now."""
-    view, leader = running.driver.view, running.state.leader.value
+Operation = (
+    GetStatus | RemoveMember | TransferLeader | TakeSnapshot | Upgrade | Reconfigure | TakeBackup
+)
+
+
+async def perform(running: RunningGroup, operation: Operation, sender: PeerId) -> object:
+    """Carry out an operation and return its result. The errors are those of `mosaik.Operator`."""
+    if not isinstance(operation, GetStatus):
+        if running.has_ended:
+            raise running.terminated()
+        if operation.needs_quorum:
+            # A refusal is not logged, because the operator asks again until there is a quorum.
+            await running.mesh.statuses.refresh()
+            _require_quorum(running)
+        log.info("%s: the operator %s requests %.500r", running.config, sender.short, operation)
+    return await operation.run(running)
+
+
+def _configuration(running: RunningGroup) -> Configuration:
+    view = running.driver.view
     if view is None:
         raise running.store_unavailable()
-    missing = _missing_for_quorum(running, [voter.peer for voter in view.configuration.voters])
+    return view.configuration
+
+
+def _require_quorum(running: RunningGroup) -> None:
+    leader = running.state.leader.value
+    missing = _missing_for_quorum(running, [voter.peer for voter in _configuration(running).voters])
     if missing:
         raise Offline(
             f"the group has no quorum: {missing}. Restore them; if their data is lost, use "
@@ -131,7 +174,6 @@ def _require_quorum(running: RunningGroup) -> Configuration:
         )
     if leader is None or not is_connected(running, leader):
         raise Offline("the group has no leader; `mosaik status` shows why")
-    return view.configuration
 
 
 def _missing_for_quorum(running: RunningGroup, voters: list[bytes]) -> str:

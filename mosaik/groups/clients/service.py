@@ -3,24 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections import OrderedDict
 from contextlib import suppress
 from typing import Any, Final
 
-from mosaik._util.logging import RateLimitedLog
 from mosaik.config import ClientsSection
-from mosaik.errors import CodecError, InvalidTicket
-from mosaik.groups.bonds.admission import NO_TICKET
 from mosaik.groups.clients.connection import ClientConnection, ServedGroup
 from mosaik.groups.clients.outcomes import OutcomeCodec
 from mosaik.groups.clients.wire import (
     MAX_PAYLOAD,
-    Hello,
     Member,
-    Refusal,
-    RefusalCause,
     Status,
     Welcome,
     answer_codec,
@@ -29,39 +22,16 @@ from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.state_machine import internals_of
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.ids import Digest
-from mosaik.primitives.peer import PeerEntry, SignedPeerEntry
+from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.validator import watch_validators
-from mosaik.transport.contract import CloseReason, Link
-
-_limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
+from mosaik.transport.contract import Link
 
 #: Seconds between checks for stalled clients, expired tickets and changed addresses.
 _CHECK_INTERVAL: Final = 1.0
 
 
-def refuse(link: Link, refusal: Refusal) -> None:
-    """Send a refusal to a client that has proved the key, and close the link."""
-    link.send(answer_codec.encode(refusal))
-    link.close(CloseReason.NOT_ALLOWED, refusal.reason)
-
-
-def read_entry(link: Link, hello: Hello, network: Digest) -> PeerEntry:
-    """Return the client's entry with its tickets, or raise `CodecError` if it is not the client's."""
-    # The link has authenticated the peer, so the entry's signature would prove nothing more.
-    entry = SignedPeerEntry.peek(hello.entry)
-    if entry.peer != link.remote or entry.network != network:
-        raise CodecError("the entry belongs to another peer or another network")
-    return entry
-
-
 class ClientService:
-    """The server for the clients of one running group. It ends with the group.
-
-    Args:
-        running: The group.
-        limits: The node's limits for clients.
-    """
+    """The server for the clients of one running group. It ends with the group."""
 
     def __init__(self, running: RunningGroup, limits: ClientsSection) -> None:
         machine = running.machine
@@ -82,39 +52,18 @@ class ClientService:
     def __len__(self) -> int:
         return len(self._connections)
 
-    def admit(self, link: Link, hello: Hello, proof: bytes, limit_reached: str) -> None:
-        """Serve or refuse a client that has proved the key.
-
-        Args:
-            link: The client's link.
-            hello: Its first frame.
-            proof: This member's proof for the link.
-            limit_reached: Why the node can serve no further client, or empty if it can.
-
-        Raises:
-            CodecError: The client's entry is invalid.
-        """
+    def admit(
+        self, link: Link, version: int, proof: bytes, entry: PeerEntry, expires: float
+    ) -> None:
+        """Welcome an authorized client that implements the machine up to ``version``."""
         running, limits = self._running, self._group.limits
-        entry = read_entry(link, hello, running.node.network_id)
-        try:
-            expires = running.config.authorize_peer(entry, time.time()).seconds
-        except InvalidTicket as error:
-            client = link.remote.short
-            _limited_log.warning("%s: the client %s is refused: %s", running.config, client, error)
-            refuse(link, Refusal(proof, RefusalCause.TICKET, NO_TICKET))
-            return
-        status = self._publish_status()
-        if limit_reached or status.draining:
-            reason = limit_reached or status.problem
-            refuse(link, Refusal(proof, RefusalCause.UNAVAILABLE, reason, status.members))
-            return
-        version = min(hello.version, running.machine.version)
+        version = min(version, running.machine.version)
         if version not in self._schemas:
             self._schemas[version] = dict(internals_of(running.machine).schema(version))
         welcome = Welcome(
             proof=proof,
             entry=running.node.entry().raw,
-            status=status,
+            status=self.publish_status(),
             version=version,
             schema=self._schemas[version],
             heartbeat_interval=running.driver.consensus.heartbeat_interval,
@@ -175,7 +124,7 @@ class ClientService:
         unwatch = watch_validators(running.config.auth, self._recheck_tickets)
         try:
             while not running.has_ended:
-                self._publish_status()
+                self.publish_status()
                 for connection in self._connections:
                     connection.supervise()
                 await self._wait_for_change()
@@ -202,7 +151,8 @@ class ClientService:
             connection.expires = 0.0
             self._schedule(connection)
 
-    def _publish_status(self) -> Status:
+    def publish_status(self) -> Status:
+        """Return this member's status, and send it to the clients if it has changed."""
         status = self._read_status()
         if status != self._status:
             self._status = status

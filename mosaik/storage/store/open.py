@@ -101,7 +101,7 @@ class StoreLock(FileLock):
             raise StorageLocked(
                 f"{error.holder} has this store open, and holds {path}; only one process "
                 "can open a store at a time. Stop that process or, if it is a `mosaik "
-                "node`, use `mosaik node inspect` or `mosaik node backup`"
+                "node`, use `mosaik member inspect` or `mosaik backup`"
             ) from error
         except OSError as error:
             raise StorageUnavailable(

@@ -20,7 +20,6 @@ from mosaik.cli import main
 from mosaik.cli.app import cli
 from mosaik.coordination import KV
 from mosaik.machines import Counter, KeyValue
-from mosaik.operator.protocol import NodeReport
 from mosaik.testing.processes.ports import free_ports
 from mosaik.tickets import Es256SigningKey, Jwt
 from tests.client.member import ALONE, KEY
@@ -87,20 +86,6 @@ async def test_status_with_wait_lets_a_member_reach_the_first_commit_index(
     assert (await shell.json("status --wait 30"))["commit_index"] == 20
 
 
-@pytest.mark.parametrize(
-    ("version", "online", "status"), [(None, True, 0), (None, False, 1), ("0.1.0", True, 1)]
-)
-async def test_node_inspect_judges_the_previous_release_by_whether_it_is_online(
-    shell: Shell, monkeypatch: pytest.MonkeyPatch, version: str | None, online: bool, status: int
-) -> None:
-    group = await shell.group.inspect()
-    members = (replace(group.members[0], version=version),)
-    group = replace(group, has_quorum=False, online=online, members=members)
-    report = NodeReport(peer=group.peer, pid=1, version="0.1.0", addresses=(), group=group)
-    monkeypatch.setattr("mosaik.cli.node.status.inspect_node", AsyncMock(return_value=report))
-    assert await asyncio.to_thread(main, ["node", "inspect", "--data-dir", "."]) == status
-
-
 async def test_administration_commands_print_tables_and_json(shell: Shell) -> None:
     peer, address = shell.network.peer, shell.network.addresses[0]
     status = await shell.run("status")
@@ -113,6 +98,14 @@ async def test_administration_commands_print_tables_and_json(shell: Shell) -> No
     assert await shell.run(f"leader transfer {address}") == f"the leader is {peer.short}\n"
     assert (await shell.json("snapshot"))[peer.hex()]["index"] == shell.group.applied
     assert peer.short in await shell.run(f"snapshot {peer.short}")
+    details = await shell.run(f"member inspect {address}")
+    assert details.startswith(f"node {peer.short}")
+    assert "snapshot store" in details
+    assert await shell.json("backup a.backup") == {
+        "file": str(Path.cwd() / "a.backup"),
+        "bytes": Path("a.backup").stat().st_size,
+    }
+    assert "exists already" in await shell.run(f"backup a.backup --member {peer.short}", 1)
     assert await shell.json("upgrade") == {"machine_version": 1}
     assert (await shell.json("reconfigure query_timeout=2.5 max_voters=3"))["max_voters"] == 3
     assert shell.group.settings.query_timeout == 2.5

@@ -166,7 +166,7 @@ async def test_cluster_up_serves_the_commands_and_cleans_up(
                 pass
         assert await run("status") == 1
         assert "NO QUORUM" in capsys.readouterr().out
-        assert await run("node", "inspect", "--data-dir", str(config.with_name("node1"))) == 1
+        assert await run("member", "inspect", nodes[0][4]) == 1
         assert "critical:" in capsys.readouterr().out
         up.terminate()
         assert await up.wait() == 0

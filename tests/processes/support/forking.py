@@ -20,8 +20,6 @@ from typing import Any
 from mosaik import ConsensusConfig, Consistency, Group, GroupKey, Network
 from mosaik.errors import DialError
 from mosaik.machines import Counter
-from mosaik.operator.server import serve_control_socket
-from mosaik.operator.socket import connect_socket
 from mosaik.transport.address import HostPort
 from tests.waiting import until
 
@@ -80,20 +78,11 @@ def fork(how: str, child: Callable[[], None]) -> int:
     os._exit(0)
 
 
-async def open_incomplete_connections(
-    stack: AsyncExitStack, network: Network, group: Group[Any, Any, Any]
-) -> set[str]:
+async def open_incomplete_connections(stack: AsyncExitStack, network: Network) -> set[str]:
     """Start connections that stay incomplete, and return the application's ends of them."""
-    assert network.data_dir is not None
-    await stack.enter_async_context(
-        serve_control_socket(network.data_dir, group, network.peer, tuple)
-    )
     silent = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
     before = set(descriptors().values())
-    ours = [
-        stack.enter_context(connect_socket(network.data_dir)),
-        stack.enter_context(socket.create_connection(HostPort.parse(network.addresses[0]))),
-    ]
+    ours = stack.enter_context(socket.create_connection(HostPort.parse(network.addresses[0])))
 
     async def dial() -> None:
         with suppress(DialError):
@@ -103,8 +92,8 @@ async def open_incomplete_connections(
         2
     ):  # the first stalls in the handshake; the full backlog stalls the second in connect
         stack.callback(asyncio.create_task(dial()).cancel)
-    await until(lambda: len(set(descriptors().values()) - before) >= 6)
-    return {name_of(each) for each in (silent, *ours)}
+    await until(lambda: len(set(descriptors().values()) - before) >= 4)
+    return {name_of(each) for each in (silent, ours)}
 
 
 async def main(how: str, url: str, root: Path) -> None:
@@ -118,7 +107,7 @@ async def main(how: str, url: str, root: Path) -> None:
         await other.when().online()
         await other.execute(Counter.Increment(1))
         if how != "unwind":  # an unwinding child would close the test's own connections
-            application |= await open_incomplete_connections(stack, one, group)
+            application |= await open_incomplete_connections(stack, one)
         nodes = {
             name
             for name in set(descriptors().values()) - application

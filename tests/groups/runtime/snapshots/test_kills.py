@@ -50,7 +50,7 @@ async def test_killed_node_restarts_from_snapshot_with_every_acknowledged_comman
             await node.start()
             await node.wait_online()
             assert acknowledged <= await node.query(Counter.Value()) <= acknowledged + len(writers)
-        command = [sys.executable, "-m", "mosaik", "node", "inspect"]
+        command = [sys.executable, "-m", "mosaik", "member", "inspect", node.address]
         inspected = await asyncio.to_thread(
             subprocess.check_output,
             [*command, "--config", str(node._config_file)],

@@ -6,16 +6,19 @@ import asyncio
 import time
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from mosaik import Group, GroupKey, Operator
+from mosaik.client import operator as remote
 from mosaik.client.connection import authenticate
 from mosaik.config import ClientsSection
 from mosaik.errors import (
     AdminDisabled,
     ConfigError,
+    CorruptEntry,
     DialError,
     GroupError,
     InvalidTicket,
@@ -27,12 +30,12 @@ from mosaik.errors import (
     WrongKey,
 )
 from mosaik.groups.bonds import statuses
-from mosaik.groups.clients import operator_service
-from mosaik.groups.clients import operator_wire as wire
-from mosaik.machines import Counter, NoOp
-from mosaik.operator import remote
+from mosaik.groups.clients import acceptor, operations
+from mosaik.groups.clients import operator_protocol as wire
+from mosaik.machines import Counter, Map, NoOp
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
+from mosaik.storage.backup import check_backup
 from mosaik.transport.contract import CloseReason, Link
 from tests.client.member import ALONE, KEY, Member, member
 from tests.groups.bonds.test_admission import CLASS, DatedValidator
@@ -98,6 +101,7 @@ async def test_operator_finds_the_leader_and_moves_leadership(trio: Trio) -> Non
         term = trio.groups[leader].term
         assert await operator.transfer_leadership(leader.peer) == leader.peer
         assert (await operator.status()).term == term
+        assert (await operator.status(other.peer)).peer == other.peer.hex()
         assert await operator.transfer_leadership(other.peer.hex()[:12].upper()) == other.peer
         assert trio.groups[other].is_leader
         assert await operator.transfer_leadership(follower.transport.addresses[0]) == follower.peer
@@ -201,6 +205,7 @@ async def test_member_without_allow_admin_serves_only_the_status() -> None:
             lambda: operator.remove(peer),
             lambda: operator.snapshot(peer),
             lambda: operator.reconfigure(query_timeout=3),
+            lambda: operator.backup("refused.backup"),
             operator.transfer_leadership,
             operator.upgrade,
         ):
@@ -249,7 +254,7 @@ async def test_groups_that_share_a_key_are_selected_by_id_and_check_their_own_ti
                 # An operator that ignores the greeting gets no further.
                 link = await greeted_link(node, operator)
                 link.send(
-                    wire.request_codec.encode(wire.OperatorRequest(guarded, wire.GetStatus()))
+                    wire.request_codec.encode(wire.OperatorRequest(guarded, operations.GetStatus()))
                 )
                 with pytest.raises(LinkClosed) as closed:
                     await link.receive(10)
@@ -267,7 +272,7 @@ async def greeted_link(node: Member, operator: Operator) -> Link:
 async def test_member_limits_its_operators_and_closes_on_an_invalid_request(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(operator_service, "_MAX_OPERATORS", 1)
+    monkeypatch.setattr(acceptor, "_MAX_OPERATORS", 1)
     async with member(Counter()) as node, operator_of(node) as operator:
         link = await greeted_link(node, operator)
         with pytest.raises(DialError, match="at most 1 operators"):
@@ -288,8 +293,8 @@ async def test_slow_change_outlasts_the_timeout_and_an_interrupted_one_is_unknow
         started.append(operation)
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(operator_service, "perform", never_finish)
-    monkeypatch.setattr(operator_service, "KEEP_ALIVE_INTERVAL", 0.01)
+    monkeypatch.setattr(wire, "perform", never_finish)
+    monkeypatch.setattr(wire, "KEEP_ALIVE_INTERVAL", 0.01)
     monkeypatch.setattr(remote, "KEEP_ALIVE_INTERVAL", 0.01)
     async with member(Counter()) as node, operator_of(node, timeout=1) as operator:
         upgrading = asyncio.create_task(operator.upgrade())
@@ -297,4 +302,54 @@ async def test_slow_change_outlasts_the_timeout_and_an_interrupted_one_is_unknow
         await node.network.groups().close()
         with pytest.raises(OutcomeUnknown, match="check `mosaik status`"):
             await upgrading
-    assert started == [wire.Upgrade()], "the request is not repeated"
+    assert started == [operations.Upgrade()], "the request is not repeated"
+
+
+async def test_backup_holds_every_acknowledged_command(tmp_path: Path) -> None:
+    async with member(Map(str, bytes)) as node, operator_of(node) as operator:
+        await node.group.execute(Map.Insert("in the snapshot", b"x"))
+        await node.group.snapshot()
+        last = await node.group.execute(Map.Insert("larger than the window", bytes(5 << 20)))
+        path, size = await operator.backup(tmp_path)
+    contents = check_backup(Path(path))
+    assert (contents.size, contents.logs[0].last_id.index) == (size, last)
+    assert contents.logs[0].snapshot is not None
+
+
+@pytest.mark.parametrize("fault", ["changed", "truncated", "extended", "interrupted"])
+async def test_faulty_backup_leaves_no_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    async def stream(_: object) -> AsyncGenerator[bytes, None]:
+        yield data[:20]
+        if fault == "interrupted":
+            (link,) = node.network.groups()._clients._operators
+            link.close()
+        yield {"changed": data[20:].swapcase(), "extended": data[20:] + b"x"}.get(
+            fault, data[20:-1]
+        )
+
+    async with member(Counter()) as node, operator_of(node) as operator:
+        data = b"".join([piece async for piece in node.group.stream_backup()])
+        monkeypatch.setattr(operations, "stream_group", stream)
+        with pytest.raises(DialError if fault == "interrupted" else CorruptEntry):
+            await operator.backup(tmp_path)
+    assert not list(tmp_path.iterdir())
+
+
+async def test_member_sends_one_window_to_a_stalled_operator_and_then_ends_the_backup(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def stream(_: object) -> AsyncGenerator[bytes, None]:
+        for _ in range(100):
+            yield b"x"
+
+    monkeypatch.setattr(operations, "stream_group", stream)
+    monkeypatch.setattr(wire, "_BLOCK_TIMEOUT", 0.05)
+    monkeypatch.setattr(wire, "KEEP_ALIVE_INTERVAL", 60)
+    async with member(Counter()) as node, operator_of(node) as operator:
+        link = await greeted_link(node, operator)
+        request = wire.OperatorRequest(node.group.id, operations.TakeBackup())
+        link.send(wire.request_codec.encode(request))
+        replies = [wire.reply_codec.decode(await link.receive(10)) for _ in range(wire._WINDOW + 1)]
+    assert b"stored nothing" in replies[-1].data

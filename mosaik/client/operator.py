@@ -1,0 +1,432 @@
+"""`Operator`, the handle with which a process inspects, administers and backs up a running group.
+
+Theory of operation
+-------------------
+Each request searches for its member, usually the leader, and dials all addresses at once. If any member
+will do, the others get a moment after the first answer. A member that is cut off is then not mistaken
+for the whole group.
+
+A key may belong to several groups, and a node need not run them all. The operator remembers every group
+that matches its choice, and refuses to continue once there are two.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
+from contextlib import aclosing
+from types import TracebackType
+from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
+
+import msgspec
+
+from mosaik._util.validation import Seconds, seconds
+from mosaik.client.connection import authenticate
+from mosaik.client.search import MemberSearch, most_specific
+from mosaik.client.settings import check_addresses, make_credentials, read_settings
+from mosaik.config import Config
+from mosaik.errors import (
+    CodecError,
+    ConfigError,
+    DialError,
+    GroupTerminated,
+    InvalidTicket,
+    LinkClosed,
+    MosaikError,
+    Offline,
+    OutcomeUnknown,
+    UnknownMember,
+)
+from mosaik.groups.clients import operations
+from mosaik.groups.clients.operator_protocol import (
+    KEEP_ALIVE_INTERVAL,
+    OPERATOR_PROTOCOL,
+    Greeting,
+    HostedGroup,
+    OperatorReply,
+    OperatorRequest,
+    ReplyKind,
+    greeting_codec,
+    reply_codec,
+    request_codec,
+)
+from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.groups.key import GroupKey
+from mosaik.groups.status import GroupReport, SnapshotReport
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.peer import SecretKey
+from mosaik.primitives.ticket import Ticket
+from mosaik.storage.backup import verify_stream
+from mosaik.storage.backup_location import save_backup
+from mosaik.transport.contract import Link, Transport
+from mosaik.transport.tls import TlsTransport
+
+if TYPE_CHECKING:
+    from mosaik.tickets.validator import TicketValidator
+
+
+T = TypeVar("T")
+
+#: Seconds between two attempts of a change while the group has no leader.
+_RETRY_DELAY: Final = 0.25
+#: The largest integer that MessagePack encodes.
+_MAX_INTEGER: Final = 2**63 - 1
+#: Seconds after the first answer for which a better member is awaited.
+_GRACE: Final = 1.0
+
+
+class _Contact(NamedTuple):
+    """An authenticated link to a member, and that member's view of the group."""
+
+    link: Link
+    address: str
+    group: HostedGroup
+
+    @property
+    def is_leader(self) -> bool:
+        return self.group.leader == self.link.remote
+
+
+class Operator:
+    """The administration of a running group. It needs the group key, but not the state machine's code.
+
+    Use it in ``async with``, or call `close`. Each call opens a new connection, to the leader if it
+    can. Members are named by a `PeerId`, a unique prefix of one in hex, or an address that they advertise.
+
+    Besides the errors that they list, the methods raise:
+
+    * `DialError`: no member could be reached. `WrongKey` or `InvalidTicket`: the members refused.
+    * `ConfigError`: several groups have the key, or a prefix or an address names several members.
+    * `UnknownMember`: no member has that id or address.
+    * `AdminDisabled`: the member sets ``[clients] allow_admin = false``.
+    * `Offline`: the group had no leader within the timeout. Nothing was changed.
+    * `OutcomeUnknown`: the change was requested but not confirmed. Check `status` before repeating it.
+
+    Args:
+        name: The name or id of the members' network.
+        bootstrap: The `host:port` addresses of some members.
+        key: The group key.
+        group: The group's id, or a prefix of it in hex. Needed only if several groups have the key.
+        timeout: How long to wait for a leader, and for a silent member, in seconds or as a
+            ``timedelta``. A member that reports progress may take longer.
+        identity: The operator's key or key file, as for `Client`.
+        tickets: The tickets to present, as for `Client`.
+        validators: The validators that a member's tickets must satisfy.
+        transport: Creates the transport, as for `Network`. Defaults to TLS over TCP.
+
+    Raises:
+        ConfigError: An argument is invalid, or the key file cannot be used.
+    """
+
+    def __init__(
+        self,
+        name: str | Digest,
+        *,
+        bootstrap: Iterable[str],
+        key: GroupKey,
+        group: Digest | str = "",
+        timeout: Seconds = 10.0,
+        identity: SecretKey | str | os.PathLike[str] | None = None,
+        tickets: Sequence[Ticket] | Callable[[], Sequence[Ticket]] = (),
+        validators: Sequence[TicketValidator] = (),
+        transport: Callable[[SecretKey, Digest], Transport] | None = None,
+    ) -> None:
+        self._credentials = make_credentials(name, key, None, identity, tickets, validators)
+        addresses = check_addresses(bootstrap, is_tcp=transport is None)
+        self._search = MemberSearch(self._connect, addresses, stagger=0)
+        self._prefix = group.hex() if isinstance(group, bytes) else group.lower()
+        self._groups: dict[Digest, HostedGroup] = {}
+        self._timeout = seconds("timeout", timeout, least=0.001)
+        self._make_transport = transport or TlsTransport
+        self._transport: Transport | None = None
+        self._is_closed = False
+
+    @classmethod
+    def from_config(
+        cls, path: str | os.PathLike[str] | None = None, *, group: Digest | str = ""
+    ) -> Self:
+        """Create an operator from a configuration file and the environment, as `Client.from_config` does.
+
+        Args:
+            path: The TOML file. A member's file works. Defaults to the file that `MOSAIK_CONFIG` names.
+            group: See `Operator`.
+        """
+        return cls(**read_settings(Config.load(path)), group=group)
+
+    async def status(self, member: PeerId | str | None = None) -> GroupReport:
+        """Return one member's report. It needs no quorum.
+
+        If a member has just stopped answering, this takes about two seconds to confirm that.
+
+        Args:
+            member: By default the leader, or another member if no leader answers. A `host:port` is
+                dialed directly, so it may name a node that has not become a member.
+        """
+        return await self._ask(await self._find(member), operations.GetStatus(), GroupReport)
+
+    async def backup(
+        self,
+        target: str | os.PathLike[str],
+        member: PeerId | str | None = None,
+        *,
+        on_progress: Callable[[int], None] | None = None,
+    ) -> tuple[str, int]:
+        """Fetch a backup from a running member; see `Group.backup` for its content and errors.
+
+        Every entry and the snapshot are verified as they arrive. The backup appears complete and
+        durable, or not at all.
+
+        Args:
+            target: A new file on this host, a directory in which to create one, or the URL of either in
+                a snapshot store, such as ``s3://bucket/backups/``.
+            member: The member to read from, as for `status`.
+            on_progress: Called with the number of bytes written since the previous call.
+
+        Returns:
+            The backup's path or URL, and its size in bytes.
+
+        Raises:
+            DialError: The member stopped answering before the backup was complete.
+        """
+        contact = await self._find(member)
+        blocks = verify_stream(self._read_blocks(contact), f"from {contact.address}")
+        try:
+            contact.link.send(_encode(contact, operations.TakeBackup()))
+            async with aclosing(blocks):
+                peer = contact.link.remote
+                location, size = await save_backup(os.fspath(target), peer, blocks, on_progress)
+        finally:
+            contact.link.close()
+        return str(location), size
+
+    async def remove(self, member: PeerId | str) -> PeerId:
+        """Remove a member that has stopped, and return its id.
+
+        Its data is not deleted. If it is started again, it joins as a learner.
+
+        Raises:
+            GroupError: The member is still running, or the others would have no quorum without it.
+        """
+        peer = await self.resolve(member)
+        await self._change(operations.RemoveMember(peer), type(None))
+        return peer
+
+    async def transfer_leadership(self, member: PeerId | str | None = None) -> PeerId:
+        """Make a voter the leader, and return its id. If it already leads, nothing changes.
+
+        Args:
+            member: The new leader. By default, the leader picks the most up-to-date other voter.
+
+        Raises:
+            GroupError: The member is a learner or unreachable, or did not take over.
+            DialError: This process cannot reach the leader.
+        """
+        peer = None if member is None else await self.resolve(member)
+        return PeerId.from_bytes(await self._change(operations.TransferLeader(peer), bytes))
+
+    async def snapshot(self, member: PeerId | str) -> SnapshotReport:
+        """Take a snapshot on one member. It needs no quorum. See `Group.snapshot` for the errors.
+
+        Raises:
+            DialError: This process cannot reach the member.
+        """
+        return await self._ask(await self._find(member), operations.TakeSnapshot(), SnapshotReport)
+
+    async def upgrade(self) -> int:
+        """Put the newest machine version that every member runs in force, and return it.
+
+        Raises:
+            VersionNotInForce: Some members run older code or are not connected; see `Group.upgrade`.
+        """
+        return await self._change(operations.Upgrade(), int)
+
+    async def reconfigure(self, **changes: float) -> dict[str, int | float]:
+        """Change settings on every member, and return all that are in force.
+
+        Args:
+            **changes: The arguments of `Group.reconfigure`, with durations in seconds.
+
+        Raises:
+            ConfigError: A name is unknown, or the resulting values are invalid.
+        """
+        for name, value in changes.items():
+            if type(value) not in (int, float) or not abs(value) <= _MAX_INTEGER:
+                raise ConfigError(f"{name} must be a finite number, not {value!r:.100}")
+        return await self._change(operations.Reconfigure(changes), dict[str, int | float])
+
+    async def resolve(self, member: PeerId | str) -> PeerId:
+        """Return the id of the member that has an id, a prefix of an id, or an address."""
+        text = member.hex() if isinstance(member, bytes) else member
+        members = (await self.status()).members
+        matching = [
+            each.peer
+            for each in members
+            if text and (each.peer.startswith(text.lower()) or text in each.addresses)
+        ]
+        if not matching:
+            known = ", ".join(each.peer[:10] for each in members) or "none"
+            raise UnknownMember(
+                f"no member has the id or address {text!r}; the members are {known}"
+            )
+        if len(matching) > 1:
+            named = ", ".join(peer[:10] for peer in matching)
+            raise ConfigError(f"{text!r} matches several members; choose one of {named}")
+        return PeerId.from_bytes(bytes.fromhex(matching[0]))
+
+    async def _change(self, operation: operations.Operation, result: type[T]) -> T:
+        """Send a request that needs a leader, waiting for an election if necessary."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._timeout
+        # Followers forward the other changes.
+        needs_leader = isinstance(operation, operations.TransferLeader)
+        while True:
+            contact = await self._find(None, needs_leader=needs_leader)
+            leader = contact.group.leader
+            if needs_leader and not contact.is_leader and leader is not None:
+                contact.link.close()
+                if loop.time() >= deadline:
+                    raise _unreachable(f"the leader {leader.short}")
+            else:
+                try:
+                    return await self._ask(contact, operation, result)
+                except Offline:  # The member has not made the change, so it cannot be made twice.
+                    if loop.time() >= deadline:
+                        raise
+            await asyncio.sleep(_RETRY_DELAY)  # Poll, because no link is kept open.
+
+    async def _ask(self, contact: _Contact, operation: operations.Operation, result: type[T]) -> T:
+        """Send a request, wait for its result, and close the link."""
+        try:
+            contact.link.send(_encode(contact, operation))
+            reply = await self._receive(contact, is_change=operation != operations.GetStatus())
+        finally:
+            contact.link.close()
+        try:
+            return msgspec.msgpack.decode(reply.data, type=result)
+        except msgspec.MsgspecError as error:
+            raise CodecError(
+                f"cannot decode the answer of {contact.address}: {error}; use its version of mosaik"
+            ) from error
+
+    async def _read_blocks(self, contact: _Contact) -> AsyncGenerator[bytes, None]:
+        while (reply := await self._receive(contact, is_change=False)).kind is ReplyKind.BLOCK:
+            yield reply.data
+            contact.link.send(b"")
+
+    async def _receive(self, contact: _Contact, *, is_change: bool) -> OperatorReply:
+        """Return the member's next block or its result, or raise its error."""
+        try:
+            while not (frame := await contact.link.receive(self._timeout + KEEP_ALIVE_INTERVAL)):
+                pass
+        except (LinkClosed, TimeoutError) as error:
+            lost = f"{contact.address} stopped answering ({str(error) or 'timeout'})"
+            if not is_change:
+                raise DialError(f"{lost}; repeat the command") from None
+            raise OutcomeUnknown(
+                f"{lost}, so the change may or may not have been made; check `mosaik status`"
+            ) from None
+        reply = reply_codec.decode(frame)
+        if reply.kind is ReplyKind.ERROR:
+            raise OutcomeCodec.decode_error(reply.data)
+        return reply
+
+    async def _find(self, member: PeerId | str | None, *, needs_leader: bool = False) -> _Contact:
+        """Connect to a member, or for None to the leader or else the best other one.
+
+        With ``needs_leader``, every address gets its full time before another member will do.
+        """
+        among = [member] if isinstance(member, str) and ":" in member else None
+        peer = None if member is None or among else await self.resolve(member)
+        answered: list[_Contact] = []
+        errors: list[MosaikError] = []
+        grace_over = asyncio.Event()
+
+        def is_wanted(contact: _Contact) -> bool:
+            answered.append(contact)
+            if member is not None:
+                return peer in (None, contact.link.remote)
+            if not needs_leader:
+                asyncio.get_running_loop().call_later(_GRACE, grace_over.set)
+            return contact.is_leader
+
+        found = await self._search.find(is_wanted, errors.append, among=among, stop=grace_over)
+        if len(self._groups) > 1:
+            for contact in answered:
+                contact.link.close()
+            raise ConfigError(
+                f"several groups have this key: {_list_groups(self._groups.values())}; select one "
+                "with --group ID (group= in Python)"
+            )
+        if found is not None:
+            return found
+        if not answered:
+            raise most_specific(errors)
+        if peer is not None:
+            raise _unreachable(f"the member {peer.short}")
+        best = max(answered, key=lambda each: (bool(each.group.leader), len(each.group.members)))
+        return await self._connect(best.address)
+
+    async def _connect(self, address: str) -> _Contact:
+        if self._is_closed:
+            raise GroupTerminated("the operator is closed; create a new one")
+        credentials = self._credentials
+        if self._transport is None:
+            self._transport = self._make_transport(credentials.secret, credentials.network)
+        link, greeting, _ = await authenticate(
+            self._transport, address, credentials, OPERATOR_PROTOCOL, greeting_codec
+        )
+        try:
+            group = self._select(address, greeting)
+        except MosaikError:
+            link.close()
+            raise
+        self._search.learn(group.members)
+        return _Contact(link, address, group)
+
+    def _select(self, address: str, greeting: Greeting) -> HostedGroup:
+        matching = [each for each in greeting.groups if each.id.hex().startswith(self._prefix)]
+        if not matching:
+            raise ConfigError(
+                f"no group at {address} has an id that starts with {self._prefix!r}; choose one of "
+                f"{_list_groups(greeting.groups)}"
+            )
+        self._groups.update({each.id: each for each in matching})
+        if not matching[0].is_authorized:
+            raise InvalidTicket(
+                f"the group {matching[0].id.short} at {address} refused the operator. Present a "
+                f"ticket for the peer {self._credentials.secret.peer}; the member's log has the details"
+            )
+        return matching[0]
+
+    async def close(self) -> None:
+        """Close the connections. A second call does nothing."""
+        transport, self._transport, self._is_closed = self._transport, None, True
+        if transport is not None:
+            await transport.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        await self.close()
+
+
+def _encode(contact: _Contact, operation: operations.Operation) -> bytes:
+    return request_codec.encode(OperatorRequest(contact.group.id, operation))
+
+
+def _list_groups(groups: Iterable[HostedGroup]) -> str:
+    return ", ".join(f"{each.id.short} ({each.machine or 'needs a ticket'})" for each in groups)
+
+
+def _unreachable(member: str) -> DialError:
+    return DialError(
+        f"{member} cannot be reached from here; check that it is running, and add its address to the "
+        "bootstrap addresses"
+    )

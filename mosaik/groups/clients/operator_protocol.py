@@ -1,0 +1,185 @@
+"""The protocol between an operator and a member, and the member's side of it.
+
+Theory of operation
+-------------------
+The link starts with the client's handshake; see `wire`. An operator has no state machine, so its
+`Hello` names none, and the member's `Greeting` lists every group that has the key.
+
+The operator then sends one `OperatorRequest` for one of these groups. The member sends an empty frame at
+intervals while it works, then a result or an error, and closes the link. A request is sent only after both
+sides are authenticated, and never twice. If the link ends before the answer, the outcome is unknown.
+
+An operation that yields bytes, such as a backup, sends them as blocks before its result. The operator
+acknowledges each block with an empty frame once it has stored it. At most `_WINDOW` blocks are
+unacknowledged, which bounds the memory of both sides.
+
+Results are MessagePack maps with named fields, so that reports can gain fields between releases.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import aclosing
+from enum import IntEnum
+from inspect import isasyncgen
+from typing import Annotated, Final, cast
+
+import msgspec
+from msgspec import Meta
+
+from mosaik.errors import AdminDisabled, CodecError, LinkClosed, MosaikError, ProtocolViolation
+from mosaik.groups.clients.operations import GetStatus, Operation, perform
+from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.groups.clients.wire import Member, Refusal
+from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
+
+OPERATOR_PROTOCOL: Final = "mosaik/operator/1"
+#: Seconds between the empty frames of a member that is working on a request.
+KEEP_ALIVE_INTERVAL: Final = 0.5
+#: Seconds that an operator has to send its request, and to acknowledge a block.
+_REQUEST_TIMEOUT: Final = 15.0
+_BLOCK_TIMEOUT: Final = 60.0
+#: The largest block in bytes, and the most blocks that may be unacknowledged.
+_BLOCK_SIZE: Final = 256 * 1024
+_WINDOW: Final = 16
+
+
+class HostedGroup(msgspec.Struct, frozen=True, array_like=True):
+    """A group on the member that has the operator's key.
+
+    Attributes:
+        machine: The class name of its state machine.
+        is_authorized: False if it refuses the operator's tickets. The other fields are then empty.
+        members: The members that this one is bonded with.
+    """
+
+    id: Digest
+    machine: str = ""
+    is_authorized: bool = False
+    leader: PeerId | None = None
+    members: tuple[Member, ...] = ()
+
+
+class Greeting(msgspec.Struct, frozen=True, array_like=True, tag=0):
+    """The member's answer to an accepted `Hello`. ``proof`` and ``entry`` are as in `Welcome`."""
+
+    proof: Annotated[bytes, Meta(max_length=64)]
+    entry: bytes
+    groups: tuple[HostedGroup, ...]
+
+
+class OperatorRequest(msgspec.Struct, frozen=True, array_like=True):
+    """An operation, and the id of the group that it is for."""
+
+    group: Digest
+    operation: Operation
+
+
+class ReplyKind(IntEnum):
+    """What a reply holds. An error is encoded by `OutcomeCodec`."""
+
+    RESULT = 0
+    ERROR = 1
+    BLOCK = 2
+
+
+class OperatorReply(msgspec.Struct, frozen=True, array_like=True):
+    """A frame from the member."""
+
+    kind: ReplyKind
+    data: bytes
+
+
+greeting_codec: Final[Codec[Greeting | Refusal]] = Codec(Greeting | Refusal, limit=MAX_FRAME)
+request_codec: Final[Codec[OperatorRequest]] = Codec(OperatorRequest, limit=MAX_FIRST_FRAME)
+reply_codec: Final[Codec[OperatorReply]] = Codec(OperatorReply, limit=MAX_FRAME)
+
+
+def summarize(running: RunningGroup) -> HostedGroup:
+    """Describe a group to an operator that it has authorized."""
+    return HostedGroup(
+        running.config.group_id,
+        machine=type(running.machine).__name__,
+        is_authorized=True,
+        leader=running.state.leader.value,
+        members=tuple(Member(bond.remote, bond.peer().entry.addresses) for bond in running.bonds),
+    )
+
+
+async def serve_operator(
+    link: Link, authorized: Mapping[Digest, RunningGroup], *, allow_admin: bool
+) -> None:
+    """Answer the one request of an operator that has been greeted, and close the link."""
+    try:
+        request = request_codec.decode(await link.receive(_REQUEST_TIMEOUT))
+        if request.group not in authorized:
+            link.close(CloseReason.NOT_ALLOWED, "the operator has no access to this group")
+            return
+        running = authorized[request.group]
+        work = asyncio.create_task(_answer(link, running, request.operation, allow_admin))
+        try:
+            while not (await asyncio.wait([work], timeout=KEEP_ALIVE_INTERVAL))[0]:
+                if link.closed:
+                    return
+                link.send(b"")
+        finally:
+            work.cancel()
+            await asyncio.wait([work])  # A backup must release its pin before the node closes.
+        link.send(reply_codec.encode(work.result()))
+    except CodecError as error:
+        link.close(CloseReason.PROTOCOL_VIOLATION, f"the request is invalid: {error}")
+    except TimeoutError:
+        link.close(CloseReason.TIMEOUT, "no request arrived")
+    except LinkClosed:
+        pass
+    finally:
+        link.close()
+
+
+async def _answer(
+    link: Link, running: RunningGroup, operation: Operation, allow_admin: bool
+) -> OperatorReply:
+    try:
+        if not (allow_admin or isinstance(operation, GetStatus)):
+            raise AdminDisabled(
+                f"the member {running.node.peer.short} serves operators only its status; use the "
+                "application's Group handle, or set [clients] allow_admin = true there"
+            )
+        result = await perform(running, operation, link.remote)
+        if isasyncgen(result):
+            await _send_blocks(link, cast("AsyncGenerator[bytes, None]", result))
+            result = None
+        return OperatorReply(ReplyKind.RESULT, msgspec.msgpack.encode(result))
+    except MosaikError as error:
+        return OperatorReply(ReplyKind.ERROR, OutcomeCodec.encode_error(error))
+
+
+async def _send_blocks(link: Link, pieces: AsyncGenerator[bytes, None]) -> None:
+    unacknowledged = 0
+    async with aclosing(pieces):
+        async for piece in pieces:
+            for start in range(0, len(piece), _BLOCK_SIZE):
+                block = OperatorReply(ReplyKind.BLOCK, piece[start : start + _BLOCK_SIZE])
+                link.send(reply_codec.encode(block))
+                unacknowledged += 1
+                if unacknowledged == _WINDOW:
+                    await _await_acknowledgement(link)
+                    unacknowledged -= 1
+    # A socket that is closed while its peer still sends is reset, and the result would be lost.
+    for _ in range(unacknowledged):
+        await _await_acknowledgement(link)
+
+
+async def _await_acknowledgement(link: Link) -> None:
+    try:
+        await link.receive(_BLOCK_TIMEOUT)
+    except TimeoutError:
+        raise ProtocolViolation(
+            f"the operator stored nothing for {_BLOCK_TIMEOUT:g} s; use a faster target"
+        ) from None
+    if link.backlog > 2 * _WINDOW * _BLOCK_SIZE:
+        raise ProtocolViolation("the operator acknowledges blocks that it has not read")
