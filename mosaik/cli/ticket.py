@@ -19,7 +19,6 @@ from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion
 from mosaik.tickets import Jwt, JwtTicketBuilder, load_signing_key, load_verifying_key
-from mosaik.tickets.keys.encoding import decode_base64url
 from mosaik.tickets.token import MAX_TOKEN, JwtClaims, JwtHeader
 
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
@@ -105,7 +104,7 @@ def inspect(token: str, as_json: bool) -> None:
     Pass - to read the token from standard input.
     """
     header, claims = _parse_token(token)
-    standard = {"alg": header.algorithm, "kid": header.kid, "typ": header.type}
+    standard = {"alg": header.alg, "kid": header.kid, "typ": header.typ}
     standard |= {name: getattr(claims, name) for name in ("iss", "sub", "aud", "jti")}
     fields: dict[str, Any] = {name: value for name, value in standard.items() if value is not None}
     times = {
@@ -195,8 +194,8 @@ def _read_token(token: str) -> bytes:
 
 def _parse_token(token: str) -> tuple[JwtHeader, JwtClaims]:
     try:
-        header, text = JwtHeader.parse(_read_token(token))
-        return header, JwtClaims.parse(decode_base64url(text.split(".")[1]))
+        header, payload = JwtHeader.parse(_read_token(token))
+        return header, JwtClaims.parse(payload)
     except InvalidTicket as error:
         raise ConfigError(f"cannot parse the ticket: {error.reason}") from error
 

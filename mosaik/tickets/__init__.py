@@ -12,19 +12,23 @@ from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.builder import JwtTicketBuilder
 from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.jwt import Jwt
-from mosaik.tickets.keys.base import SigningKey, VerifyingKey
-from mosaik.tickets.keys.ecdsa import (
+from mosaik.tickets.keys.algorithms import (
+    EdDsa,
+    EdDsaSigningKey,
     Es256,
     Es256SigningKey,
     Es384,
     Es384SigningKey,
     Es512,
     Es512SigningKey,
+    Hs256,
+    Hs384,
+    Hs512,
+    load_signing_key,
+    load_verifying_key,
 )
-from mosaik.tickets.keys.eddsa import EdDsa, EdDsaSigningKey
-from mosaik.tickets.keys.hmac import Hs256, Hs384, Hs512
+from mosaik.tickets.keys.base import SigningKey, VerifyingKey
 from mosaik.tickets.keys.keyset import KeySet
-from mosaik.tickets.keys.loading import load_signing_key, load_verifying_key
 from mosaik.tickets.validator import ChangingValidator, TicketValidator
 
 __all__ = [

@@ -21,12 +21,7 @@ _MAX_DATETIME = clock.datetime.max.replace(tzinfo=clock.UTC)
 
 
 def to_timestamp(name: str, value: object) -> float:
-    """Convert a number or an aware `datetime` to seconds since 1970. `name` is used in errors.
-
-    Raises:
-        ConfigError: The value has another type, has no time zone, or is not between 0 and
-            `MAX_TIME`.
-    """
+    """Convert a number or an aware `datetime` to seconds since 1970. `name` is used in errors."""
     if isinstance(value, clock.datetime):
         if value.utcoffset() is None:
             raise ConfigError(

@@ -17,8 +17,8 @@ A token is accepted only if all of the following hold:
   algorithm. If the token has a `kid`, keys with a different `kid` are skipped.
 * `sub` is the id of the presenting peer, in lower-case hexadecimal.
 * `exp` is in the future, and `nbf`, if present, is not.
-* `iss`, `sub`, `aud` and `jti` are single strings. `exp`, `nbf` and `iat` are integers from 0 to
-  2^53. No name occurs twice.
+* `iss`, `sub` and `jti` are strings, and `aud` is a string or a list of strings. `exp`, `nbf` and
+  `iat` are integers from 0 to 2^53. No name occurs twice.
 * The token meets every requirement that was added with the methods of `Jwt`.
 
 Times are compared with the node's clock, which is passed to `validate`. The default leeway is zero.
@@ -27,6 +27,7 @@ Times are compared with the node's clock, which is passed to `validate`. The def
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 import msgspec
@@ -41,7 +42,6 @@ from mosaik.tickets.keys.keyset import MAX_KEYS, KeySet, check_verifying_key
 from mosaik.tickets.policy import ClaimsPolicy
 from mosaik.tickets.pyjwt import require_pyjwt, verify_token
 from mosaik.tickets.strict_json import canonical_json
-from mosaik.tickets.tlv import encode_tlv
 from mosaik.tickets.token import REGISTERED, JwtClaims, JwtHeader, quote
 
 #: The ticket class of JSON Web Tokens.
@@ -94,10 +94,10 @@ class Jwt:
         self._sets = sets
         self._policy = policy
         # The kid is hashed because it affects which keys are tried. A real kid is never empty.
-        pinned = sorted((k.algorithm, k.fingerprint, k.kid or "") for k in keys)
+        pinned = sorted((k.algorithm, bytes(k.fingerprint), k.kid or "") for k in keys)
         named = sorted(key_set.name for key_set in sets)
-        fields = (tuple(pinned), tuple(named), policy.signature_fields())
-        self.signature: Final = Digest.hash(_SIGNATURE, JWT_CLASS, encode_tlv(fields))
+        fields = (pinned, named, policy.signature_fields())
+        self.signature: Final = Digest.hash(_SIGNATURE, JWT_CLASS, msgspec.msgpack.encode(fields))
         """A hash of the configuration, which enters the group id.
 
         It does not depend on the order of method calls. A key set contributes only its name.
@@ -170,13 +170,10 @@ class Jwt:
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
         """Call `changed` after each key rotation. Return a function that unsubscribes."""
-        cancels = [keys.watch(changed) for keys in self._sets]
-
-        def unwatch() -> None:
-            for cancel in cancels:
-                cancel()
-
-        return unwatch
+        subscriptions = ExitStack()
+        for keys in self._sets:
+            subscriptions.callback(keys.watch(changed))
+        return subscriptions.close
 
     # -- rules --------------------------------------------------------------------------------------
 
@@ -189,7 +186,7 @@ class Jwt:
         return self._with(issuers=self._policy.issuers | {check_text("allow_issuer", issuer)})
 
     def allow_audience(self, audience: str) -> Self:
-        """Require `aud` to be this or another allowed audience. By default `aud` is not checked.
+        """Require `aud` to be, or to list, this or another allowed audience. By default it is not checked.
 
         Raises:
             ConfigError: `audience` is not a string.
@@ -302,16 +299,15 @@ class Jwt:
         Raises:
             InvalidTicket: The ticket is invalid. If it is only too early, `retry_at` is set.
         """
-        header, token = JwtHeader.parse(data)
-        claims = JwtClaims.parse(self._verify(header, token))
-        return self._policy.validate(header, claims, entry, now)
+        header, payload = JwtHeader.parse(data)
+        self._verify(header, data)
+        return self._policy.validate(header, JwtClaims.parse(payload), entry, now)
 
-    def _verify(self, header: JwtHeader, token: str) -> bytes:
-        """Return the payload if a configured key verifies the signature."""
-        keys = [key for key in self.keys if key.algorithm == header.algorithm]
+    def _verify(self, header: JwtHeader, token: bytes) -> None:
+        keys = [key for key in self.keys if key.algorithm == header.alg]
         if not keys:
             raise InvalidTicket(
-                f"the token's alg is {quote(header.algorithm)}, which no configured key uses"
+                f"the token's alg is {quote(header.alg)}, which no configured key uses"
             )
         if header.kid is not None:
             keys = [key for key in keys if key.kid in (None, header.kid)]
@@ -319,11 +315,8 @@ class Jwt:
                 raise InvalidTicket(
                     f"the token's kid is {quote(header.kid)}, which no configured key has"
                 )
-        for key in keys:
-            payload = verify_token(token, key.algorithm, key.material)
-            if payload is not None:
-                return payload
-        raise InvalidTicket("no configured key verifies the token's signature")
+        if not any(verify_token(token, key.algorithm, key.material) for key in keys):
+            raise InvalidTicket("no configured key verifies the token's signature")
 
     def __copy__(self) -> Self:
         return self
@@ -342,11 +335,7 @@ class Jwt:
 
 
 def check_text(name: str, value: Any) -> str:
-    """Return `value` if it is a string that a token can hold. `name` is used in errors.
-
-    Raises:
-        ConfigError: The value is not a string, or cannot be encoded as UTF-8.
-    """
+    """Return `value` if it is a string that a token can hold. `name` is used in errors."""
     if not isinstance(value, str):
         raise ConfigError(f"{name} takes a string, not {type(value).__name__}")
     try:

@@ -18,18 +18,10 @@ from mosaik.tickets.token import JwtClaims, JwtHeader, quote
 
 
 class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
-    """The configuration of a `Jwt` validator, apart from its keys. See `Jwt` for details.
+    """The configuration of a `Jwt` validator, apart from its keys. Durations are in seconds.
 
-    Attributes:
-        issuers: Allowed values of `iss`. If empty, the claim is not checked.
-        audiences: Allowed values of `aud`, likewise.
-        types: Allowed values of the header's `typ`, likewise.
-        subject: The required `sub`. None requires the id of the presenting peer.
-        claims: The required private claims, with their values as canonical JSON.
-        non_expiring: Whether `exp` may be missing.
-        max_lifetime: Maximum seconds until `exp`, or None.
-        max_age: Maximum seconds since `iat`, or None.
-        leeway: Tolerated clock skew, in seconds.
+    An empty set allows any value. A `subject` of None requires the id of the presenting peer.
+    `claims` holds the required values as canonical JSON.
     """
 
     issuers: frozenset[str] = frozenset()
@@ -45,11 +37,11 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
     def signature_fields(self) -> tuple[Any, ...]:
         """Return every setting in a canonical order, for the validator's signature."""
         return (
-            tuple(sorted(self.issuers)),
-            tuple(sorted(self.audiences)),
-            tuple(sorted(self.types)),
+            sorted(self.issuers),
+            sorted(self.audiences),
+            sorted(self.types),
             self.subject,
-            tuple(sorted(self.claims.items())),
+            sorted(self.claims.items()),
             self.non_expiring,
             _micros(self.max_lifetime),
             _micros(self.max_age),
@@ -58,27 +50,15 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
 
     def describe(self) -> list[str]:
         """Return the non-default settings for `repr`. The values of required claims are omitted."""
-        settings: dict[str, Any] = {
-            "issuers": sorted(self.issuers) or None,
-            "audiences": sorted(self.audiences) or None,
-            "types": sorted(self.types) or None,
-            "subject": self.subject,
-            "claims": sorted(self.claims) or None,
-            "non_expiring": self.non_expiring or None,
-            "max_lifetime": self.max_lifetime,
-            "max_age": self.max_age,
-            "leeway": self.leeway or None,
-        }
-        return [f"{name}={value!r}" for name, value in settings.items() if value is not None]
+        defaults = msgspec.structs.asdict(ClaimsPolicy())
+        settings: dict[str, Any] = msgspec.structs.asdict(self)
+        for name in ("issuers", "audiences", "types", "claims"):
+            defaults[name], settings[name] = [], sorted(settings[name])
+        return [f"{name}={value!r}" for name, value in settings.items() if value != defaults[name]]
 
     def validate(
         self, header: JwtHeader, claims: JwtClaims, entry: PeerEntry, now: float
     ) -> Expiration:
-        """Run all checks and return the ticket's expiration.
-
-        Raises:
-            InvalidTicket: A check failed.
-        """
         self.check_type(header)
         self.check_issuer(claims)
         self.check_subject(claims, entry)
@@ -92,15 +72,12 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
         return self.expiration(claims)
 
     def check_type(self, header: JwtHeader) -> None:
-        """Check the header's `typ` against the allowed types, if any."""
-        _check_allowed("typ", header.type, self.types)
+        _check_allowed("typ", header.typ, self.types)
 
     def check_issuer(self, claims: JwtClaims) -> None:
-        """Check `iss` against the allowed issuers, if any."""
         _check_allowed("iss", claims.iss, self.issuers)
 
     def check_subject(self, claims: JwtClaims, entry: PeerEntry) -> None:
-        """Check that `sub` is the presenting peer, or the required subject."""
         expected = entry.peer.hex() if self.subject is None else self.subject
         if claims.sub is None:
             raise InvalidTicket(f"the token has no sub; expected {quote(expected)}")
@@ -108,11 +85,12 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
             raise InvalidTicket(f"the token's sub is {quote(claims.sub)}, not {quote(expected)}")
 
     def check_audience(self, claims: JwtClaims) -> None:
-        """Check `aud` against the allowed audiences, if any."""
-        _check_allowed("aud", claims.aud, self.audiences)
+        if not isinstance(claims.aud, list):
+            _check_allowed("aud", claims.aud, self.audiences)
+        elif self.audiences and self.audiences.isdisjoint(claims.aud):
+            raise InvalidTicket("the token's aud lists no audience that the validator allows")
 
     def check_claims(self, claims: JwtClaims) -> None:
-        """Check that each required claim is present and has the required value."""
         for name, expected in self.claims.items():
             if name not in claims.private:
                 raise InvalidTicket(f"the token has no {quote(name)} claim")
@@ -120,7 +98,6 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
                 raise InvalidTicket(f"the token's claim {quote(name)} is not the required value")
 
     def check_expiry(self, claims: JwtClaims, now: float) -> None:
-        """Check that `exp` is in the future, or is missing and allowed to be."""
         if claims.exp is None:
             if not self.non_expiring:
                 raise InvalidTicket("the token has no exp, and non-expiring tokens are not allowed")
@@ -128,7 +105,6 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
             raise InvalidTicket(f"the token expired at {Expiration.at(claims.exp)}")
 
     def check_age(self, claims: JwtClaims, now: float) -> None:
-        """Check that the token is younger than `max_age`."""
         if self.max_age is None:
             return
         if claims.iat is None:
@@ -139,7 +115,6 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
             )
 
     def check_not_before(self, claims: JwtClaims, now: float) -> None:
-        """Check that `nbf` is not in the future."""
         if claims.nbf is not None and claims.nbf - self.leeway > now:
             raise InvalidTicket(
                 f"the token is not valid before {Expiration.at(claims.nbf)}",
@@ -155,7 +130,6 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
             )
 
     def check_lifetime(self, claims: JwtClaims, now: float) -> None:
-        """Check that `exp` is at most `max_lifetime` in the future."""
         if self.max_lifetime is None or claims.exp is None:
             return
         # Compare the exact value returned as `retry_at`, so that rounding cannot fail the retry.

@@ -23,11 +23,7 @@ _MIN_VERSION: Final = (2, 13)
 
 @cache
 def require_pyjwt() -> None:
-    """Check that a supported PyJWT is installed, without importing it.
-
-    Raises:
-        ConfigError: PyJWT is missing or too old.
-    """
+    """Raise `ConfigError` unless a supported PyJWT is installed. Do not import it."""
     install = "run: pip install 'mosaik-raft[jwt]'"
     subject = "JSON Web Tokens and JSON Web Keys"
     try:
@@ -50,24 +46,20 @@ def _jws(algorithm: str) -> PyJWS:
     return PyJWS(algorithms=[algorithm], options=options)
 
 
-def verify_token(token: str, algorithm: str, material: Any) -> bytes | None:
-    """Return the token's payload, or None if the key does not verify its signature."""
+def verify_token(token: bytes, algorithm: str, material: Any) -> bool:
+    """Return True if the key verifies the token's signature."""
     jws = _jws(algorithm)
     from jwt import PyJWTError
 
     try:
-        payload: bytes = jws.decode(token, material, algorithms=[algorithm])
+        jws.decode(token, material, algorithms=[algorithm])
     except (PyJWTError, ValueError):
-        return None
-    return payload
+        return False
+    return True
 
 
 def sign_token(payload: bytes, algorithm: str, material: Any, header: dict[str, Any]) -> str:
-    """Sign a payload and return the token. `alg` is added to the header.
-
-    Raises:
-        ConfigError: PyJWT is missing or too old, or rejects the key.
-    """
+    """Sign a payload and return the token. `alg` is added to the header."""
     jws = _jws(algorithm)
     from jwt import PyJWTError
 
@@ -78,12 +70,7 @@ def sign_token(payload: bytes, algorithm: str, material: Any, header: dict[str, 
 
 
 def decode_jwk(members: dict[str, Any], algorithm: str, problem: str) -> Any:
-    """Return the key material in a JWK.
-
-    Raises:
-        ConfigError: PyJWT is missing or too old, or rejects the JWK. In the second case the message
-            is `problem`, because PyJWT's own messages can contain the secret.
-    """
+    """Return the key material in a JWK, or raise `problem`: PyJWT's messages can contain the secret."""
     require_pyjwt()
     from jwt import PyJWK, PyJWTError
 

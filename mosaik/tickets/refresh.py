@@ -19,20 +19,12 @@ from mosaik.primitives.peer import PeerEntry
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.jwt import JWT_CLASS
-from mosaik.tickets.keys.encoding import decode_base64url
 from mosaik.tickets.token import JwtClaims, JwtHeader
 from mosaik.tickets.validator import TicketValidator, class_of, validate_ticket
 
 
 class OwnTickets:
-    """The tickets in a node's entry, evaluated at the time when another one is added.
-
-    Args:
-        entry: The node's entry without the new ticket.
-        new: The ticket being added.
-        validators: The validators of the groups that run on the node.
-        now: The node's wall clock, in seconds since 1970.
-    """
+    """The tickets in a node's `entry`, as the `validators` of its groups see them when it adds `new`."""
 
     def __init__(
         self, entry: PeerEntry, new: Ticket, validators: Sequence[TicketValidator], now: float
@@ -106,8 +98,8 @@ def _token(ticket: Ticket) -> tuple[JwtHeader, JwtClaims] | None:
     if ticket.class_ != JWT_CLASS:
         return None
     try:
-        header, text = JwtHeader.parse(ticket.data)
-        return header, JwtClaims.parse(decode_base64url(text.split(".")[1]))
+        header, payload = JwtHeader.parse(ticket.data)
+        return header, JwtClaims.parse(payload)
     except InvalidTicket:
         return None
 

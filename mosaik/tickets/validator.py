@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack
 from typing import Any, Final, Protocol, runtime_checkable
 
 from mosaik._util.logging import RateLimitedLog
@@ -75,20 +76,12 @@ class ChangingValidator(TicketValidator, Protocol):
 
 
 def signature_of(validator: TicketValidator) -> Digest:
-    """Return a validator's `signature`, whether it is an attribute or a method.
-
-    Raises:
-        ConfigError: The signature is not a `Digest`.
-    """
+    """Return a validator's `signature`, whether it is an attribute or a method."""
     return _digest(validator, "signature")
 
 
 def class_of(validator: TicketValidator) -> Digest:
-    """Return a validator's `class_`, whether it is an attribute or a method.
-
-    Raises:
-        ConfigError: The class is not a `Digest`.
-    """
+    """Return a validator's `class_`, whether it is an attribute or a method."""
     return _digest(validator, "class_")
 
 
@@ -112,13 +105,11 @@ def watch_validators(
         A function that unsubscribes. The validators keep a reference to `changed` until it is
         called.
     """
-    cancels = [v.watch(changed) for v in validators if isinstance(v, ChangingValidator)]
-
-    def unwatch() -> None:
-        for cancel in cancels:
-            cancel()
-
-    return unwatch
+    subscriptions = ExitStack()
+    for validator in validators:
+        if isinstance(validator, ChangingValidator):
+            subscriptions.callback(validator.watch(changed))
+    return subscriptions.close
 
 
 def has_same_keys(one: TicketValidator, other: TicketValidator) -> bool:
@@ -180,11 +171,7 @@ def ticket_expiration(validator: TicketValidator, entry: PeerEntry, now: float) 
 def validate_ticket(
     validator: TicketValidator, data: bytes, entry: PeerEntry, now: float
 ) -> Expiration:
-    """Validate one ticket and return its expiration, treating a faulty validator as a rejection.
-
-    Raises:
-        InvalidTicket: The validator rejects the ticket, or fails.
-    """
+    """Validate one ticket and return its expiration, treating a faulty validator as a rejection."""
     try:
         expiration: Any = validator.validate(data, entry, now)
     except InvalidTicket:

@@ -241,7 +241,6 @@ TARGETS: Final = {
             f"mosaik.tickets.{name}"
             for name in (
                 "jwt",
-                "keys.encoding",
                 "keys.keyset",
                 "policy",
                 "pyjwt",

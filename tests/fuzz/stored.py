@@ -437,10 +437,6 @@ TARGETS: Final = {
     "keys": Target(
         written_keys,
         (keys,),
-        (
-            *("mosaik.groups.key", "mosaik.tickets.keys.loading", "mosaik.tickets.keys.encoding"),
-            *("mosaik.tickets.keys.asymmetric", "mosaik.tickets.keys.base"),
-            *("mosaik.tickets.keys.eddsa", "mosaik.tickets.keys.ecdsa", "mosaik.tickets.keys.hmac"),
-        ),
+        ("mosaik.groups.key", "mosaik.tickets.keys.algorithms", "mosaik.tickets.keys.base"),
     ),
 }

@@ -67,10 +67,9 @@ def accept_alg_none(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: accept tokens whose `alg` is `none`."""
     real = Jwt._verify
 
-    def verified(self: Jwt, header: token.JwtHeader, text: str) -> bytes:
-        if header.algorithm.lower() == "none":
-            return payload_of(text)
-        return real(self, header, text)
+    def verified(self: Jwt, header: token.JwtHeader, data: bytes) -> None:
+        if header.alg.lower() != "none":
+            real(self, header, data)
 
     monkeypatch.setattr(Jwt, "_verify", verified)
 
@@ -98,25 +97,19 @@ def confused(secret: bytes, algorithm: str = "HS256") -> bytes:
 def trust_token_alg(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: use a key with whichever algorithm the token names."""
 
-    def verified(self: Jwt, header: token.JwtHeader, text: str) -> bytes:
-        signed, _, result = text.encode().rpartition(b".")
-        for secret in PUBLIC.values():
-            if b64(mac(secret, header.algorithm, signed)) == result:
-                return payload_of(text)
-        raise InvalidTicket("no")
+    def verified(self: Jwt, header: token.JwtHeader, data: bytes) -> None:
+        signed, _, result = data.rpartition(b".")
+        if all(b64(mac(secret, header.alg, signed)) != result for secret in PUBLIC.values()):
+            raise InvalidTicket("no")
 
     monkeypatch.setattr(Jwt, "_verify", verified)
-
-
-def payload_of(text: str) -> bytes:
-    return base64.urlsafe_b64decode(text.split(".")[1] + "==")
 
 
 def skip_verification(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: ignore the result of signature verification."""
 
-    def verified(text: str, algorithm: str, material: object) -> bytes:
-        return payload_of(text)
+    def verified(*_: object) -> bool:
+        return True
 
     monkeypatch.setattr(module, "verify_token", verified)
 
@@ -137,14 +130,14 @@ def ignore_headers(*names: str) -> Plant:
 def ignore_kid(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: try a key on a token that has a different `kid`."""
 
-    def verified(self: Jwt, header: token.JwtHeader, text: str) -> bytes:
-        return verify_token(text, self.keys[0].algorithm, self.keys[0].material) or b""
+    def verified(self: Jwt, header: token.JwtHeader, data: bytes) -> None:
+        assert verify_token(data, self.keys[0].algorithm, self.keys[0].material)
 
     monkeypatch.setattr(Jwt, "_verify", verified)
 
 
-def lax_base64(text: str) -> bytes:
-    return base64.urlsafe_b64decode(text + "==")
+def lax_base64(text: bytes) -> bytes:
+    return base64.urlsafe_b64decode(text + b"==")
 
 
 GOOD = forged(HS)
@@ -218,17 +211,17 @@ ENVELOPES = {
 # -- encoding of claims ----------------------------------------------------------------------------
 
 
-def _number(members: dict[str, Any], name: str) -> int | None:
-    return int(members[name]) if name in members else None
+def _coerce(members: dict[str, Any], kind: Any) -> Any:
+    """Planted bug: convert each member to the expected type, and check no range."""
+    numbers = {
+        name: min(int(members[name]), 2**53) for name in ("exp", "nbf", "iat") if name in members
+    }
+    texts = {name: str(members[name]) for name in ("alg", "iss", "sub", "jti") if name in members}
+    return kind(**numbers, **texts, **({"aud": members["aud"]} if "aud" in members else {}))
 
 
-def _word(members: dict[str, Any], name: str, where: str) -> str | None:
-    value = members.get(name)
-    return None if value is None else str(value[0] if isinstance(value, list) else value)  # pyright: ignore[reportUnknownArgumentType]  # JSON may hold anything
-
-
-lax_time = replaced(token, "_time", _number)
-lax_text = replaced(token, "_text", _word)
+lax_types = replaced(token, "_convert", _coerce)
+lax_values = replaced(strict_json, "_check_plain", nothing)
 TOLERANT = Jwt.with_key(HS).allow_audience("a").require_subject("5").allow_issuer("5")
 ENCODINGS = {
     "exp twice": Attack(
@@ -244,42 +237,32 @@ ENCODINGS = {
         "twice",
         replaced(strict_json, "_unique", dict),
     ),
-    "fractional exp": Attack(forged(HS, claims(exp=NOW + 60.5)), "'exp' of type float", lax_time),
-    "exp as a whole float": Attack(forged(HS, claims(exp=NOW + 60)), "of type float", lax_time),
-    "exp as a string": Attack(forged(HS, claims(exp=str(SECONDS + 60))), "of type str", lax_time),
-    "nbf as a boolean": Attack(forged(HS, claims(nbf=True)), "'nbf' of type bool", lax_time),
-    "iat as a boolean": Attack(forged(HS, claims(iat=False)), "'iat' of type bool", lax_time),
-    "exp beyond 2^53": Attack(
-        forged(HS, claims(exp=2**53 + 1)), "not between 0 and", replaced(token, "MAX_TIME", 10**20)
-    ),
-    "nbf below 0": Attack(forged(HS, claims(nbf=-1)), "'nbf' is not between", lax_time),
+    "fractional exp": Attack(forged(HS, claims(exp=NOW + 60.5)), "got `float`.*exp", lax_types),
+    "exp as a whole float": Attack(forged(HS, claims(exp=NOW + 60)), "got `float`", lax_types),
+    "exp as a string": Attack(forged(HS, claims(exp=str(SECONDS + 60))), "got `str`", lax_types),
+    "nbf as a boolean": Attack(forged(HS, claims(nbf=True)), "got `bool`.*nbf", lax_types),
+    "iat as a boolean": Attack(forged(HS, claims(iat=False)), "got `bool`.*iat", lax_types),
+    "exp beyond 2^53": Attack(forged(HS, claims(exp=2**53 + 1)), "<= 9007199254740992", lax_types),
+    "nbf below 0": Attack(forged(HS, claims(nbf=-1)), ">= 0.*nbf", lax_types),
     "exp of 65 digits": Attack(
         forged(HS, claims(exp=10**64)),
         "more than 64 digits",
-        both(replaced(strict_json, "_integer", int), replaced(token, "MAX_TIME", 10**500)),
+        both(lax_values, lax_types),
     ),
-    "a list of audiences": Attack(
-        forged(HS, claims(aud=["a"], sub="5", iss="5")), "'aud' of type list", lax_text, TOLERANT
+    "a list of audiences with a number": Attack(
+        forged(HS, claims(aud=["a", 5], sub="5", iss="5")), "got `int`.*aud", lax_types, TOLERANT
     ),
     "an issuer that is a number": Attack(
-        forged(HS, claims(iss=5, aud="a", sub="5")), "'iss' of type int", lax_text, TOLERANT
+        forged(HS, claims(iss=5, aud="a", sub="5")), "got `int`.*iss", lax_types, TOLERANT
     ),
     "a subject that is a number": Attack(
-        forged(HS, claims(sub=5, aud="a", iss="5")), "'sub' of type int", lax_text, TOLERANT
+        forged(HS, claims(sub=5, aud="a", iss="5")), "got `int`.*sub", lax_types, TOLERANT
     ),
-    "a token id that is a number": Attack(forged(HS, claims(jti=5)), "'jti' of type int", lax_text),
-    "NaN": Attack(
-        forged(HS, text(x="NaN")),
-        "NaN is not a JSON number",
-        replaced(strict_json, "_refuse_constant", float),
-    ),
-    "Infinity": Attack(
-        forged(HS, text(x="-Infinity")),
-        "not a JSON number",
-        replaced(strict_json, "_refuse_constant", float),
-    ),
+    "a token id that is a number": Attack(forged(HS, claims(jti=5)), "got `int`.*jti", lax_types),
+    "NaN": Attack(forged(HS, text(x="NaN")), "not a JSON number", lax_values),
+    "Infinity": Attack(forged(HS, text(x="-Infinity")), "not a JSON number", lax_values),
     "a number too large for a float": Attack(
-        forged(HS, text(x="1e999")), "too large", replaced(strict_json, "_finite", float)
+        forged(HS, text(x="1e999")), "not a JSON number", lax_values
     ),
     "half a surrogate pair": Attack(
         forged(HS, text(x='"\\ud800"')),
@@ -309,6 +292,12 @@ CLAIMS = {
     "wrong audience": Attack(
         forged(HS, claims(aud="mail")),
         "aud 'mail'",
+        unchecked("check_audience"),
+        Jwt.with_key(HS).allow_audience("billing"),
+    ),
+    "a list of wrong audiences": Attack(
+        forged(HS, claims(aud=["mail", "bill"])),
+        "lists no audience",
         unchecked("check_audience"),
         Jwt.with_key(HS).allow_audience("billing"),
     ),

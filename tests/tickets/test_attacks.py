@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mosaik.errors import InvalidTicket
-from mosaik.tickets import Expiration, Jwt, Ticket, strict_json
+from mosaik.tickets import Expiration, Jwt, Ticket
 from mosaik.tickets.policy import ClaimsPolicy
 from mosaik.tickets.token import JwtClaims
 from mosaik.tickets.validator import ticket_expiration
@@ -146,13 +146,6 @@ def test_malformed_token_raises_only_invalid_ticket(name: str) -> None:
             validator.validate(GARBAGE[name], entry(), NOW)
 
 
-def test_deep_payload_overflows_stack_without_depth_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: without the depth limit, parsing raises `RecursionError`."""
-    monkeypatch.setattr(strict_json, "MAX_DEPTH", 10**6)
-    with pytest.raises(RecursionError):
-        Jwt.with_key(HS).validate(GARBAGE["a deep payload"], entry(), NOW)
-
-
 @pytest.mark.parametrize("key", [HS, ES, ED], ids=["HS256", "ES256", "EdDSA"])
 def test_changing_any_character_invalidates_token(key: Any) -> None:
     validator = Jwt.with_key(key.verifying_key()).allow_non_expiring()
@@ -202,7 +195,9 @@ def test_signed_random_claims_are_accepted_only_if_valid(members: dict[str, Any]
 def has_valid_claims(members: dict[str, Any]) -> bool:
     """Return True if all registered claims are valid."""
     times = [members[name] for name in ("exp", "nbf", "iat") if name in members]
-    texts = [members[name] for name in ("iss", "sub", "aud", "jti") if name in members]
+    texts = [members[name] for name in ("iss", "sub", "jti") if name in members]
+    audience: Any = members.get("aud", "")
+    texts += audience if type(audience) is list else [audience]
     return (
         all(type(each) is int and 0 <= each <= 2**53 for each in times)
         and all(isinstance(each, str) for each in texts)

@@ -30,7 +30,7 @@ PLAIN = JwtTicketBuilder(HS)
 
 
 def parts(ticket: Ticket) -> tuple[dict[str, Any], dict[str, Any]]:
-    header, payload, _ = ticket.data.decode().split(".")
+    header, payload, _ = ticket.data.split(b".")
     return json.loads(lax_base64(header)), json.loads(lax_base64(payload))
 
 

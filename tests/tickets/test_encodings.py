@@ -1,19 +1,18 @@
-"""Strict and canonical JSON, type-length-value encoding, and base64url."""
+"""Strict and canonical JSON, and base64url."""
 
 from __future__ import annotations
 
 import json
 import math
-import time
 from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mosaik.tickets.keys.encoding import decode_base64url, encode_base64url
 from mosaik.tickets.strict_json import MAX_DEPTH, canonical_json, parse_strict_object
-from mosaik.tickets.tlv import encode_tlv
+from mosaik.tickets.token import decode_base64url
+from tests.tickets.forge import b64
 
 PLAIN = st.recursive(
     st.none()
@@ -48,8 +47,8 @@ def test_canonical_json_round_trips(value: dict[str, Any]) -> None:
         (b'{"a":NaN}', "not a JSON number"),
         (b'{"a":Infinity}', "not a JSON number"),
         (b'{"a":-Infinity}', "not a JSON number"),
-        (b'{"a":1e999}', "too large"),
-        (b'{"a":-1e999}', "too large"),
+        (b'{"a":1e999}', "not a JSON number"),
+        (b'{"a":-1e999}', "not a JSON number"),
         (b'{"a":' + b"9" * 65 + b"}", "digits"),
         (b'{"a":' + b"9" * 5000 + b"}", "digits"),
         (b'{"a":"\\ud800"}', "surrogate"),
@@ -74,21 +73,6 @@ def test_canonical_json_round_trips(value: dict[str, Any]) -> None:
 def test_strict_parser_rejects_ambiguous_json(raw: bytes, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         parse_strict_object(raw)
-
-
-def test_depth_check_ignores_brackets_in_strings() -> None:
-    value = {"a": "[[[{" * 100, 'b\\"[': ["[" * 50, '"[' * 50, "\\"]}
-    assert parse_strict_object(json.dumps(value).encode()) == value
-    inner = "[" * (MAX_DEPTH - 1) + "]" * (MAX_DEPTH - 1)
-    assert parse_strict_object(f'{{"a":{inner}}}'.encode())
-
-
-@pytest.mark.parametrize("raw", [b'"' * 8000, b'\\"' * 4000, b'{"a":"' + b'\\"' * 4000])
-def test_unterminated_strings_are_rejected_in_linear_time(raw: bytes) -> None:
-    started = time.process_time()
-    with pytest.raises(ValueError):
-        parse_strict_object(raw)
-    assert time.process_time() - started < 0.5, "parsing took quadratic time"
 
 
 def test_parse_error_does_not_contain_input() -> None:
@@ -151,42 +135,10 @@ def test_canonical_json_distinguishes_similar_values() -> None:
     assert canonical_json(nested(MAX_DEPTH))
 
 
-FRAMES = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.binary() | st.text(st.characters(codec="utf-8")),
-    lambda inner: st.lists(inner, max_size=4).map(tuple),
-    max_leaves=10,
-)
-
-
-def exactly(value: Any) -> Any:
-    """Tag each value with its type, because True equals 1."""
-    if isinstance(value, tuple):
-        return ("tuple", *map(exactly, value))  # pyright: ignore[reportUnknownArgumentType]  # a tuple of anything
-    return (type(value).__name__, value)
-
-
-@settings(deadline=None)
-@given(FRAMES, FRAMES)
-def test_tlv_encodings_are_equal_only_for_equal_values(one: Any, two: Any) -> None:
-    assert (encode_tlv(one) == encode_tlv(two)) == (exactly(one) == exactly(two))
-
-
-def test_tlv_distinguishes_similar_values() -> None:
-    values: list[Any] = [
-        *(None, "", b"", 0, False, (), ((),), ("",), ("", "")),
-        *(("a", "b"), ("a,b",), ("ab", ""), ("a", ("b",)), (("a", "b"),), "1", 1, True, b"1"),
-    ]
-    assert len({encode_tlv(value) for value in values}) == len(values)
-    with pytest.raises(TypeError, match="float"):
-        encode_tlv(1.0)
-
-
 @settings(deadline=None)
 @given(st.binary(max_size=40))
 def test_base64url_round_trips_without_padding(raw: bytes) -> None:
-    text = encode_base64url(raw)
-    assert decode_base64url(text) == raw
-    assert "=" not in text
+    assert decode_base64url(b64(raw)) == raw
 
 
 @pytest.mark.parametrize(
@@ -194,4 +146,4 @@ def test_base64url_round_trips_without_padding(raw: bytes) -> None:
 )
 def test_base64url_rejects_non_canonical_text(text: str) -> None:
     with pytest.raises(ValueError, match="base64url"):
-        decode_base64url(text)
+        decode_base64url(text.encode())

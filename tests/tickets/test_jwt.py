@@ -90,6 +90,8 @@ def test_allow_audience_requires_listed_audience() -> None:
     either = PLAIN.allow_audience("a").allow_audience("b")
     assert is_accepted(either, aud="a")
     assert is_accepted(either, aud="b")
+    assert is_accepted(either, aud=["c", "b"])
+    refused(either, "lists no audience", aud=[])
     assert is_accepted(PLAIN, aud="any")
     refused(either, "has aud 'c'", aud="c")
     refused(either, "has no aud")
@@ -168,7 +170,7 @@ def test_missing_exp_requires_allow_non_expiring() -> None:
     assert validate(lax, exp=None).is_never
     assert validate(lax) == Expiration.at(NOW + 60)
     refused(lax, "expired", exp=int(NOW))
-    with pytest.raises(InvalidTicket, match="'exp' of type NoneType"):
+    with pytest.raises(InvalidTicket, match="'exp' is null"):
         lax.validate(forged(HS, f'{{"sub":"{PEER.hex()}","exp":null}}'), entry(), NOW)
 
 

@@ -82,8 +82,8 @@ def test_jws_object_supports_only_its_algorithm(algorithm: str) -> None:
 def test_secret_rejected_by_pyjwt_neither_verifies_nor_signs() -> None:
     """PyJWT rejects a secret that looks like a JWK, with an error that is not an `InvalidTokenError`."""
     looks = Hs256(b'{"kty":"oct","k":"AAAAAAAAAAAA"}')
-    token = JwtTicketBuilder(HS).build(_peer()).data.decode()
-    assert pyjwt.verify_token(token, "HS256", looks.material) is None
+    token = JwtTicketBuilder(HS).build(_peer()).data
+    assert not pyjwt.verify_token(token, "HS256", looks.material)
     with pytest.raises(ConfigError, match="cannot sign"):
         JwtTicketBuilder(looks).build(_peer())
 

@@ -9,28 +9,43 @@ a JWK needs the `jwt` extra.
 | HS256/384/512 | `Hs256`, ...  | the same key            | 32, 48 or 64 secret bytes                  |
 | ES256/384/512 | `Es256`, ...  | `Es256SigningKey`, ...  | compressed SEC 1 point; big-endian scalar  |
 | EdDSA         | `EdDsa`       | `EdDsaSigningKey`       | 32 bytes each (Ed25519)                    |
+
+The input may be a secret, so errors never quote it and are not chained to errors that do.
 """
 
 from __future__ import annotations
 
 import json
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, ClassVar, Final, NoReturn, Self
 
+import msgspec
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519
+
 from mosaik._util.secret_file import KeyFile, write_new_file
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import Digest
-from mosaik.tickets.keys.encoding import MAX_KEY_TEXT, parse_jwk
-from mosaik.tickets.pyjwt import encode_jwk
-from mosaik.tickets.tlv import encode_tlv
+from mosaik.tickets.pyjwt import decode_jwk, encode_jwk
+from mosaik.tickets.strict_json import parse_strict_object
+from mosaik.tickets.token import MAX_KID
 
-#: Maximum length of a key id, in characters.
-MAX_KID: Final = 128
+#: Maximum size of a PEM or JWK text, in bytes.
+MAX_KEY_TEXT: Final = 16 * 1024
 #: The name of a key file in error messages.
 FILE_KIND: Final = "ticket key"
 _FINGERPRINT: Final = b"mosaik ticket key fingerprint 1"
+_PEM_KEY: Final = re.compile(rb"-----BEGIN [A-Z ]*KEY-----")
+#: The supported ECDSA curves, by their names in a JWK.
+CURVES: Final[dict[str | None, ec.EllipticCurve]] = {
+    "P-256": ec.SECP256R1(),
+    "P-384": ec.SECP384R1(),
+    "P-521": ec.SECP521R1(),
+}
 
 
 class Key(ABC):
@@ -63,6 +78,8 @@ class Key(ABC):
     #: Size and description of the raw form.
     _size: ClassVar[int]
     _form: ClassVar[str]
+    #: What is wrong with a JWK that PyJWT rejects.
+    _invalid_jwk: ClassVar[str]
 
     def __init__(self, raw: bytes, *, kid: str | None = None) -> None:
         name = type(self).__name__
@@ -78,7 +95,7 @@ class Key(ABC):
             raise ConfigError(f"{name}: an all-zero key is not secret; use {name}.random()")
         self.kid: Final = _check_kid(kid)
         self.material: Final[Any] = self._decode(bytes(raw))
-        identity = encode_tlv((self.algorithm, self._fingerprint_input()))
+        identity = msgspec.msgpack.encode((self.algorithm, self._fingerprint_input()))
         self.fingerprint: Final = Digest.hash(_FINGERPRINT, identity)
 
     @classmethod
@@ -126,7 +143,9 @@ class Key(ABC):
         for member, expected in (("kty", cls.kty), ("crv", cls.crv), ("alg", cls.algorithm)):
             if members.get(member) != expected:
                 raise ConfigError(f"{name} takes a JWK whose {member} is {expected}")
-        raw = cls._raw_from_jwk(members)
+        if cls.crv is not None:
+            cls._require_half(is_secret="d" in members)
+        raw = cls._encode(decode_jwk(members, cls.algorithm, f"{name}: {cls._invalid_jwk}"))
         try:
             key = cls(raw, kid=members.get("kid"))
         except ConfigError as error:
@@ -199,14 +218,27 @@ class Key(ABC):
         """Convert a raw form of the right size to key material, or raise `ConfigError`."""
 
     @classmethod
-    @abstractmethod
     def _raw_from_pem(cls, text: str | bytes) -> bytes:
-        """Return the raw form of a PEM key."""
+        material, curve, is_secret = parse_pem(cls.__name__, text)
+        if curve != cls.crv:
+            raise ConfigError(f"{cls.__name__}: the PEM key is not on curve {cls.crv}")
+        cls._require_half(is_secret=is_secret)
+        return cls._encode(material)
+
+    @classmethod
+    def _require_half(cls, *, is_secret: bool) -> None:
+        """Refuse the wrong half of a key pair."""
+        if is_secret and not cls.is_secret:
+            raise ConfigError(
+                f"{cls.__name__}: this is a signing key; give nodes only its verifying_key()"
+            )
+        if cls.is_secret and not is_secret:
+            raise ConfigError(f"{cls.__name__}: this is a verifying key, which cannot sign")
 
     @classmethod
     @abstractmethod
-    def _raw_from_jwk(cls, members: dict[str, Any]) -> bytes:
-        """Return the raw form of a JWK whose type, curve and algorithm match this class."""
+    def _encode(cls, material: Any) -> bytes:
+        """Convert key material to the raw form."""
 
     @abstractmethod
     def _fingerprint_input(self) -> bytes:
@@ -245,9 +277,9 @@ class SigningKey(Key):
     def random(cls, *, kid: str | None = None) -> Self:
         """Generate a key from the operating system's random source."""
 
-    @abstractmethod
     def reveal(self) -> bytes:
-        """Return the secret key in raw form."""
+        """Return the secret key in raw form. Share it only over a trusted channel."""
+        return self._encode(self.material)
 
     @abstractmethod
     def verifying_key(self) -> VerifyingKey:
@@ -269,3 +301,58 @@ def _check_kid(kid: object) -> str | None:
     if kid is None or (isinstance(kid, str) and 1 <= len(kid) <= MAX_KID and kid.isprintable()):
         return kid
     raise ConfigError(f"a key's kid must be 1 to {MAX_KID} printable characters")
+
+
+def parse_pem(name: str, text: object) -> tuple[Any, str | None, bool]:
+    """Return the one key in a PEM text, its curve if that is supported, and whether it is secret."""
+    raw = _to_bytes(name, "PEM text", text)
+    if len(_PEM_KEY.findall(raw)) > 1:  # `cryptography` would silently use the first
+        raise ConfigError(f"{name}: the PEM text holds several keys; put each in its own file")
+    is_secret = b"PRIVATE KEY-----" in raw
+    try:
+        if is_secret:
+            material: Any = serialization.load_pem_private_key(raw, password=None)
+        else:
+            material = serialization.load_pem_public_key(raw)
+    except TypeError:
+        raise ConfigError(
+            f"{name}: the PEM key is encrypted; decrypt it with: openssl pkey -in FILE"
+        ) from None
+    except (ValueError, UnsupportedAlgorithm):
+        raise ConfigError(
+            f"{name}: not a valid PEM key of a supported type; PEM starts with -----BEGIN"
+        ) from None
+    return material, _curve_name(material), is_secret
+
+
+def _curve_name(material: object) -> str | None:
+    if isinstance(material, ec.EllipticCurvePublicKey | ec.EllipticCurvePrivateKey):
+        return next((crv for crv, each in CURVES.items() if each.name == material.curve.name), None)
+    is_ed25519 = isinstance(material, ed25519.Ed25519PublicKey | ed25519.Ed25519PrivateKey)
+    return "Ed25519" if is_ed25519 else None
+
+
+def parse_jwk(name: str, value: str | bytes | Mapping[str, Any]) -> dict[str, Any]:
+    """Return the members of a JSON Web Key (RFC 7517). `name` prefixes error messages."""
+    if isinstance(value, Mapping):
+        members = dict(value)
+    else:
+        raw = _to_bytes(name, "JWK", value)
+        try:
+            members = parse_strict_object(raw)
+        except ValueError as error:
+            raise ConfigError(f"{name}: invalid JWK: {error}") from None
+    if "keys" in members:
+        raise ConfigError(f"{name}: this is a JWK set; pass one of its keys")
+    if members.get("use", "sig") != "sig":
+        raise ConfigError(f"{name}: the JWK is not a signature key; its use must be sig")
+    return members
+
+
+def _to_bytes(name: str, form: str, text: object) -> bytes:
+    raw = text.encode(errors="replace") if isinstance(text, str) else text
+    if not isinstance(raw, bytes):
+        raise ConfigError(f"{name}: expected a {form}, not {type(text).__name__}")
+    if len(raw) > MAX_KEY_TEXT:
+        raise ConfigError(f"{name}: a {form} has at most {MAX_KEY_TEXT} bytes, not {len(raw)}")
+    return raw

@@ -49,7 +49,7 @@ class KeySet:
             )
         self.name: Final = name
         self._keys = _checked(name, keys)
-        self._watchers: list[Callable[[], None]] = []
+        self._watchers: dict[object, Callable[[], None]] = {}
 
     @property
     def keys(self) -> tuple[VerifyingKey, ...]:
@@ -70,7 +70,7 @@ class KeySet:
         self._keys = _checked(self.name, keys)
         if set(before) == set(self._keys):
             return
-        for changed in list(self._watchers):
+        for changed in list(self._watchers.values()):
             try:
                 changed()
             except Exception:  # a failure in one group must not leave the others on the old keys
@@ -78,13 +78,12 @@ class KeySet:
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
         """Call `changed` after each rotation. Return a function that unsubscribes."""
-        # The wrapper gives each subscription its own identity, even if the callback is the same.
-        watcher = _Watcher(changed)
-        self._watchers.append(watcher)
+        # Each subscription has its own identity, even if the callback is the same.
+        token = object()
+        self._watchers[token] = changed
 
         def unwatch() -> None:
-            if watcher in self._watchers:
-                self._watchers.remove(watcher)
+            self._watchers.pop(token, None)
 
         return unwatch
 
@@ -101,22 +100,8 @@ class KeySet:
         return f"KeySet({self.name!r}, {', '.join(map(repr, self._keys))})"
 
 
-class _Watcher:
-    __slots__ = ("_changed",)
-
-    def __init__(self, changed: Callable[[], None]) -> None:
-        self._changed = changed
-
-    def __call__(self) -> None:
-        self._changed()
-
-
 def check_verifying_key(key: Any) -> VerifyingKey:
-    """Return `key` if it is a verifying key.
-
-    Raises:
-        ConfigError: It is a signing key, or not a key at all.
-    """
+    """Return `key` if it is a verifying key, or raise `ConfigError`."""
     if isinstance(key, VerifyingKey):
         return key
     if isinstance(key, SigningKey):

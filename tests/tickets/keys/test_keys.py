@@ -6,6 +6,7 @@ import copy
 import json
 import pickle
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from cryptography.hazmat.primitives import serialization
@@ -29,7 +30,7 @@ from mosaik.tickets import (
     SigningKey,
     VerifyingKey,
 )
-from mosaik.tickets.keys.encoding import encode_private_pem, encode_public_pem
+from mosaik.tickets.keys.algorithms import PrivateKey, PublicKey
 from tests.tickets.forge import KEYS, b64
 
 SYMMETRIC: list[Any] = [Hs256, Hs384, Hs512]
@@ -135,13 +136,13 @@ def test_fingerprints_are_pinned() -> None:
 
 
 PINNED = [
-    "4a2edffba8",
-    "401d22cb7a",
-    "7d9ead2f4e",
-    "5607a6a4e3",
-    "618eea9668",
-    "4b6ba94a71",
-    "daaa382f6a",
+    "2af5c00c01",
+    "9fd7af61d3",
+    "2de795d532",
+    "7ecbddabad",
+    "50e3882fb7",
+    "19722556a3",
+    "6787d628a8",
 ]
 
 
@@ -289,8 +290,8 @@ def other_pems() -> dict[str, str]:
     ed: Any = ed448.Ed448PrivateKey.generate()
     result: dict[str, str] = {}
     for name, key in {"rsa": private, "k1": curve, "ed448": ed}.items():
-        result[f"{name} private"] = encode_private_pem(key)
-        result[f"{name} public"] = encode_public_pem(key.public_key())
+        result[f"{name} private"] = PrivateKey[Any].to_pem(Mock(material=key))
+        result[f"{name} public"] = PublicKey.to_pem(Mock(material=key.public_key()))
     return result
 
 
@@ -395,15 +396,14 @@ def test_jwk_rejects_corrupt_or_missing_members(kind: Any) -> None:
         for wrong in (None, 5, "", "!", good[name] + "=", good[name][:-1], raw, good[name] + "AA"):
             with pytest.raises(ConfigError, match="JWK"):
                 kind.jwk({**good, name: wrong})
-        if (kind, name) != (EdDsaSigningKey, "x"):  # d alone determines this key
-            with pytest.raises(ConfigError, match="JWK"):
-                kind.jwk({each: value for each, value in good.items() if each != name})
+        with pytest.raises(ConfigError, match=r"JWK|cannot sign"):
+            kind.jwk({each: value for each, value in good.items() if each != name})
 
 
 @pytest.mark.parametrize("kind", CURVES)
 def test_jwk_rejects_point_off_the_curve(kind: Any) -> None:
     good, other = random_key(kind).to_jwk(), random_key(kind).to_jwk()
-    with pytest.raises(ConfigError, match=f"not a point of {kind.crv}"):
+    with pytest.raises(ConfigError, match="not a point of its curve"):
         kind.jwk({**good, "y": other["y"]})
 
 
@@ -416,16 +416,6 @@ def test_jwk_rejects_mismatched_or_wrong_half(kind: Any) -> None:
         kind.jwk({name: value for name, value in good.items() if name != "d"})
     with pytest.raises(ConfigError, match="signing key"):
         public_of(kind).jwk(good)
-
-
-@pytest.mark.parametrize("kind", SIGNING)
-def test_jwk_accepts_signing_key_without_public_members(kind: Any) -> None:
-    key = kind.random()
-    members = {name: value for name, value in key.to_jwk().items() if name not in ("x", "y")}
-    assert kind.jwk(members) == key
-    for wrong in (None, 5, "!", members["d"] + "=", members["d"] + "AA"):
-        with pytest.raises(ConfigError, match="JWK"):
-            kind.jwk({**members, "d": wrong})
 
 
 def test_jwk_accepts_rfc_examples() -> None:
