@@ -129,7 +129,6 @@ def _details(group: GroupReport) -> list[tuple[str, object]]:
         fields += [
             ("store", log.url),
             ("engine", log.engine),
-            ("sync", log.sync),
             ("capabilities", ", ".join(log.capabilities) or "none"),
             ("last pruned", log.pruned_index or "none"),
         ]
