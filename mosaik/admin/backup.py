@@ -38,8 +38,8 @@ from mosaik.storage.backup import (
     truncate_header,
 )
 from mosaik.storage.backup_location import open_object, parse_location, save_backup
-from mosaik.storage.contract import GroupLog
-from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.offline import open_offline
+from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.maintenance import (
     inspect_log,
     scan_inspected_log,
@@ -91,7 +91,7 @@ def back_up_store(
     with open_offline(url, data_dir=data_dir) as store:
         redacted = store.describe().url
         if salvage:
-            engine = as_engine_store(store)
+            engine = store.shared
             logs = [_salvage(engine, group, files, warn) for group, _ in survey_logs(engine)]
         else:
             logs = [(read_header(each, log := store.log(each)), log) for each in store.logs()]

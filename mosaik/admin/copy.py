@@ -32,9 +32,11 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
 from mosaik.storage.backup import LogHeader, read_header, verify_run
-from mosaik.storage.contract import Capability, GroupLog, LogIdentity, Store
-from mosaik.storage.offline import as_engine_store, open_offline, require_file_owner
+from mosaik.storage.contract import Capability, LogIdentity
+from mosaik.storage.offline import open_offline, require_file_owner
 from mosaik.storage.registry import open_storage
+from mosaik.storage.store.log import GroupLog
+from mosaik.storage.store.pool import Store
 
 #: Bytes of entries that are read at a time, and written in one transaction.
 _SLICE: Final = 1 << 20
@@ -373,6 +375,6 @@ def warn_if_incomplete(url: str, warn: Callable[[str], None]) -> Generator[None]
 def _lacks_watermark(store: Store) -> bool:
     """Return True if the store's watermark is not next to it, as with a database server."""
     try:
-        return as_engine_store(store).header is None
+        return store.shared.header is None
     except ConfigError:
         return False  # a backend without an engine keeps no watermark in the data directory

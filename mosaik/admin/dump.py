@@ -6,12 +6,11 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from mosaik.primitives.entry import Entry
-from mosaik.storage.contract import Store
-from mosaik.storage.offline import as_engine_store
 from mosaik.storage.store.maintenance import (
     inspect_log,
     survey_logs,
 )
+from mosaik.storage.store.pool import Store
 from mosaik.storage.store.verify import Finding, read_past_corruption
 
 
@@ -29,7 +28,7 @@ class PrunedRange(NamedTuple):
 
 def list_groups(store: Store) -> list[bytes]:
     """Return the ids of the groups that have a log in a store, including corrupt logs."""
-    return [group for group, _ in survey_logs(as_engine_store(store))]
+    return [group for group, _ in survey_logs(store.shared)]
 
 
 def dump_log(
@@ -45,7 +44,7 @@ def dump_log(
         first: The first index to read. Defaults to the start of the log.
         last: The last index to read. Defaults to the end of the log.
     """
-    inspected = inspect_log(as_engine_store(store), group)
+    inspected = inspect_log(store.shared, group)
     log, watermark = inspected.log, inspected.mark.index
     start = max(first or 1, log.last_pruned.index + 1)
     end = log.last_id.index if last is None else min(last, log.last_id.index)

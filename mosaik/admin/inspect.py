@@ -10,7 +10,7 @@ import msgspec
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.offline import open_offline
 from mosaik.storage.registry import storage_size
 from mosaik.storage.store.maintenance import (
     InspectedLog,
@@ -148,7 +148,7 @@ def inspect_store(url: str, *, data_dir: Path | None = None) -> StoreReport:
     size = storage_size(url, data_dir=data_dir)
     try:
         with open_offline(url, data_dir=data_dir) as store:
-            return _store_report(as_engine_store(store), size)
+            return _store_report(store.shared, size)
     except CorruptEntry as error:
         return StoreReport(url=str(StorageURL.parse(url)), bytes=size, corruption=error.reason)
 

@@ -27,11 +27,12 @@ from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import short
 from mosaik.primitives.session_header import SessionOp, unwrap
-from mosaik.storage.contract import LogIdentity, Store
+from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest
-from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import inspect_log
 from mosaik.storage.store.ownership import is_unused
+from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL
 
 #: How many of a log's newest entries a new state machine must be able to decode.
@@ -68,7 +69,7 @@ def rebind(
         for each in store.logs():
             if each != old and (each.key, each.machine) == (identity.key, identity.machine):
                 store.log(each).delete()  # `_select` has checked that it was never used.
-        as_engine_store(store).move_log(old.group, identity, snapshot)
+        store.shared.move_log(old.group, identity, snapshot)
     return old
 
 
@@ -80,7 +81,7 @@ def _select(store: Store, identity: LogIdentity, prefix: str | None) -> LogIdent
             f"the store {store.describe().url} holds no log under this group key (its logs: "
             f"{', '.join(short(each.group) for each in store.logs()) or 'none'})"
         )
-    used = [each for each in logs if not is_unused(as_engine_store(store).catalog.get(each.group))]
+    used = [each for each in logs if not is_unused(store.shared.catalog.get(each.group))]
     own = [each for each in used or logs if each.machine == identity.machine]
     candidates = {each.group: each for each in (logs if prefix else own or used or logs)}
     old, *others = (candidates[group] for group in select_groups([*candidates], prefix))
@@ -171,7 +172,7 @@ def _find_snapshot(
     warn: Callable[[str], None],
 ) -> SnapshotRef | None:
     """Return the snapshot that must move with the log."""
-    log = inspect_log(as_engine_store(store), old.group).log
+    log = inspect_log(store.shared, old.group).log
     if machine.supports_snapshots:
         return files.find_usable(log, warn)
     if log.last_pruned.index:

@@ -26,7 +26,7 @@ from mosaik.errors import CorruptEntry
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE
-from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import (
     clear_faulty,
     inspect_log,
@@ -85,7 +85,7 @@ def repair_stores(
         for url in urls:
             display_url, engine = (
                 StorageURL.parse(url).text(),
-                as_engine_store(stack.enter_context(open_offline(url))),
+                stack.enter_context(open_offline(url)).shared,
             )
             for group, identity in survey_logs(engine):
                 if isinstance(identity, CorruptEntry):

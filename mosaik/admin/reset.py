@@ -21,7 +21,7 @@ from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.ids import DIGEST_SIZE
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
-from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.offline import open_offline
 from mosaik.storage.registry import load_plugin, probe_storage
 from mosaik.storage.store.maintenance import (
     reset_log,
@@ -114,7 +114,7 @@ def apply_reset(
     if plan.url is not None and plan.logs:
         with open_offline(plan.url, data_dir=plan.data_dir) as store:
             for log in plan.logs:
-                hard_state = reset_log(as_engine_store(store), bytes.fromhex(log.group))
+                hard_state = reset_log(store.shared, bytes.fromhex(log.group))
                 if log.snapshot is not None:
                     _discard_snapshots(plan, log, warn)
                 yield log.group, hard_state.store.hex() if hard_state is not None else None

@@ -74,12 +74,14 @@ from mosaik.storage.backup import (
     read_snapshot,
     read_snapshot_chunks,
 )
-from mosaik.storage.contract import GroupLog, LogIdentity, Store
+from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.store_check import StoreCheck
 from mosaik.storage.offline import require_file_owner
 from mosaik.storage.registry import open_storage
 from mosaik.storage.store.batch import STORE_ID_SIZE
+from mosaik.storage.store.log import GroupLog
+from mosaik.storage.store.pool import Store
 from mosaik.transport.identity import Identity
 
 

@@ -11,7 +11,7 @@ from mosaik.admin.progress import ProgressTracker, index_reporter, no_progress
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.ids import short
-from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import (
     inspect_log,
     scan_inspected_log,
@@ -84,7 +84,7 @@ def verify_store(
     files = SnapshotFiles(url, data_dir, snapshots)
     try:
         with open_offline(url, data_dir=data_dir) as opened:
-            store = as_engine_store(opened)
+            store = opened.shared
             logs = [
                 LogFindings(group.hex(), 0, (Finding(0, 0, identity.reason),))
                 if isinstance(identity, CorruptEntry)

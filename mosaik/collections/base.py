@@ -13,8 +13,8 @@ from mosaik.errors import ClusterLost, ConfigError
 from mosaik.groups import ConsensusConfig, Group, GroupKey, Observer, SnapshotPolicy
 from mosaik.network import Network
 from mosaik.primitives.ids import Digest
-from mosaik.storage.contract import Store
 from mosaik.storage.protocol import Storage
+from mosaik.storage.store.pool import Store
 from mosaik.tickets.validator import TicketValidator
 
 S = TypeVar("S", bound=Contents)

@@ -29,8 +29,8 @@ from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.machines.noop import NoOp
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip
-from mosaik.storage.contract import GroupLog, Store
 from mosaik.storage.protocol import Storage
+from mosaik.storage.store.pool import Store
 from mosaik.tickets.validator import TicketValidator, class_of, signature_of
 
 C = TypeVar("C")
@@ -264,7 +264,7 @@ class MachineStage(_Joinable[C, Q, R]):
 
     def with_log_storage(
         self,
-        storage: str | Storage[C] | Store | GroupLog[C],
+        storage: str | Storage[C] | Store,
         *,
         allow_volatile: bool = False,
     ) -> StorageStage[C, Q, R]:
@@ -272,8 +272,8 @@ class MachineStage(_Joinable[C, Q, R]):
 
         Args:
             storage: A backend name such as ``"lmdb"`` (stored in the node's data directory), a
-                storage URL, a `Storage` such as ``LmdbLogStore(path)`` or your own, an open
-                `Store`, or a `GroupLog` of one. The group opens and closes a `Storage`, and several
+                storage URL, a `Storage` such as ``LmdbLogStore(path)`` or your own, or an open
+                `Store`. The group opens and closes a `Storage`, and several
                 groups of one node may share an instance.
             allow_volatile: Accept a store that loses its data when the process dies. The memory
                 backend does not need this flag.

@@ -2,12 +2,11 @@
 
 To choose a store, pass a built-in one such as `LmdbLogStore`, or a URL, to ``with_log_storage``.
 
-To write a store, implement one of three interfaces:
+To write a store, implement one of two interfaces:
 
 - `Storage` is the simplest: one class with five methods that holds one group's log.
 - `Engine`, registered with `EnginePlugin`, holds the logs of many groups and syncs them together.
   The built-in backends use it.
-- `Store` and `GroupLog` are the full contract. Implement them directly only to wrap another store.
 
 `open_storage` opens a store, `Store.log` opens a group's log in it, and `Writer` runs the blocking
 calls off the event loop.
@@ -18,14 +17,7 @@ guarantees.
 
 from __future__ import annotations
 
-from mosaik.storage.contract import (
-    Capability,
-    Description,
-    GroupLog,
-    LogIdentity,
-    Repairable,
-    Store,
-)
+from mosaik.storage.contract import Capability, Description, LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE, Change, Engine, Layout, Location
 from mosaik.storage.log_stores import (
     InMemoryLogStore,
@@ -33,7 +25,7 @@ from mosaik.storage.log_stores import (
     RocksDbLogStore,
     SqliteLogStore,
 )
-from mosaik.storage.plugin import EnginePlugin, Plugin, WrapperPlugin
+from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.protocol import Batch, Storage
 from mosaik.storage.registry import (
     Backend,
@@ -42,6 +34,8 @@ from mosaik.storage.registry import (
     open_existing,
     open_storage,
 )
+from mosaik.storage.store.log import GroupLog
+from mosaik.storage.store.pool import Store
 from mosaik.storage.url import Seconds, Size, StorageURL
 from mosaik.storage.writer import Writer
 
@@ -60,8 +54,6 @@ __all__ = [
     "LmdbLogStore",
     "Location",
     "LogIdentity",
-    "Plugin",
-    "Repairable",
     "RocksDbLogStore",
     "Seconds",
     "Size",
@@ -69,7 +61,6 @@ __all__ = [
     "Storage",
     "StorageURL",
     "Store",
-    "WrapperPlugin",
     "Writer",
     "examine_storage",
     "list_backends",

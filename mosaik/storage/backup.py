@@ -49,9 +49,10 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Corruption, Entry, join_sealed, split_sealed
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.ids import short
-from mosaik.storage.contract import GroupLog, LogIdentity
+from mosaik.storage.contract import LogIdentity
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.format import Decoder
+from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.state import starts_from
 
 T = TypeVar("T")

@@ -13,11 +13,9 @@ from pathlib import Path
 from pwd import getpwuid
 from shlex import quote
 
-from mosaik.errors import ConfigError, StorageUnavailable
-from mosaik.storage.contract import Store
+from mosaik.errors import StorageUnavailable
 from mosaik.storage.registry import examine_storage, load_plugin, open_existing
-from mosaik.storage.store.pool import SharedStore
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL
 
 
@@ -71,18 +69,3 @@ def require_file_owner(
         f"that user: sudo -u {quote(name)} ...",
         url=str(url),
     )
-
-
-def as_engine_store(store: Store) -> EngineStore:
-    """Return the `EngineStore` behind a handle, which the maintenance operations need.
-
-    Raises:
-        ConfigError: The store is not implemented on an engine.
-    """
-    inner = store.shared if isinstance(store, SharedStore) else store
-    if not isinstance(inner, EngineStore):
-        raise ConfigError(
-            f"{store.describe().url} is not a store over an engine; if its URL has a "
-            "wrapper, name the wrapped store instead"
-        )
-    return inner

@@ -1,7 +1,7 @@
 """Plugins: how a backend is registered under a URL scheme.
 
 A package adds a backend with an entry point in the group ``mosaik.storage``. The entry point's name
-is the scheme, and its value is a `Plugin` object or a `Storage` class:
+is the scheme, and its value is an `EnginePlugin` or a `Storage` class:
 
 ```toml
 [project.entry-points."mosaik.storage"]
@@ -27,7 +27,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 
-from mosaik.storage.contract import Capability, Store
+from mosaik.storage.contract import Capability
 from mosaik.storage.engine import Engine, Layout, Location, Probe
 from mosaik.storage.store.open import (
     examine_store,
@@ -36,6 +36,7 @@ from mosaik.storage.store.open import (
     probe_store,
     read_store_owner,
 )
+from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL
 
 #: The version of the plugin interface. A plugin states the version that it was written for.
@@ -48,7 +49,7 @@ O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 
 @runtime_checkable
 class Plugin(Protocol[O]):
-    """A storage backend, as registered by an entry point."""
+    """What an entry point registers: an `EnginePlugin`, a `Storage` class or a fault wrapper."""
 
     @property
     def scheme(self) -> str:
@@ -89,20 +90,6 @@ class Plugin(Protocol[O]):
             data_dir: The node's data directory, if it has one.
             peer: The node's id, 32 bytes.
         """
-        ...
-
-
-@runtime_checkable
-class WrapperPlugin(Plugin[O], Protocol[O]):
-    """A plugin that wraps another backend, such as ``slow`` in ``slow+lmdb:///path``.
-
-    Its `open` receives the URL of the wrapped store (``lmdb:///path``) without the wrapper's own
-    options, and opens that store with `mosaik.storage.open_storage`.
-    """
-
-    @property
-    def wraps(self) -> bool:
-        """Always True. It marks the plugin as a wrapper."""
         ...
 
 

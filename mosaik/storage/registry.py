@@ -27,10 +27,10 @@ from mosaik.storage.backends.user.plugin import (
     open_instance,
     probe_instance,
 )
-from mosaik.storage.contract import GroupLog, Store
 from mosaik.storage.engine import Probe
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, AnyPlugin
 from mosaik.storage.protocol import Storage
+from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL, check_option_names, option_names, read_options
 
 #: The install command of each built-in backend, for error messages. An installation whose entry
@@ -77,7 +77,7 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def open_storage(
-    where: str | StorageURL | Storage[Any] | Store | GroupLog[Any],
+    where: str | StorageURL | Storage[Any],
     *,
     peer: bytes,
     data_dir: str | os.PathLike[str] | None = None,
@@ -88,8 +88,7 @@ def open_storage(
     last handle.
 
     Args:
-        where: A URL, a `Storage`, or a backend's name for a store in ``data_dir``. An open `Store`
-            is returned as it is, and for a `GroupLog` its store is returned.
+        where: A URL, a `Storage`, or a backend's name for a store in ``data_dir``.
         peer: The node's id, 32 bytes.
         data_dir: The node's data directory.
 
@@ -103,10 +102,6 @@ def open_storage(
             store.
         CorruptEntry: The store is corrupt, or contradicts its watermark.
     """
-    if isinstance(where, GroupLog):
-        return where.store
-    if isinstance(where, Store):
-        return where
     if len(peer) != DIGEST_SIZE:
         raise ConfigError(f"a node's id has {DIGEST_SIZE} bytes, not {len(peer)}")
     directory = Path(data_dir).absolute() if data_dir is not None else None
@@ -159,6 +154,8 @@ def examine_storage(
     """
     url = StorageURL.parse(where) if isinstance(where, str) else where
     plugin, url, _ = _resolve(url)
+    if _is_wrapper(plugin):
+        return examine_storage(url, data_dir=data_dir)
     examine = getattr(plugin, "examine", None)
     if examine is not None:
         examine(url, data_dir=Path(data_dir).absolute() if data_dir is not None else None)

@@ -47,10 +47,12 @@ from mosaik.errors import (
 )
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.run import runs_of
-from mosaik.storage.contract import GroupLog, LogIdentity, Store
+from mosaik.storage.contract import LogIdentity
 from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.store.format.watermark import MAX_LAG
-from mosaik.storage.store.pool import SharedStore
+from mosaik.storage.store.log import GroupLog
+from mosaik.storage.store.pool import Store
+from mosaik.storage.store.store import EngineStore
 
 T = TypeVar("T")
 _logger = logging.getLogger(__name__)
@@ -103,7 +105,7 @@ class Worker:
             has listed them. The groups share it, so that each does not read the records of all others.
     """
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: EngineStore) -> None:
         self.store: Final = store
         self.users = 0
         self.queue: Final[SimpleQueue[Item]] = SimpleQueue()
@@ -296,17 +298,14 @@ class Writer:
     def __init__(self, store: Store, *, owned: bool = False) -> None:
         self.store: Final = store
         self._owned = owned
-        inner = store.shared if isinstance(store, SharedStore) else store
-        self.shared_store: Final = inner
-        """The underlying store, which is the same object for all writers that share the thread."""
         self._closed = False
         self._pid = os.getpid()
         with _lock:
-            worker = workers.get(id(inner))
+            worker = workers.get(id(store.shared))
             if worker is None:
-                worker = Worker(inner)
+                worker = Worker(store.shared)
                 worker.start()  # Start first: this raises if the process is out of threads.
-                workers[id(inner)] = worker
+                workers[id(store.shared)] = worker
             worker.users += 1
         self.worker = worker
 
@@ -399,7 +398,7 @@ class Writer:
             self.worker.users -= 1
             if not self.worker.users:
                 self.worker.submit(Stop())
-                del workers[id(self.shared_store)]
+                del workers[id(self.store.shared)]
         await asyncio.shield(closing)
 
     def _submit(self, item: WriteRequest | Job) -> None:

@@ -84,21 +84,21 @@ class _Dies(DiskEngine):
 
 def test_interrupted_rebind_leaves_the_log_under_its_old_identity(tmp_path: Path) -> None:
     disk = Disk()
-    store = fill(open_disk(disk, tmp_path))
+    store = fill(Store(open_disk(disk, tmp_path)))
     steps = 0
     while True:
         steps += 1
         handle = open_disk(disk, tmp_path, engine=_Dies)
         _Dies.left = steps
         try:
-            rebind(handle, NEW)
+            rebind(Store(handle), NEW)
         except StoragePoisoned:
             again = open_disk(disk, tmp_path)
             assert again.logs() == [OLD]
             assert again.log(OLD).get_range(0, 9_999) == RUN[10:2_989]
             again.close()
         else:
-            check(handle, store)
+            check(Store(handle), store)
             abandon(handle)
             break
     assert steps > 3
@@ -118,10 +118,10 @@ def test_rebind_on_full_disk_keeps_the_old_watermark(tmp_path: Path) -> None:
                 raise StorageFull("no space left on the disk")
             super().commit(changes)
 
-    fill(open_disk(disk, tmp_path))
+    fill(Store(open_disk(disk, tmp_path)))
     store = open_disk(disk, tmp_path, engine=Full)
     with pytest.raises(StorageFull):
-        rebind(store, NEW)
+        rebind(Store(store), NEW)
     store.close()
     disk.cache = {key: blob for key, blob in disk.cache.items() if key[1] < 2_900}
     store = open_disk(disk, tmp_path)
@@ -173,18 +173,18 @@ def test_rebind_refuses_log_that_lost_an_acknowledged_vote(tmp_path: Path) -> No
     disk.cache = dict(before)
     store = open_disk(disk, tmp_path)
     with pytest.raises(CorruptEntry, match="lacks the last vote"):
-        rebind(store, NEW)
+        rebind(Store(store), NEW)
     store.close()
     assert disk.cache == before
 
 
 def test_leftovers_of_interrupted_rebind_do_not_appear_in_a_new_log(tmp_path: Path) -> None:
     disk = Disk()
-    fill(open_disk(disk, tmp_path))
+    fill(Store(open_disk(disk, tmp_path)))
     store = open_disk(disk, tmp_path, engine=_Dies)
     _Dies.left = 3
     with pytest.raises(StoragePoisoned):
-        rebind(store, NEW)
+        rebind(Store(store), NEW)
     store = open_disk(disk, tmp_path)
     store.log(OLD).delete()
     assert any(log == NEW.group for log, _ in disk.cache)

@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-import os
+import copy
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
 from typing import Any
+from unittest import mock
+
+from msgspec.structs import replace
 
 from mosaik.discovery import BootstrapStatus
 from mosaik.errors import DialError
 from mosaik.groups import ConsensusConfig, GroupKey, Groups
-from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
-from mosaik.primitives.position import Cursor, IndexRange
+from mosaik.storage import GroupLog, Store
+from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.contract import Capability, Description, LogIdentity
+from mosaik.storage.store.ownership import claim
+from mosaik.storage.store.state import LogSlot
+from mosaik.storage.store.store import EngineStore
 from mosaik.transport import Link, MemoryHub, MemoryTransport
 
 
@@ -154,139 +160,73 @@ class FakeNode:
         self.world.hub.crash(self.peer)
 
 
-class FakeLog:
-    """A log in a list."""
+class _HookedStore(EngineStore):
+    """A real store in memory that consults the hooks of its `FakeStore`."""
 
-    def __init__(self, store: FakeStore, identity: LogIdentity) -> None:
-        self.store: Any = store
-        self.identity = identity
-        self.hard_state = HardState(store=os.urandom(16))
-        self.last_pruned = LogId()
-        self.rows: list[Entry[Any]] = []
-        self.snapshot: SnapshotRef | None = None
-        self.suspect: IndexRange | None = None
-        self.suspect_term = 0
+    def __init__(self, hooks: FakeStore) -> None:
+        self.hooks = hooks
+        self.memory = MemoryEngine()
+        record, _ = claim(self.memory, bytes(32), "fake://", None)
+        record = replace(record, peer=mock.ANY)  # It belongs to whichever node uses it.
+        key = f"fake-{id(self)}"
+        super().__init__(
+            self.memory,
+            key=key,
+            url="fake://",
+            record=record,
+            watermark=None,
+            released=lambda: None,
+        )
 
-    @property
-    def last_id(self) -> LogId:
-        if not self.rows:
-            return self.last_pruned
-        last = self.rows[-1]
-        return LogId(last.term, last.index, last.checksum)
+    def log(self, identity: LogIdentity, decode: Any = None) -> GroupLog[Any]:
+        self.hooks.openings += 1
+        if self.hooks.refuse_open is not None:
+            raise self.hooks.refuse_open
+        log: GroupLog[Any] = super().log(identity, decode)
+        self.hooks.opened[identity.group] = log
+        return log
 
-    @property
-    def term_starts(self) -> Sequence[tuple[int, int]]:
-        starts: list[tuple[int, int]] = []
-        for entry in self.rows:
-            if not starts or starts[-1][1] != entry.term:
-                starts.append((entry.index, entry.term))
-        return starts
+    def commit(self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
+        self.hooks.gate.wait()
+        for _, batch in batches:
+            if (error := self.hooks.fail(batch)) is not None:
+                raise error
+        super().commit(batches)
 
-    def available(self) -> IndexRange:
-        return IndexRange(self.last_pruned.index, self.last_id.index)
+    def delete_log(self, slot: LogSlot) -> None:
+        super().delete_log(slot)
+        self.hooks.deletions += 1
 
-    def last(self) -> Cursor:
-        return self.last_id.cursor
-
-    def term_at(self, index: int) -> int | None:
-        entry = self.get(index)
-        return entry.term if entry else (0 if index == 0 else None)
-
-    def get(self, index: int) -> Entry[Any] | None:
-        at = index - self.last_pruned.index - 1
-        return self.rows[at] if 0 <= at < len(self.rows) else None
-
-    def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[Any]]:
-        found: list[Entry[Any]] = []
-        size = 0
-        for entry in self.rows[max(0, first - 1) : last]:
-            size += len(entry.sealed)
-            if limit is not None and size > limit and found:
-                break
-            found.append(entry)
-        return found
-
-    def write(self, batch: WriteBatch[Any]) -> None:
-        self.store.commit([(self, batch)])
-
-    def append(self, entries: Sequence[Entry[Any]]) -> None:
-        self.write(WriteBatch(entries=entries))
-
-    def truncate(self, at: int) -> None:
-        self.write(WriteBatch(truncate_from=at))
-
-    def prune_prefix(self, up_to: int) -> None:
-        raise AssertionError("these tests never prune")
-
-    def reset_to(self, last_pruned: LogId) -> None:
-        self.write(WriteBatch(reset_to=last_pruned))
-
-    def delete(self) -> None:
-        self.rows.clear()
-        self.hard_state = HardState(store=os.urandom(16))
-        self.store.deletions += 1
-
-    def take(self, batch: WriteBatch[Any]) -> None:
-        if batch.reset_to is not None:
-            self.rows.clear()
-            self.last_pruned = batch.reset_to
-        if batch.truncate_from is not None:
-            del self.rows[batch.truncate_from - 1 :]
-        for entry in batch.entries:
-            assert entry.index == self.last_id.index + 1
-            self.rows.append(entry)
-        if batch.hard_state is not None:
-            self.hard_state = batch.hard_state
+    def describe(self) -> Description:
+        durable = self.hooks.durable
+        return Description(
+            url="fake://" if durable else "memory://fake",
+            engine="fake",
+            capabilities=frozenset({Capability.KILL_SAFE} if durable else ()),
+        )
 
 
-class FakeStore:
+class FakeStore(Store):
     """A store that outlives its node. If `fail` returns an error for a batch, the commit raises it."""
 
     def __init__(self, *, durable: bool = True) -> None:
         self.durable = durable
-        self.key = f"fake-{id(self)}"
-        self.opened: dict[bytes, FakeLog] = {}
-        self.poisoned: BaseException | None = None
+        self.opened: dict[bytes, GroupLog[Any]] = {}
         self.fail: Callable[[WriteBatch[Any]], Exception | None] = lambda batch: None
         self.gate = threading.Event()
         self.gate.set()
         self.openings = 0
         self.deletions = 0
         self.refuse_open: Exception | None = None
+        self._hooked = _HookedStore(self)
+        super().__init__(self._hooked)
 
-    def log(self, identity: LogIdentity, decode: Any = None) -> FakeLog:
-        self.openings += 1
-        if self.refuse_open is not None:
-            raise self.refuse_open
-        self.poisoned = None
-        return self.opened.setdefault(identity.group, FakeLog(self, identity))
+    def back_up(self) -> Callable[[], None]:
+        """Return a function that takes the store back to its present contents."""
+        saved = copy.deepcopy(vars(self._hooked.memory))
 
-    def logs(self) -> list[LogIdentity]:
-        return []
+        def restore() -> None:
+            vars(self._hooked.memory).update(saved)
+            self._hooked._slots.clear()
 
-    def commit(self, batches: Sequence[tuple[Any, WriteBatch[Any]]]) -> None:
-        self.gate.wait()
-        for log, batch in batches:
-            error = self.fail(batch)
-            if error is not None:
-                raise error
-            log.take(batch)
-
-    def verify(self, log: Any, report: Callable[[int], None] | None = None) -> None:
-        """Do nothing: this store cannot be corrupt."""
-
-    def describe(self) -> Description:
-        survives = {Capability.KILL_SAFE} if self.durable else set[Capability]()
-        settings: Mapping[str, str] = {}
-        return Description(
-            url="fake://" if self.durable else "memory://fake",
-            engine="fake",
-            capabilities=frozenset(survives),
-            settings=settings,
-        )
-
-    def idle(self) -> None:
-        """Do nothing: this store defers no work."""
-
-    def close(self) -> None:
-        """Do nothing: the test owns the store."""
+        return restore

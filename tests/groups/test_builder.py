@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Sequence
@@ -13,12 +12,12 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from mosaik.errors import CodecError, ConfigError, GroupTerminated, StorageMismatch
+from mosaik.errors import CodecError, ConfigError, GroupTerminated
 from mosaik.groups import ConsensusConfig, Group, Groups
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.machines import ApplyContext, Counter, NoOp, StateMachine
 from mosaik.primitives.ids import Digest
-from mosaik.storage import Description, LogIdentity, open_storage
+from mosaik.storage import Description
 from mosaik.tickets import Expiration, Hs256, Jwt
 from tests.groups.fakes import FAST, KEY, FakeNode, FakeStore, World
 
@@ -331,38 +330,6 @@ async def test_durable_store_is_refused_without_durable_identity(
         with pytest.raises(GroupTerminated, match="could not reopen its own log") as ended:
             await refused.when().online()
         assert isinstance(ended.value.__cause__, ConfigError)
-
-
-@pytest.mark.parametrize("part", ["peer", "group", "query_timeout"])
-async def test_supplied_log_with_other_identity_is_refused(node: FakeNode, part: str) -> None:
-    """Two groups on one log would read and overwrite each other's commands."""
-    peer = os.urandom(32) if part == "peer" else node.peer
-    key = KEY.fingerprint if part == "query_timeout" else os.urandom(32)
-    components = {"query_timeout": "3.0 s", "machine": Counter().signature().hex()}
-    identity = LogIdentity(group=os.urandom(32), peer=peer, key=key, components=components)
-    store = open_storage("memory", peer=peer)
-    stage = node.groups.with_key(KEY).with_state_machine(Counter())
-    async with stage.with_log_storage(store.log(identity)).join() as refused:
-        with pytest.raises(GroupTerminated) as ended:
-            await refused.when().online()
-        assert isinstance(ended.value.__cause__, StorageMismatch)
-        assert ended.value.__cause__.part == part
-    store.close()
-
-
-async def test_supplied_log_with_matching_identity_is_used(node: FakeNode) -> None:
-    store = open_storage("memory", peer=node.peer)
-    stage = node.groups.with_key(KEY).with_state_machine(Counter()).with_consensus_config(FAST)
-    config = stage._config(Counter())
-    identity = LogIdentity(
-        group=config.group_id, peer=node.peer, key=KEY.fingerprint, components=config.components
-    )
-    log = store.log(identity)
-    async with stage.with_log_storage(log).join() as group:
-        await group.when().online()
-        applied = await group.execute(Counter.Increment(1))
-        assert log.last().index == applied
-    store.close()
 
 
 def test_storage_choice_repr_hides_password() -> None:

@@ -98,12 +98,11 @@ async def test_waiting_session_call_raises_cluster_lost_after_store_rollback(wor
     await settle(groups)
     old = next(i for i, group in enumerate(groups) if not group.is_leader)
     session = await groups[old].session()
-    (log,) = stores[old].opened.values()
-    rows, hard_state = list(log.rows), log.hard_state
+    restore = stores[old].back_up()
     for _ in range(5):
         await groups[old].execute(ADD(1))
     await groups[old].close()
-    log.rows, log.hard_state = rows, hard_state  # As if restored from a backup.
+    restore()
     groups[old] = restored = join(nodes[old], stores[old], config)
     resumed = await restored.session(session.id, next_sequence=session.next_sequence)
     for call in (resumed.execute(ADD(1)), restored.session()):

@@ -16,7 +16,7 @@ from mosaik.primitives.run import Run
 from mosaik.storage import Change, Description, LogIdentity
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.engine import Layout
-from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.open import SidecarFiles, open_engine_store
 from mosaik.storage.store.store import EngineStore
 
@@ -67,7 +67,7 @@ def end_of(run: Sequence[Entry[Any]]) -> LogId:
     return LogId(run[-1].term, run[-1].index, run[-1].checksum)
 
 
-def hard(log: EngineLog[Any], **changes: Any) -> HardState:
+def hard(log: GroupLog[Any], **changes: Any) -> HardState:
     """Return the log's hard state with some fields replaced."""
     return msgspec.structs.replace(log.hard_state, **changes)
 

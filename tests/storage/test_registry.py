@@ -148,14 +148,6 @@ def test_open_storage_refuses_bare_name_without_data_dir(install: Install) -> No
         open_storage("toy", peer=PEER)
 
 
-def test_open_storage_returns_an_open_store_unchanged() -> None:
-    store = open_storage("memory", peer=PEER)
-    assert open_storage(store, peer=PEER) is store
-    log = store.log(identity())
-    assert open_storage(log, peer=PEER) is log.store
-    store.close()
-
-
 def test_open_storage_reports_directory_that_cannot_be_created(
     install: Install, tmp_path: Path
 ) -> None:

@@ -52,7 +52,7 @@ class Rig:
         self.path = path
         engine = type("Gated", (GatedEngine,), {"gate": self.gate, "commits": self.commits})
         self.store: EngineStore = open_disk(self.disk, path, engine=engine)
-        self.writer = Writer(self.store, owned=True)
+        self.writer = Writer(Store(self.store), owned=True)
         self.outcomes: list[tuple[str, StorageError | None]] = []
 
     def log(self, name: str) -> GroupLog[Any]:
@@ -305,7 +305,7 @@ async def test_unexpected_store_exception_fails_all_later_writes(
     """The exception may come from a commit or from the idle call."""
     monkeypatch.setattr(writer, "IDLE_DELAY", 0.01)
     flaky: Any = FlakyStore(when_idle=when_idle)
-    other = Writer(flaky)
+    other = Writer(Store(flaky, lambda: None))
     if when_idle:
         assert await asyncio.to_thread(flaky.raised.wait, 30)
     for _ in range(3):
@@ -325,7 +325,7 @@ async def test_writer_thread_survives_driver_panic(
     def panics(*_: object) -> None:
         raise Panic("called `Option::unwrap()` on a `None` value")
 
-    other = Writer(open_disk(Disk(), tmp_path), owned=True)
+    other = Writer(Store(open_disk(Disk(), tmp_path)), owned=True)
     log = await other.call(lambda: other.store.log(identity()))
     with pytest.raises(RuntimeError, match="panicked: Panic"):
         await asyncio.wait_for(other.call(panics), 30)
@@ -372,7 +372,7 @@ async def test_close_completes_submitted_writes_and_ends_thread(tmp_path: Path) 
 
 async def test_writers_of_one_store_share_one_thread(tmp_path: Path) -> None:
     store = open_disk(Disk(), tmp_path)
-    a, b = Writer(store), Writer(store)
+    a, b = Writer(Store(store)), Writer(Store(store))
     names: list[str] = [await w.call(lambda: threading.current_thread().name) for w in (a, b)]
     assert names[0] == names[1]
     await a.close()
@@ -390,8 +390,8 @@ async def test_open_closes_store_if_thread_cannot_start(
     with monkeypatch.context() as patch:
         patch.setattr(writer.Worker, "start", fails)
         with pytest.raises(RuntimeError, match="new thread"):
-            await Writer.open(lambda: open_disk(Disk(), tmp_path))
-    opened = await Writer.open(lambda: open_disk(Disk(), tmp_path))
+            await Writer.open(lambda: Store(open_disk(Disk(), tmp_path)))
+    opened = await Writer.open(lambda: Store(open_disk(Disk(), tmp_path)))
     assert await opened.call(lambda: opened.store.logs()) == []
     await opened.close()
 
@@ -466,7 +466,7 @@ def test_read_error_during_truncation_fails_only_that_batch(tmp_path: Path) -> N
 
     async def write() -> list[Any]:
         outcomes: list[Any] = []
-        writer = Writer(store, owned=True)
+        writer = Writer(Store(store), owned=True)
         ready = threading.Event()
         writer.run(lambda: ready.wait(10), lambda _: None)  # Both writes share a transaction.
         writer.write(logs[0], WriteBatch(truncate_from=3), outcomes.append)

@@ -36,7 +36,7 @@ from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.backup import intact_header, truncate_header
-from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import inspect_log, reset_log, start_new_cluster, survey_logs
 from mosaik.storage.store.store import EngineStore
 
@@ -49,7 +49,7 @@ def identify_store(plan: RecoveryPlan, url: str) -> SurvivingStore:
         StorageMismatch: The store now holds another replica of the same node.
     """
     with open_offline(url) as store:
-        return _identify(plan, as_engine_store(store))[0]
+        return _identify(plan, store.shared)[0]
 
 
 def apply_plan(
@@ -81,7 +81,7 @@ def apply_plan(
     """
     group, files = bytes.fromhex(plan.group), SnapshotFiles(url, url=snapshots)
     with open_offline(url) as store:
-        engine = as_engine_store(store)
+        engine = store.shared
         recorded, done = _identify(plan, engine)
         if done:
             if plan.is_chosen(recorded) or not _has_stale_watermark(engine, group):

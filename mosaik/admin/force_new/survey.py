@@ -16,8 +16,8 @@ from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor
 from mosaik.storage.backup import SNAPSHOT_ERRORS, intact_header
-from mosaik.storage.contract import GroupLog
-from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.offline import open_offline
+from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.maintenance import (
     InspectedLog,
     inspect_log,
@@ -114,7 +114,7 @@ def survey_store(
     display_url = StorageURL.parse(url).text()
     try:
         with open_offline(url) as store:
-            engine = as_engine_store(store)
+            engine = store.shared
             groups = choose([group for group, _ in survey_logs(engine)])
             if len(groups) != 1:
                 raise ConfigError(

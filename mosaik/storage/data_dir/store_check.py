@@ -45,15 +45,15 @@ from mosaik.errors import (
 from mosaik.primitives.ids import short
 from mosaik.primitives.membership import is_successor
 from mosaik.storage.backends.user.plugin import opens_by_url
-from mosaik.storage.contract import Capability, GroupLog, LogIdentity, Store
+from mosaik.storage.contract import Capability, LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
 from mosaik.storage.engine import Probe
 from mosaik.storage.protocol import Storage
 from mosaik.storage.registry import open_storage, probe_storage
 from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.store.format.watermark import Watermark
-from mosaik.storage.store.pool import SharedStore
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.store.log import GroupLog, LogHost
+from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL, is_memory_url
 
 _logger = logging.getLogger(__name__)
@@ -364,22 +364,15 @@ def _is_openable(*urls: str) -> bool:
         return False
 
 
-def _is_durable(store: Store) -> bool:
+def _is_durable(store: Store | LogHost) -> bool:
     return Capability.KILL_SAFE in store.describe().capabilities
 
 
 def _may_hold(store: Store, identity: LogIdentity, entry: ManifestEntry | None) -> bool:
     """Return False only if the store certainly has no log with this key and the entry's machine."""
     try:
-        if isinstance(
-            inner := store.shared if isinstance(store, SharedStore) else store, EngineStore
-        ):
-            # Only an `EngineStore` can answer without reading the record of every log.
-            logs = (
-                [identity] if inner.has_log(identity.group) else inner.logs_with_key(identity.key)
-            )
-        else:
-            logs = [each for each in store.logs() if each.key == identity.key]
+        shared = store.shared
+        logs = [identity] if shared.has_log(identity.group) else shared.logs_with_key(identity.key)
         return any(
             entry is None or each.machine in {entry.machine, identity.machine} for each in logs
         )

@@ -1,4 +1,4 @@
-"""The storage framework: everything between the `Store` contract and an `Engine`.
+"""The storage framework: everything between a `Store` and an `Engine`.
 
 - Opening: `open` takes the lock and opens the engine, `ownership` and `rollback` check the store, and
   `pool` shares it within the process.

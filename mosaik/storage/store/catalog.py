@@ -44,7 +44,7 @@ class LogCatalog:
     """
 
     def __init__(self, engine: Engine, watermark: Watermark | None, url: str) -> None:
-        self._engine = engine
+        self.engine = engine
         self._watermark = watermark
         self._url = url
         #: For each key fingerprint, the groups that have or once had a log. Read on first use, so
@@ -53,7 +53,7 @@ class LogCatalog:
 
     def groups(self) -> list[bytes]:
         """Return the group ids of the stored logs, then those of lost logs that still have a mark."""
-        stored = [key for key in self._engine.logs() if key != STORE_KEY]
+        stored = [key for key in self.engine.logs() if key != STORE_KEY]
         marked = self._watermark.logs if self._watermark is not None else []
         return [*stored, *sorted(key for key in {*marked} - {*stored} if self.mark(key) != Mark())]
 
@@ -67,7 +67,7 @@ class LogCatalog:
         Raises:
             CorruptEntry: The record is corrupt, or the engine has lost it.
         """
-        meta = self._engine.meta(group)
+        meta = self.engine.meta(group)
         if meta is not None:
             return log_record.decode(meta, url=self._url)
         if self.mark(group) != Mark():
@@ -114,7 +114,7 @@ class LogCatalog:
 
     def segments(self, group: bytes) -> ReadSegments:
         """Return a reader of a log's segments."""
-        return partial(self._engine.segments, group)
+        return partial(self.engine.segments, group)
 
     def state(self, record: LogRecord, *, unchecked: bool = False) -> LogState:
         """Recover a log's state; see `mosaik.storage.store.crash_recovery`.
@@ -127,7 +127,7 @@ class LogCatalog:
         mark = Mark() if unchecked else self.mark(group)
         if unchecked:
             record = replace(record, faulty_index=0)
-        last_segment = self._engine.last_segment(group)
+        last_segment = self.engine.last_segment(group)
         return recover(record, self.segments(group), last_segment, mark, url=self._url)
 
     def find_unused(self, identity: LogIdentity) -> bytes | None:
@@ -137,7 +137,7 @@ class LogCatalog:
         for stored in self.with_key(identity.key):
             if stored.machine == identity.machine:
                 group = stored.group
-                empty = self.mark(group) == Mark() and self._engine.last_segment(group) is None
+                empty = self.mark(group) == Mark() and self.engine.last_segment(group) is None
                 return group if empty and is_unused(self.get(group)) else None
         return None
 
@@ -205,7 +205,7 @@ class LogCatalog:
         if reason := describe_stale_record(record, mark):
             # Writing the record would raise its revision, and so hide that a vote may be lost.
             raise CorruptEntry(0, reason, url=self._url)
-        stored_end = last_stored_index(record, self._engine.last_segment(group))
+        stored_end = last_stored_index(record, self.engine.last_segment(group))
         rest = uncovered_segments(segments, included)
         record = pruned_record(record, included, max(stored_end, mark.last_id.index))
         return record, Change(
@@ -255,11 +255,11 @@ class LogCatalog:
         record = replace(known.record(b"", previous.identity), suspect=known.end, suspect_term=term)
         if known.snapshot is not None and end < known.snapshot.last_included.index:
             record = pruned_record(record, known.snapshot.last_included, known.end)
-        last_segment = self._engine.last_segment(group)
+        last_segment = self.engine.last_segment(group)
         return recover(record, self.segments(group), last_segment, Mark(), url=self._url)
 
     def _stored_end(self, record: LogRecord) -> int:
-        last_segment = self._engine.last_segment(record.identity.group)
+        last_segment = self.engine.last_segment(record.identity.group)
         return max(last_stored_index(record, last_segment), record.last_pruned.index)
 
 

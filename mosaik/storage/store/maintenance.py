@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from mosaik.errors import CorruptEntry, StorageMismatch, StorageUnavailable
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
-from mosaik.storage.contract import GroupLog, LogIdentity
+from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change, Engine, Fenced
 from mosaik.storage.store.batch import plan_batch
 from mosaik.storage.store.crash_recovery import (
@@ -31,7 +31,7 @@ from mosaik.storage.store.format.metadata import (
     log_record,
     store_record,
 )
-from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.ownership import reset_log_record
 from mosaik.storage.store.repair import pruned_record, uncovered_segments
 from mosaik.storage.store.rollback import successor_store
@@ -52,7 +52,7 @@ class InspectedLog(NamedTuple):
             entry, readable or not. Otherwise 0.
     """
 
-    log: EngineLog[Any]
+    log: GroupLog[Any]
     mark: LogId
     error: CorruptEntry | None
     loss: str
@@ -103,7 +103,7 @@ def inspect_log(store: EngineStore, group: bytes, after: LogId | None = None) ->
         loss = (
             f"entry {record.faulty_index} was corrupt, and the log waits for a leader to supply it"
         )
-    log: EngineLog[Any] = EngineLog(store, LogSlot(record.identity, state, read_only=True), None)
+    log: GroupLog[Any] = GroupLog(store, LogSlot(record.identity, state, read_only=True), None)
     return InspectedLog(log, mark.last_id, end_error, loss, repair_end)
 
 
@@ -153,7 +153,7 @@ def _contradicts_mark(log: GroupLog[Any], mark: LogId) -> bool:
 
 
 def clear_faulty(store: EngineStore, group: bytes) -> bool:
-    """Undo `Repairable.mark_faulty` if every stored entry is readable again.
+    """Undo `EngineStore.mark_faulty` if every stored entry is readable again.
 
     Returns:
         True if the log had a faulty entry and no longer has one.

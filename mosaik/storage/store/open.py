@@ -36,7 +36,6 @@ from mosaik.errors import (
     StorageLocked,
     StorageUnavailable,
 )
-from mosaik.storage.contract import Store
 from mosaik.storage.engine import Engine, Fenced, Layout, Location, Probe, SavesCopy
 from mosaik.storage.store.crash_recovery import is_complete
 from mosaik.storage.store.fork_safety import close_engine, register_engine, store_file_matcher
@@ -45,7 +44,7 @@ from mosaik.storage.store.ownership import (
     claim,
     read_owner,
 )
-from mosaik.storage.store.pool import share
+from mosaik.storage.store.pool import Store, share
 from mosaik.storage.store.rollback import claim_remote_store
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
@@ -169,7 +168,7 @@ def open_store(
         sidecars = _locate_sidecars(spec, url, data_dir)
     display_url = url.text() if location.path is None else f"{spec.scheme}://{location.path}"
 
-    def open_() -> Store:
+    def open_() -> EngineStore:
         if sidecars is not None:
             _make_directory(sidecars.lock.parent)
             _refuse_foreign_database(location, sidecars, spec.files, display_url)

@@ -230,25 +230,6 @@ def check_components(requested: LogIdentity, stored: LogIdentity, url: str) -> N
     )
 
 
-def check_supplied_log(requested: LogIdentity, supplied: LogIdentity, url: str) -> None:
-    """Check that a log which the application opened itself belongs to this node and group.
-
-    Raises:
-        StorageMismatch: It does not. The message names what differs.
-    """
-    check_components(requested, supplied, url)
-    for part in ("peer", "group"):
-        expected, actual = getattr(requested, part), getattr(supplied, part)
-        if expected != actual:
-            raise StorageMismatch(
-                f"the supplied log belongs to {part} {short(actual)}, not to "
-                f"{short(expected)}; pass the store to the group instead, which opens or "
-                "creates the right log",
-                part=part,
-                url=url,
-            )
-
-
 def _describe_change(part: str, old: str, new: str) -> str:
     """Describe how a component of the group id changed. An empty value means that it is not set."""
     kind, _, number = part.partition(".")

@@ -1,9 +1,10 @@
-"""The pool of stores that are open in this process. Groups that name the same store share it."""
+"""`Store`, and the pool through which the groups of one process share a store that they all name."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from functools import partial
 from threading import Lock
 from typing import Any, Final, TypeVar, overload
 from weakref import WeakValueDictionary
@@ -11,17 +12,12 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from mosaik.errors import ConfigError, StorageClosed, StorageError, StorageLocked
-from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import short
-from mosaik.storage.contract import (
-    Description,
-    GroupLog,
-    LogIdentity,
-    Repairable,
-    Store,
-)
+from mosaik.storage.contract import Description, LogIdentity
 from mosaik.storage.store.fork_safety import ForkSafeLock
+from mosaik.storage.store.log import GroupLog
+from mosaik.storage.store.store import EngineStore
 
 C = TypeVar("C")
 
@@ -31,7 +27,7 @@ class _PoolEntry:
 
     __slots__ = ("options", "peer", "store", "users")
 
-    def __init__(self, store: Store, options: msgspec.Struct, peer: bytes) -> None:
+    def __init__(self, store: EngineStore, options: msgspec.Struct, peer: bytes) -> None:
         self.store: Final = store
         self.options: Final = options
         self.peer: Final = peer
@@ -63,18 +59,11 @@ os.register_at_fork(
 
 
 def share(
-    key: str, options: msgspec.Struct, open_: Callable[[], Store], *, peer: bytes
-) -> SharedStore:
+    key: str, options: msgspec.Struct, open_: Callable[[], EngineStore], *, peer: bytes
+) -> Store:
     """Return a handle of the store with this key, and open the store if this process has not yet.
 
-    A store that is poisoned, or was closed through `GroupLog.store`, is no longer shared. It is
-    opened again.
-
-    Args:
-        key: Identifies the store within this process.
-        options: The store's options. All handles must use the same ones.
-        open_: Opens the store.
-        peer: The node's id.
+    A poisoned store is no longer shared. It is opened again.
 
     Raises:
         ConfigError: This process has the store open with other options.
@@ -91,15 +80,25 @@ def share(
             raise StorageLocked(
                 f"node {short(opened.peer)} in this process has this store open; give each node a store "
                 f"of its own",
-                url=opened.store.describe().url,
+                url=opened.store.url,
             )
         elif opened.options != options:
             raise ConfigError(
-                f"{opened.store.describe().url} is open in this process with other "
+                f"{opened.store.url} is open in this process with other "
                 f"options: {_differences(opened.options, options)}. Groups that share a "
                 "store must use the same options"
             )
-        return SharedStore(key, opened)
+        opened.users += 1
+        return Store(opened.store, partial(_release, key, opened))
+
+
+def _release(key: str, opened: _PoolEntry) -> None:
+    """Drop one handle. The caller holds the store's lock."""
+    opened.users -= 1
+    if not opened.users:
+        if _table.get(key) is opened:
+            del _table[key]
+        opened.store.close()
 
 
 def is_open(key: str) -> bool:
@@ -109,13 +108,12 @@ def is_open(key: str) -> bool:
         return opened is not None and not _is_unusable(opened.store)
 
 
-def _is_unusable(store: Store) -> bool:
-    if store.poisoned is not None or bool(getattr(store, "closed", False)):
+def _is_unusable(store: EngineStore) -> bool:
+    if store.closed:
         return True
-    check: Callable[[], None] | None = getattr(store, "check", None)
     try:
-        if check is not None:  # A remote session may have ended while the store was idle.
-            check()
+        if store.is_remote:  # The session may have ended while the store was idle.
+            store.check()
     except StorageError:
         return True
     return False
@@ -130,27 +128,28 @@ def _differences(old: msgspec.Struct, new: msgspec.Struct) -> str:
     )
 
 
-class SharedStore:
-    """One user's handle of a shared store. Closing the last handle closes the store.
+class Store:
+    """A handle of an open database that holds the logs of one node's groups.
 
-    `Store` and `Repairable` document its methods.
-
-    Attributes:
-        shared: The underlying store, which is the same object for all handles.
+    `open_storage` returns one. The users of a store in one process share it, and closing the last
+    handle closes the database. Every method may block.
     """
 
-    def __init__(self, key: str, opened: _PoolEntry) -> None:
-        self._key = key
-        self._opened: _PoolEntry | None = opened
-        self.shared: Final = opened.store
-        opened.users += 1
+    def __init__(self, shared: EngineStore, release: Callable[[], None] | None = None) -> None:
+        #: The same object for all handles. It also has the operations for repair and maintenance.
+        self.shared: Final = shared
+        self._release = release or shared.close
+        self._lock = _store_lock(shared.key)
+        self._closed = False
 
     @property
     def key(self) -> str:
-        return self._key
+        """A string that is equal for all handles of the same store, such as the engine and real path."""
+        return self.shared.key
 
     @property
     def poisoned(self) -> BaseException | None:
+        """The exception that poisoned this store, or None."""
         return self.shared.poisoned
 
     @overload
@@ -160,67 +159,77 @@ class SharedStore:
     def log(
         self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
     ) -> GroupLog[Any]:
+        """Open a group's log, and create it if it does not exist. Does not scan the entries.
+
+        Args:
+            identity: The group and node that the log belongs to.
+            decode: The function with which `Entry.command` decodes the entries that are read.
+
+        Raises:
+            StorageMismatch: The store belongs to another node, or it holds a log with the same key
+                and machine but other components.
+            CorruptEntry: An acknowledged entry at the end of the log is missing or corrupt.
+        """
         return self._require_open().log(identity, decode)
 
     def logs(self) -> list[LogIdentity]:
+        """Return the identities of all logs in the store.
+
+        Raises:
+            CorruptEntry: An acknowledged log is missing, or its record is corrupt.
+        """
         return self._require_open().logs()
 
     def commit(self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
+        """Write the batches of several logs in one atomic transaction with one sync.
+
+        Every batch is validated before the transaction begins.
+
+        Args:
+            batches: Pairs of a log of this store and its batch. A log may occur only once.
+
+        Raises:
+            StorageError: As for `GroupLog.write`.
+        """
         self._require_open().commit(batches)
 
     def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
+        """Read and verify every entry of a log.
+
+        Args:
+            log: A log of this store.
+            report: Called periodically with the index reached.
+
+        Raises:
+            CorruptEntry: For the first corrupt entry.
+        """
         self._require_open().verify(log, report)
 
-    def first_corrupt(self, identity: LogIdentity, index: int) -> int:
-        shared = self._require_open()
-        return shared.first_corrupt(identity, index) if isinstance(shared, Repairable) else index
-
-    def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
-        shared = self._require_open()
-        return isinstance(shared, Repairable) and shared.repair(identity, entries)
-
-    def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
-        shared = self._require_open()
-        return (
-            shared.read_for_repair(identity, first, limit) if isinstance(shared, Repairable) else []
-        )
-
-    def discard_covered(self, identity: LogIdentity) -> bool:
-        shared = self._require_open()
-        return isinstance(shared, Repairable) and shared.discard_covered(identity)
-
-    def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
-        shared = self._require_open()
-        return isinstance(shared, Repairable) and shared.mark_faulty(identity, first)
-
     def describe(self) -> Description:
+        """Return the store's effective configuration."""
         return self.shared.describe()
 
     def idle(self) -> None:
+        """Do deferred work, such as flushing the watermark. The writer thread calls this when idle."""
         self._require_open().idle()
 
     def close(self) -> None:
-        with _store_lock(self._key):
-            opened, self._opened = self._opened, None
-            if opened is None:
-                return
-            opened.users -= 1
-            if opened.users:
-                return
-            if _table.get(self._key) is opened:
-                del _table[self._key]
-            opened.store.close()
+        """Close the store. Calling this again does nothing."""
+        with self._lock:
+            if not self._closed:
+                self._closed = True
+                self._release()
 
-    def _require_open(self) -> Store:
-        if self._opened is None:
+    def _require_open(self) -> EngineStore:
+        if self._closed:
             raise StorageClosed("this handle of the store is closed", url=self.describe().url)
         return self.shared
 
-    def __enter__(self) -> SharedStore:
+    def __enter__(self) -> Store:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
     def __repr__(self) -> str:
-        return f"SharedStore({self.shared!r})"
+        return f"Store({self.shared!r})"

@@ -74,7 +74,7 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LogSlot:
-    """The mutable state of an open log, shared by all of its `EngineLog` handles.
+    """The mutable state of an open log, shared by all of its `GroupLog` handles.
 
     Attributes:
         identity: The group and node that the log belongs to.

@@ -1,4 +1,4 @@
-"""`EngineStore`: the implementation of `Store` on top of any `Engine`.
+"""`EngineStore`: an open store on any `Engine`, which all its `Store` handles share.
 
 Theory of operation
 -------------------
@@ -47,7 +47,7 @@ from mosaik.errors import (
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
-from mosaik.storage.contract import Description, GroupLog, LogIdentity
+from mosaik.storage.contract import Description, LogIdentity
 from mosaik.storage.engine import Change, Engine, Fenced
 from mosaik.storage.store.batch import BatchPlan, plan_batch
 from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
@@ -55,7 +55,7 @@ from mosaik.storage.store.fork_safety import ForkSafeLock, close_engine
 from mosaik.storage.store.format.metadata import LogRecord, StoreRecord, log_record
 from mosaik.storage.store.format.segments import ReadSegments, all_segments
 from mosaik.storage.store.format.watermark import Header, Mark, Watermark
-from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.ownership import (
     check_components,
     check_identity,
@@ -72,7 +72,7 @@ _logger = logging.getLogger(__name__)
 
 
 class EngineStore:
-    """A `Store` that is also `Repairable`, implemented on an open and synced engine.
+    """A store on an open and synced engine. `Store` documents the methods that both classes have.
 
     Args:
         engine: The engine. The store closes it.
@@ -101,7 +101,8 @@ class EngineStore:
         self.record = record
         self.catalog: Final = LogCatalog(engine, watermark, url)
         self._engine: Engine | None = engine
-        self._key = key
+        self._fence: Final = engine if isinstance(engine, Fenced) else None
+        self.key: Final = key
         self._watermark = watermark
         self._on_release = released
         self._description = engine.describe()
@@ -113,23 +114,16 @@ class EngineStore:
     # -- Store -------------------------------------------------------------------------------------
 
     @property
-    def key(self) -> str:
-        """See `Store.key`."""
-        return self._key
-
-    @property
     def poisoned(self) -> BaseException | None:
-        """See `Store.poisoned`."""
         return self._poison
 
     @overload
-    def log(self, identity: LogIdentity, decode: None = None) -> EngineLog[Any]: ...
+    def log(self, identity: LogIdentity, decode: None = None) -> GroupLog[Any]: ...
     @overload
-    def log(self, identity: LogIdentity, decode: Callable[[bytes], C]) -> EngineLog[C]: ...
+    def log(self, identity: LogIdentity, decode: Callable[[bytes], C]) -> GroupLog[C]: ...
     def log(
         self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
-    ) -> EngineLog[Any]:
-        """See `Store.log`."""
+    ) -> GroupLog[Any]:
         with self._lock:
             engine = self._require_usable()
             check_identity(identity, self.record, self.url)
@@ -141,16 +135,14 @@ class EngineStore:
                 self._slots[identity.group] = slot
             check_components(identity, slot.identity, self.url)
             slot.released = False
-            return EngineLog(self, slot, decode)
+            return GroupLog(self, slot, decode)
 
     def logs(self) -> list[LogIdentity]:
-        """See `Store.logs`."""
         with self._lock, self.translate_errors():
             self._require_usable()
             return [self.catalog.identity(group) for group in self.catalog.groups()]
 
     def commit(self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
-        """See `Store.commit`."""
         with self._lock:
             engine = self._require_usable()
             if self._watermark is not None and self._watermark.is_overdue:
@@ -162,22 +154,18 @@ class EngineStore:
                     raise
 
     def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
-        """See `Store.verify`."""
         self._slot_of(log)
         verify(log, self.url, report)
 
     def describe(self) -> Description:
-        """See `Store.describe`."""
         return self._description
 
     def idle(self) -> None:
-        """Flush the watermark. See `Store.idle`."""
         with self._lock:
             self._require_usable()
             self.flush_watermark()
 
     def close(self) -> None:
-        """See `Store.close`."""
         with self._lock:
             if self._engine is None or self._pid != os.getpid():
                 return
@@ -186,17 +174,24 @@ class EngineStore:
             finally:
                 self._close_engine()
 
-    # -- Repairable --------------------------------------------------------------------------------
+    # -- Repair ------------------------------------------------------------------------------------
 
     def first_corrupt(self, identity: LogIdentity, index: int) -> int:
-        """See `Repairable.first_corrupt`."""
+        """Return the start of the run of unreadable entries that includes ``index``.
+
+        Like the other repairs, it raises `CorruptEntry` if more than entries is lost.
+        """
         with self._lock, self.translate_errors():
             self._require_usable()
             check_identity(identity, self.record, self.url)
             return self.catalog.first_corrupt(bytes(identity.group), index)
 
     def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
-        """See `Repairable.repair`."""
+        """Overwrite corrupt entries with another replica's, which start at the first corrupt one.
+
+        Returns False, with nothing changed, if they differ from the original ones or are too few to
+        prove that they match.
+        """
         with self._lock:
             engine = self._require_usable()
             check_identity(identity, self.record, self.url)
@@ -207,14 +202,18 @@ class EngineStore:
             return change is not None
 
     def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
-        """See `Repairable.read_for_repair`."""
+        """Read about ``limit`` bytes of entries, suspect or not, up to the first unreadable one."""
         with self._lock, self.translate_errors():
             self._require_usable()
             check_identity(identity, self.record, self.url)
             return self.catalog.read_for_repair(bytes(identity.group), first, limit)
 
     def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
-        """See `Repairable.mark_faulty`."""
+        """Make the entries from a corrupt one on `GroupLog.suspect`, until a leader overwrites them.
+
+        The log is never shortened to less than its snapshot. Returns True if it can be opened now,
+        and False, with nothing changed, if the entry is readable or no other voter could supply it.
+        """
         with self._lock:
             engine, group = self._require_usable(), bytes(identity.group)
             check_identity(identity, self.record, self.url)
@@ -236,7 +235,10 @@ class EngineStore:
             return True
 
     def discard_covered(self, identity: LogIdentity) -> bool:
-        """See `Repairable.discard_covered`."""
+        """Prune a log, even one that cannot be opened, past corrupt entries that its snapshot replaces.
+
+        Returns True if the log has changed, so that a failed open or read is worth another attempt.
+        """
         with self._lock, self.translate_errors():
             engine = self._require_usable()
             check_identity(identity, self.record, self.url)
@@ -263,7 +265,7 @@ class EngineStore:
     @property
     def is_remote(self) -> bool:
         """True if another process can take the store over unnoticed; see `check`."""
-        return isinstance(self._engine, Fenced)
+        return self._fence is not None and self._engine is not None
 
     @property
     def header(self) -> Header | None:
@@ -279,10 +281,10 @@ class EngineStore:
             StoragePoisoned, StorageClosed: The store was unusable already.
         """
         with self._lock, self.translate_errors():
-            engine = self._require_usable()
-            if isinstance(engine, Fenced):
+            self._require_usable()
+            if self._fence is not None:
                 try:
-                    engine.check()
+                    self._fence.check()
                 except StorageLocked as error:
                     self._mark_poisoned(error)
                     raise
@@ -325,7 +327,7 @@ class EngineStore:
             record = self.catalog.find(bytes(group))
             return record.snapshot.last_included.index if record and record.snapshot else 0
 
-    # -- Used by EngineLog -------------------------------------------------------------------------
+    # -- Used by GroupLog -------------------------------------------------------------------------
 
     @contextmanager
     def reading(self, slot: LogSlot) -> Generator[ReadSegments]:
@@ -418,7 +420,7 @@ class EngineStore:
                 with self.translate_errors():
                     record = self.catalog.get(old)
                     state = self.catalog.state(record)
-                require(EngineLog(self, LogSlot(record.identity, state, read_only=True), None))
+                require(GroupLog(self, LogSlot(record.identity, state, read_only=True), None))
             self.move_log(old, identity)
         message = "%s: the log of group %s was never used, and now is that of group %s"
         _logger.info(message, self.url, short(old), short(identity.group))
@@ -484,7 +486,7 @@ class EngineStore:
         return record
 
     def _slot_of(self, log: GroupLog[Any]) -> LogSlot:
-        if not isinstance(log, EngineLog) or log.store is not self:
+        if log.store is not self:
             raise InvalidBatch(f"{log!r} is not a log of this store", url=self.url)
         return log.slot
 
@@ -591,6 +593,11 @@ class EngineStore:
         """
         with self._lock:
             yield self._require_logs_closed(*groups)
+
+    def wrap_engine(self, wrapper: Engine) -> None:
+        """Send all further calls to a wrapper of the engine, which injects faults."""
+        self._engine = self.catalog.engine = wrapper
+        self._description = wrapper.describe()
 
     @contextmanager
     def translate_errors(self) -> Generator[None]:

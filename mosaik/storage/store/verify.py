@@ -15,7 +15,7 @@ from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.run import runs_of
-from mosaik.storage.contract import GroupLog
+from mosaik.storage.store.log import GroupLog
 
 #: Bytes to read at a time.
 _CHUNK_SIZE: Final = 1 << 20
@@ -50,7 +50,7 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 def verify(log: GroupLog[Any], url: str, report: _Report | None = None) -> None:
-    """Implement `Store.verify` for any `GroupLog`."""
+    """Implement `Store.verify`."""
     previous = log.last_pruned
     index, end = previous.index + 1, log.last_id
     while index <= end.index:

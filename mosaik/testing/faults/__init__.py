@@ -1,4 +1,4 @@
-"""Store wrappers that inject disk faults.
+"""Engine wrappers that inject disk faults.
 
 A wrapper is selected by a prefix on the URL of any store, as in `slow+lmdb:///data?delay=200ms`:
 
@@ -7,44 +7,23 @@ A wrapper is selected by a prefix on the URL of any store, as in `slow+lmdb:///d
 - `full+` runs out of space (`FullOptions`).
 - `switched+` injects the faults that another process requests at run time (`DiskFaults`).
 
-To write your own, subclass `WrappedStore`, override `WrappedStore.write`, and register a `Wrapper`
+To write your own, subclass `WrappedEngine`, override `WrappedEngine.write`, and register a `Wrapper`
 for it in the `mosaik.storage` entry-point group.
 """
 
 from __future__ import annotations
 
-from mosaik.testing.faults.disks import (
-    FaultyOptions,
-    FaultyStore,
-    FullOptions,
-    FullStore,
-    SlowOptions,
-    SlowStore,
-    faulty,
-    full,
-    slow,
-)
-from mosaik.testing.faults.switched import (
-    DiskFaults,
-    SwitchedOptions,
-    SwitchedStore,
-    switched,
-    write_faults,
-)
-from mosaik.testing.faults.wrapper import WrappedLog, WrappedStore, Wrapper
+from mosaik.testing.faults.disks import FaultyOptions, FullOptions, SlowOptions, faulty, full, slow
+from mosaik.testing.faults.switched import DiskFaults, SwitchedOptions, switched, write_faults
+from mosaik.testing.faults.wrapper import WrappedEngine, Wrapper
 
 __all__ = [
     "DiskFaults",
     "FaultyOptions",
-    "FaultyStore",
     "FullOptions",
-    "FullStore",
     "SlowOptions",
-    "SlowStore",
     "SwitchedOptions",
-    "SwitchedStore",
-    "WrappedLog",
-    "WrappedStore",
+    "WrappedEngine",
     "Wrapper",
     "faulty",
     "full",

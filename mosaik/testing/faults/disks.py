@@ -13,19 +13,20 @@ from __future__ import annotations
 
 import errno
 import time
+from collections.abc import Sequence
 from typing import Annotated, Final
 
 import msgspec
 
-from mosaik.errors import CorruptEntry, InvalidBatch, StorageFull
-from mosaik.storage import Store
+from mosaik.errors import StorageFull
+from mosaik.storage import Change
 from mosaik.storage.url import Seconds, Size
-from mosaik.testing.faults.wrapper import Batches, WrappedStore, Wrapper
+from mosaik.testing.faults.wrapper import WrappedEngine, Wrapper
 
 #: A commit number, counted from 1. 0 disables the fault.
 _CommitNumber = Annotated[int, msgspec.Meta(ge=0)]
 
-#: The faults already injected in this process, by store key. Each fault fires once, not once per
+#: The faults already injected in this process, by URL. Each fault fires once, not once per
 #: open, so a replica finds a healthy store when it reopens after a failure. Closing a healthy store
 #: resets it.
 _injected: Final[dict[str, set[str]]] = {}
@@ -51,46 +52,40 @@ class FaultyOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     full_at: _CommitNumber = 0
 
 
-class FaultyStore(WrappedStore):
-    """A store that fails chosen commits. Empty commits and those the inner store rejects are not counted."""
+class _Faulty(WrappedEngine[FaultyOptions]):
+    """Fails chosen commits. Those that the inner engine rejects are not counted."""
 
-    def __init__(self, inner: Store, options: FaultyOptions) -> None:
-        super().__init__("faulty", inner)
-        self._schedule = {name: at for name, at in msgspec.structs.asdict(options).items() if at}
-        self._commits = 0
+    _commits = 0
+    _failed = False
 
-    def write(self, batches: Batches) -> None:
-        if all(batch.is_empty for _, batch in batches):
-            super().write(batches)
-            return
+    def write(self, changes: Sequence[Change]) -> None:
         self._commits += 1
-        if self._should_inject("full_at"):
-            raise StorageFull(
-                f"injected fault: no space for commit {self._commits}", url=self.describe().url
-            )
-        if self._should_inject("fail_write_at"):
-            raise self.poison(self._make_error("write"))
+        if self._is_due("full_at"):
+            raise StorageFull(f"injected fault: no space for commit {self._commits}", url=self.url)
+        if self._is_due("fail_write_at"):
+            self._fail("write")
         try:
-            super().write(batches)
-        except (InvalidBatch, CorruptEntry, StorageFull):
+            super().write(changes)
+        except StorageFull:
             self._commits -= 1
             raise
-        if self._should_inject("fail_sync_at"):
-            raise self.poison(self._make_error("sync"))
+        if self._is_due("fail_sync_at"):
+            self._fail("sync")
 
-    def _should_inject(self, fault: str) -> bool:
-        injected = _injected.setdefault(self.key, set())
-        if self._schedule.get(fault) != self._commits or fault in injected:
+    def _is_due(self, fault: str) -> bool:
+        injected = _injected.setdefault(self.url, set())
+        if getattr(self.options, fault) != self._commits or fault in injected:
             return False
         injected.add(fault)
         return True
 
-    def _make_error(self, call: str) -> OSError:
-        return OSError(errno.EIO, f"injected fault: the {call} of commit {self._commits} failed")
+    def _fail(self, call: str) -> None:
+        self._failed = True
+        raise OSError(errno.EIO, f"injected fault: the {call} of commit {self._commits} failed")
 
     def close(self) -> None:
-        if self.poisoned is None:
-            _injected.pop(self.key, None)
+        if not self._failed:
+            _injected.pop(self.url, None)
         super().close()
 
 
@@ -104,53 +99,35 @@ class SlowOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     delay: Seconds
 
 
-class SlowStore(WrappedStore):
-    """A store that delays each commit. The delay blocks the writer thread, not the event loop."""
-
-    def __init__(self, inner: Store, options: SlowOptions) -> None:
-        super().__init__("slow", inner)
-        self._delay = options.delay
-
-    def write(self, batches: Batches) -> None:
-        super().write(batches)
-        # This sleep is the simulated latency.
-        time.sleep(self._delay)
+class _Slow(WrappedEngine[SlowOptions]):
+    def write(self, changes: Sequence[Change]) -> None:
+        super().write(changes)
+        time.sleep(self.options.delay)  # This blocks the writer thread, not the event loop.
 
 
 class FullOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The options of a `full+` URL.
 
+    Once a commit does not fit, every commit raises `StorageFull` until the store is closed. Pruning
+    frees no space.
+
     Attributes:
-        after: The capacity in bytes of encoded entries, such as `1MiB`.
+        after: The bytes of segments that may be written after the store is opened, such as `1MiB`.
     """
 
     after: Size
 
 
-class FullStore(WrappedStore):
-    """A store with a limited capacity, counted from when it was opened.
+class _Full(WrappedEngine[FullOptions]):
+    _used = 0
 
-    Once a commit does not fit, every commit raises `StorageFull` until the store is closed. Pruning
-    frees no space.
-    """
-
-    def __init__(self, inner: Store, options: FullOptions) -> None:
-        super().__init__("full", inner)
-        self._remaining = int(options.after)
-        self._full = False
-
-    def write(self, batches: Batches) -> None:
-        if all(batch.is_empty for _, batch in batches):
-            super().write(batches)
-            return
-        size = sum(len(entry.sealed) for _, batch in batches for entry in batch.entries)
-        self._full = self._full or size > self._remaining
-        if self._full:
-            raise StorageFull("injected fault: the disk is full", url=self.describe().url)
-        super().write(batches)
-        self._remaining -= size
+    def write(self, changes: Sequence[Change]) -> None:
+        self._used += sum(len(data) for change in changes for _, data in change.segments)
+        if self._used > self.options.after:
+            raise StorageFull("injected fault: the disk is full", url=self.url)
+        super().write(changes)
 
 
-faulty: Final = Wrapper("faulty", FaultyOptions, FaultyStore)
-slow: Final = Wrapper("slow", SlowOptions, SlowStore)
-full: Final = Wrapper("full", FullOptions, FullStore)
+faulty: Final = Wrapper("faulty", FaultyOptions, _Faulty)
+slow: Final = Wrapper("slow", SlowOptions, _Slow)
+full: Final = Wrapper("full", FullOptions, _Full)

@@ -9,17 +9,16 @@ replaced atomically.
 from __future__ import annotations
 
 import errno
-import os
 import time
-from contextlib import ExitStack
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Final
 
 import msgspec
 
 from mosaik.errors import ConfigError, StorageFull
-from mosaik.storage import Store
-from mosaik.testing.faults.wrapper import Batches, WrappedStore, Wrapper
+from mosaik.storage import Change, Engine
+from mosaik.testing.faults.wrapper import WrappedEngine, Wrapper
 
 #: File names in the node's data directory.
 FAULTS_FILE: Final = "mosaik.faults"
@@ -79,46 +78,28 @@ class SwitchedOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The options of a `switched+` URL. There are none: faults are set with `write_faults`."""
 
 
-class SwitchedStore(WrappedStore):
-    """A store that injects the faults set in its node's data directory."""
-
-    def __init__(self, inner: Store, data_dir: Path) -> None:
-        super().__init__("switched", inner)
-        self._data_dir = data_dir
-
-    def write(self, batches: Batches) -> None:
-        if all(batch.is_empty for _, batch in batches):
-            super().write(batches)
-            return
-        faults = read_faults(self._data_dir)
-        if faults.full:
-            raise StorageFull("injected fault: the disk is full", url=self.describe().url)
-        super().write(batches)
-        if faults.delay:
-            # This sleep is the simulated latency.
-            time.sleep(faults.delay)
-        if faults.fail_until and (times := read_failed_syncs(self._data_dir)) < faults.fail_until:
-            _write_atomically(self._data_dir / FAILED_SYNCS_FILE, b"%d" % (times + 1))
-            raise self.poison(OSError(errno.EIO, "injected fault: the sync failed"))
-
-
-class _Switched(Wrapper[SwitchedOptions]):
-    def connect(
-        self,
-        inner: Store,
-        options: SwitchedOptions,
-        opened: ExitStack,
-        *,
-        data_dir: Path | None,
-        peer: bytes,
-    ) -> WrappedStore:
-        del options, opened, peer
+class _Switched(WrappedEngine[SwitchedOptions]):
+    def __init__(
+        self, inner: Engine, scheme: str, options: SwitchedOptions, data_dir: Path | None
+    ) -> None:
         if data_dir is None:
             raise ConfigError(
                 f"a switched+ store reads its faults from {FAULTS_FILE} in the data "
                 "directory, but this node has none; set [network] data_dir"
             )
-        return SwitchedStore(inner, Path(os.fspath(data_dir)))
+        super().__init__(inner, scheme, options, data_dir)
+        self._directory = data_dir
+
+    def write(self, changes: Sequence[Change]) -> None:
+        faults = read_faults(self._directory)
+        if faults.full:
+            raise StorageFull("injected fault: the disk is full", url=self.url)
+        super().write(changes)
+        if faults.delay:
+            time.sleep(faults.delay)  # This is the simulated latency.
+        if faults.fail_until and (times := read_failed_syncs(self._directory)) < faults.fail_until:
+            _write_atomically(self._directory / FAILED_SYNCS_FILE, b"%d" % (times + 1))
+            raise OSError(errno.EIO, "injected fault: the sync failed")
 
 
-switched: Final = _Switched("switched", SwitchedOptions)
+switched: Final = Wrapper("switched", SwitchedOptions, _Switched)

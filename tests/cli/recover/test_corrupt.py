@@ -21,7 +21,7 @@ from mosaik.primitives.membership import (
     Role,
     configuration_codec,
 )
-from mosaik.storage import Repairable, open_storage
+from mosaik.storage import open_storage
 from tests.cli.recover.survivors import append_corrupt_tail, contents, replica, survivor
 from tests.cli.stores import corrupt_entries
 from tests.storage.support import end_of, entries, identity
@@ -127,8 +127,7 @@ def test_plan_refuses_to_discard_longer_log_awaiting_repair(
     before = contents(long, 2)[1]
     corrupt_entries(tmp_path / "2.db", 8)
     with closing(open_storage(long, peer=me.peer)) as store:
-        assert isinstance(store, Repairable)
-        assert store.mark_faulty(me, 8)
+        assert store.shared.mark_faulty(me, 8)
         log = store.log(me)
         log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=5)))
     for _ in range(2):  # planning changes nothing
@@ -151,8 +150,7 @@ def test_repair_restores_faulty_log_within_one_segment(tmp_path: Path) -> None:
     corrupt_entries(tmp_path / "2.db", 8, 15)
     me = identity(peer=replica(2).peer)
     with closing(open_storage(urls[1], peer=me.peer)) as store:
-        assert isinstance(store, Repairable)
-        assert store.mark_faulty(me, 8)
+        assert store.shared.mark_faulty(me, 8)
         log = store.log(me)
         log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=5)))
     assert main(["recover", "repair", *urls]) == 0
@@ -224,8 +222,7 @@ def test_salvage_stops_at_entry_awaiting_repair(
     url = survivor(tmp_path, 1, count=500)
     corrupt_entries(tmp_path / "1.db", 480)
     with closing(open_storage(url, peer=replica(1).peer)) as store:
-        assert isinstance(store, Repairable)
-        assert store.mark_faulty(identity(peer=replica(1).peer), 480)
+        assert store.shared.mark_faulty(identity(peer=replica(1).peer), 480)
     assert main(["log", "backup", "--salvage", url, str(tmp_path / "kept.backup")]) == 0
     output = capsys.readouterr().err
     assert "waits for a leader to supply it" in output

@@ -22,10 +22,8 @@ from mosaik.groups.bonds import bootstrap_guard
 from mosaik.groups.status import build_report
 from mosaik.machines import Counter
 from mosaik.primitives.ids import Digest
-from mosaik.storage import open_storage
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.store import EngineStore
-from mosaik.testing.faults.wrapper import WrappedStore
 from mosaik.transport import MemoryHub
 from tests.groups.bonds.test_bootstrap_guard import AnyGroup, Nodes, has_log, nodes
 from tests.groups.fakes import KEY, fast
@@ -173,13 +171,6 @@ async def test_log_whose_commands_are_all_pruned_still_prevents_the_bootstrap(
         assert log.last_pruned.index > log.hard_state.first_command
     async with started(tmp_path) as node:
         await refusal(join(node, NEW_KEY))
-
-
-async def test_store_that_is_not_built_on_an_engine_follows_the_rule(tmp_path: Path) -> None:
-    await add_once(tmp_path)
-    async with started(tmp_path) as node:
-        with WrappedStore("mine", open_storage("lmdb", peer=node.peer, data_dir=tmp_path)) as store:
-            await refusal(join(node, NEW_KEY, store=store))
 
 
 async def test_every_node_of_a_cluster_fails_after_a_change_of_the_key(

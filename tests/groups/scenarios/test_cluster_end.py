@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from mosaik.errors import ClusterLost, StoragePoisoned
-from mosaik.groups import Consistency
+from mosaik.groups import Consistency, GroupKey
 from mosaik.machines import Counter
 from tests.groups.fakes import FakeStore, World, fast
 from tests.groups.runtime.log.test_storage_faults import Fault
@@ -76,7 +76,13 @@ async def test_poisoned_store_is_reopened_by_every_group_in_it(world: World) -> 
     node = await world.node()
     store = FakeStore()
     one = join(node, store)
-    two = join(node, store, fast(query_timeout=2.0))
+    stage = node.groups.with_key(GroupKey.from_secret("another group key for tests"))
+    two = (
+        stage.with_state_machine(Counter())
+        .with_log_storage(store)
+        .with_consensus_config(fast())
+        .join()
+    )
     assert one.id != two.id
     await settle([one])
     await settle([two])

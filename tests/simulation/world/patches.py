@@ -20,7 +20,8 @@ from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.log import open as log_open
 from mosaik.groups.runtime.snapshots import download
 from mosaik.storage import writer
-from mosaik.storage.contract import Store
+from mosaik.storage.store.pool import Store
+from mosaik.storage.store.store import EngineStore
 from mosaik.transport import multiplex
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.loop import VirtualLoop
@@ -44,7 +45,7 @@ def patch_system(
     context: RunContext,
     *,
     open_store: Callable[..., Store],
-    create_worker: Callable[[Store], writer.Worker],
+    create_worker: Callable[[EngineStore], writer.Worker],
     create_core: Callable[..., Consensus],
 ) -> Generator[None]:
     """Patch the clocks, random sources, `fdatasync` and the given factories until the block exits."""

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from mosaik.errors import CorruptEntry, MosaikError, StorageError
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.storage.contract import GroupLog, LogIdentity
+from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Engine
-from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.ownership import claim
 from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.store import EngineStore
@@ -53,9 +53,9 @@ class SimStore(EngineStore):
 
     def log(
         self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
-    ) -> EngineLog[Any]:
+    ) -> GroupLog[Any]:
         try:
-            log: EngineLog[Any] = super().log(identity, decode)
+            log: GroupLog[Any] = super().log(identity, decode)
         except CorruptEntry as error:
             self._require(
                 self.disk.corrupted_since_open, f"reports an intact log as corrupt: {error}"
@@ -135,7 +135,7 @@ class SimStore(EngineStore):
         if power_loss and synced is not None:
             self.disk.watermark.write_bytes(synced)
 
-    def _check_opened_log(self, log: EngineLog[Any]) -> None:
+    def _check_opened_log(self, log: GroupLog[Any]) -> None:
         """Compare a log that was just opened with the model, and update the model."""
         context, node, disk = self._context, self._node, self.disk
         model = disk.contents
@@ -163,7 +163,7 @@ class SimStore(EngineStore):
         disk.corrupted_since_open = False
         disk.contents = node.store = actual
 
-    def _check_recovered_state(self, model: PlainStore, log: EngineLog[Any]) -> None:
+    def _check_recovered_state(self, model: PlainStore, log: GroupLog[Any]) -> None:
         """Require that the hard state is unchanged and that every lost entry is marked as suspect."""
         corrupted = self.disk.corrupted_since_open
         suspect = log.suspect.end if log.suspect is not None else 0

@@ -14,7 +14,8 @@ import msgspec
 
 from mosaik.consensus import BootstrapGate, Consensus, Effects, EventKind, Input, Resumed, View
 from mosaik.consensus.parameters import Parameters
-from mosaik.storage.contract import Store
+from mosaik.storage.store.pool import Store
+from mosaik.storage.store.store import EngineStore
 from tests.simulation.checks import Property, monitor
 from tests.simulation.scenario import Scenario
 from tests.simulation.world.client import SimClient
@@ -107,9 +108,9 @@ class World(RunContext):
         return next(node for node in self.nodes if node.name == name)
 
     def _open_store(self, url: str, **_: Any) -> Store:
-        return self._node_named(url.removeprefix("sim://")).open_store()
+        return Store(self._node_named(url.removeprefix("sim://")).open_store())
 
-    def _create_worker(self, store: Store) -> SimWorker:
+    def _create_worker(self, store: EngineStore) -> SimWorker:
         assert isinstance(store, SimStore)
         worker = self._node_named(store.disk.name).worker = SimWorker(self, store)
         return worker

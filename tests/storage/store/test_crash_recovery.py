@@ -20,7 +20,7 @@ from mosaik.storage.store.crash_recovery import recover
 from mosaik.storage.store.format.metadata import LogRecord
 from mosaik.storage.store.format.segments import HEAD_SIZE, ReadSegments, pack, valid_prefix
 from mosaik.storage.store.format.watermark import Mark
-from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.maintenance import inspect_log, scan_inspected_log
 from mosaik.storage.store.state import LogState
 from mosaik.storage.store.store import EngineStore
@@ -53,7 +53,7 @@ class StoredLog:
             log.append(self.run[at : at + 2])
         abandon(store)
 
-    def open(self) -> tuple[EngineStore, EngineLog[Any]]:
+    def open(self) -> tuple[EngineStore, GroupLog[Any]]:
         store = open_disk(self.disk, self.path)
         try:
             return store, store.log(identity())
@@ -152,7 +152,7 @@ def assert_lost_batch_is_detected(path: Path, change: MakeBatch) -> None:
         store.close()
 
 
-MakeBatch = Callable[[EngineLog[Any]], WriteBatch[Any]]
+MakeBatch = Callable[[GroupLog[Any]], WriteBatch[Any]]
 CHANGES: dict[str, MakeBatch] = {
     "vote": lambda log: WriteBatch(hard_state=hard(log, term=7)),
     "truncation": lambda _: WriteBatch(truncate_from=5),
@@ -447,14 +447,15 @@ def test_open_reads_only_last_segment(tmp_path: Path, monkeypatch: pytest.Monkey
 
 
 def test_batch_with_out_of_range_position_is_refused(tmp_path: Path) -> None:
-    log = open_disk(Disk(), tmp_path).log(identity())
+    store = open_disk(Disk(), tmp_path)
+    log = store.log(identity())
     for log_id in (LogId(1, MAX_COUNT + 1, 0), LogId(MAX_COUNT + 1, 5, 0), LogId(1, 5, 1 << 32)):
         with pytest.raises(InvalidBatch, match="not a position"):
             log.write(WriteBatch(reset_to=log_id))
     with pytest.raises(InvalidBatch, match="terms and indices end at"):
         log.append(entries(1, term=MAX_COUNT + 1))
     assert log.last_id == LogId()
-    log.store.close()
+    store.close()
 
 
 def test_open_accepts_corrupt_tail_that_became_readable(stored: StoredLog) -> None:

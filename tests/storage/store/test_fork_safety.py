@@ -133,7 +133,7 @@ def test_child_opens_store_that_was_closed_before_fork(tmp_path: Path) -> None:
         require(name)
         open_storage(name, peer=PEER, data_dir=tmp_path).close()
         wait_for_result = run_forked(partial(open_storage, name, peer=PEER, data_dir=tmp_path))
-        assert wait_for_result().startswith("SharedStore")
+        assert wait_for_result().startswith("Store")
 
 
 def test_child_starts_own_writer_and_cannot_use_parents(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,7 +19,7 @@ from mosaik.storage import open_existing, open_storage
 from mosaik.storage.store.format.segments import HEAD_SIZE
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.maintenance import inspect_log, reset_log, scan_inspected_log
-from mosaik.storage.store.pool import SharedStore
+from mosaik.storage.store.pool import Store
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.store.verify import Finding, find_corruption
 from tests.storage.stores import place_of, url_of
@@ -204,7 +204,7 @@ def test_reset_log_empties_one_log_with_new_store_id(durable_backend: str, tmp_p
     before = log.hard_state.store
     store.close()
     store = open_existing(durable_backend, data_dir=tmp_path)
-    assert isinstance(store, SharedStore)
+    assert isinstance(store, Store)
     assert isinstance(store.shared, EngineStore)
     hard_state = reset_log(store.shared, identity().group)
     assert hard_state is not None

@@ -20,7 +20,8 @@ from mosaik.errors import (
 from mosaik.storage import EnginePlugin, Location, StorageURL, Store
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.store.open import open_engine_store
-from mosaik.storage.store.pool import SharedStore, share
+from mosaik.storage.store.pool import share
+from mosaik.storage.store.store import EngineStore
 from tests.storage.support import OTHER, PEER, Disk, DiskEngine, entries, identity
 
 
@@ -40,33 +41,15 @@ class DiskPlugin:
         self.opened += 1
         return DiskEngine(self.disk)
 
-    def open(self, path: Path, *, speed: int = 1, peer: bytes = PEER) -> SharedStore:
-        store = self.plugin.open(
+    def open(self, path: Path, *, speed: int = 1, peer: bytes = PEER) -> Store:
+        return self.plugin.open(
             StorageURL.from_path("disk", path), Options(speed), data_dir=None, peer=peer
         )
-        assert isinstance(store, SharedStore)
-        return store
 
 
 @pytest.fixture
 def disk_plugin() -> DiskPlugin:
     return DiskPlugin()
-
-
-def test_pool_reopens_store_closed_through_a_log(disk_plugin: DiskPlugin, tmp_path: Path) -> None:
-    a = disk_plugin.open(tmp_path)
-    log = a.log(identity())
-    log.append(entries(1))
-    log.store.close()
-    with pytest.raises(StorageClosed):
-        a.log(identity())
-    b = disk_plugin.open(tmp_path)
-    assert disk_plugin.opened == 2
-    assert b.log(identity()).last().index == 1
-    a.close()
-    # Closing the old handle did not affect the new store.
-    assert b.log(identity()).last().index == 1
-    b.close()
 
 
 def test_store_closes_with_its_last_handle(disk_plugin: DiskPlugin, tmp_path: Path) -> None:
@@ -132,9 +115,9 @@ def test_failed_open_releases_lock(disk_plugin: DiskPlugin, tmp_path: Path) -> N
 def test_slow_open_does_not_block_other_stores() -> None:
     """It must not block a fork either, which may be requested on the event loop."""
     asked, answer = threading.Event(), threading.Event()
-    opened: list[SharedStore] = []
+    opened: list[Store] = []
 
-    def slowly() -> Store:
+    def slowly() -> EngineStore:
         asked.set()
         answer.wait(30)
         return open_engine_store(MemoryEngine, key="slow", url="slow", peer=PEER)
@@ -142,7 +125,7 @@ def test_slow_open_does_not_block_other_stores() -> None:
     def ask() -> None:
         opened.append(share("slow", Options(), slowly, peer=PEER))
 
-    def at_once() -> Store:
+    def at_once() -> EngineStore:
         return open_engine_store(MemoryEngine, key="quick", url="quick", peer=PEER)
 
     both = [threading.Thread(target=ask) for _ in range(2)]

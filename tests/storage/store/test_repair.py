@@ -1,4 +1,4 @@
-"""Tests of `Repairable`: a corrupt acknowledged entry is either repaired or marked faulty."""
+"""Tests of repair: a corrupt acknowledged entry is either repaired or marked faulty."""
 
 from __future__ import annotations
 
@@ -20,11 +20,10 @@ from mosaik.primitives.membership import (
 )
 from mosaik.primitives.position import IndexRange
 from mosaik.primitives.run import runs_of
-from mosaik.storage import Repairable
 from mosaik.storage.store import catalog
 from mosaik.storage.store.crash_recovery import is_complete
 from mosaik.storage.store.format.segments import HEAD_SIZE, ReadSegments, Segment, pack
-from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.maintenance import inspect_log
 from mosaik.storage.store.repair import splice
 from mosaik.storage.store.store import EngineStore
@@ -65,7 +64,7 @@ def stored(tmp_path: Path) -> StoredLog:
     return StoredLog(tmp_path, b"q" * 32)
 
 
-def assert_faulty_from_5(log: EngineLog[Any], stored: StoredLog) -> None:
+def assert_faulty_from_5(log: GroupLog[Any], stored: StoredLog) -> None:
     assert log.suspect == IndexRange(5, 9)
     assert log.last_id == end_of(stored.run[:4])
     assert log.get_range(0, 99) == stored.run[:4]
@@ -74,7 +73,6 @@ def assert_faulty_from_5(log: EngineLog[Any], stored: StoredLog) -> None:
 def test_entries_from_faulty_one_stay_suspect_until_overwritten(stored: StoredLog) -> None:
     stored.flip(5)
     store = stored.open()
-    assert isinstance(store, Repairable)
     with pytest.raises(CorruptEntry) as found:
         store.log(identity()).get_range(1, 9)
     assert store.mark_faulty(identity(), found.value.index)

@@ -13,7 +13,7 @@ from mosaik.errors import ConfigError, StorageFull, StoragePoisoned
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, open_storage
 from mosaik.testing.faults import switched as wrapper
-from mosaik.testing.faults.wrapper import Batches, WrappedStore
+from mosaik.testing.faults.wrapper import WrappedEngine
 from mosaik.testing.processes.fault_injection import NodeDisk
 from tests.storage.support import PEER, entries, identity
 
@@ -51,8 +51,9 @@ def test_fail_sync_fails_exactly_the_requested_number_of_syncs(
     disk.fail_sync()
     disk.fail_sync(2)
     for number in range(1, 4):
-        with pytest.raises(StoragePoisoned, match="injected fault: the sync failed"):
+        with pytest.raises(StoragePoisoned) as raised:
             append(opened())
+        assert "injected fault: the sync failed" in str(raised.value.__cause__)
         assert disk.failed_syncs == number
     log = opened()
     append(log)
@@ -86,16 +87,16 @@ def test_disk_stays_full_when_other_faults_are_added(opened: Open, disk: NodeDis
 def test_fault_set_during_failing_sync_is_not_overwritten(
     opened: Open, disk: NodeDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write = WrappedStore.write
+    write = WrappedEngine.write
 
-    def interrupted(self: WrappedStore, batches: Batches) -> None:
+    def interrupted(self: WrappedEngine[Any], batches: Any) -> None:
         write(self, batches)
         disk.fill()
 
     append(log := opened())
     disk.fail_sync()
     with monkeypatch.context() as patched:
-        patched.setattr(WrappedStore, "write", interrupted)
+        patched.setattr(WrappedEngine, "write", interrupted)
         with pytest.raises(StoragePoisoned):
             append(log)
     with pytest.raises(StorageFull):

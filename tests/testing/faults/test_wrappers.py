@@ -6,7 +6,7 @@ import asyncio
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,6 @@ from mosaik.errors import (
     InvalidBatch,
     Offline,
     OutcomeUnknown,
-    StorageClosed,
     StorageError,
     StorageFull,
     StoragePoisoned,
@@ -29,12 +28,7 @@ from mosaik.machines import Counter
 from mosaik.network import Network
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, Writer, list_backends, open_storage
-from mosaik.storage.plugin import WrapperPlugin
-from mosaik.storage.store.pool import SharedStore
-from mosaik.testing.faults import (
-    FaultyStore,
-    faulty,
-)
+from mosaik.storage.store.pool import Store
 from mosaik.testing.storage import (
     BackendUnderTest,
     Rule,
@@ -57,11 +51,10 @@ class Opener:
         self.directory = directory
         self.stack = ExitStack()
 
-    def __call__(self, url: str, **where: Any) -> SharedStore:
+    def __call__(self, url: str, **where: Any) -> Store:
         """Open a store. `{}` in the URL stands for the test's directory."""
         store = open_storage(url.format(self.directory), peer=PEER, **where)
         self.stack.callback(store.close)
-        assert isinstance(store, SharedStore)
         return store
 
 
@@ -85,9 +78,9 @@ def test_failed_sync_poisons_store_and_keeps_batch(opened: Opener) -> None:
     store = opened(url)
     log = store.log(identity())
     append(log, 5)
-    with pytest.raises(StoragePoisoned, match=r"sync of commit 6 failed.*faulty\+sqlite://"):
+    with pytest.raises(StoragePoisoned):
         append(log)
-    assert isinstance(store.poisoned, OSError)
+    assert "sync of commit 6 failed" in str(store.poisoned)
     for use in (lambda: append(log), lambda: log.get(1), store.logs, store.idle):
         with pytest.raises(StoragePoisoned):
             use()
@@ -99,8 +92,9 @@ def test_failed_write_poisons_store_and_drops_batch(opened: Opener) -> None:
     url = "faulty+lmdb://{}/a?fail_write_at=3"
     log = opened(url).log(identity())
     append(log, 2)
-    with pytest.raises(StoragePoisoned, match="write of commit 3 failed"):
+    with pytest.raises(StoragePoisoned):
         append(log)
+    assert "write of commit 3 failed" in str(log.store.poisoned)
     reopened = opened(url).log(identity())
     assert reopened.last().index == 2
 
@@ -110,22 +104,25 @@ def test_fault_fires_once_until_healthy_store_is_closed(opened: Opener) -> None:
     first = opened(url)
     log = first.log(identity())
     append(log)
-    with pytest.raises(StoragePoisoned, match="write"):
+    with pytest.raises(StoragePoisoned):
         append(log)
+    assert "write" in str(log.store.poisoned)
     first.close()
     second = opened(url)
     log = second.log(identity())
     append(log, 3)
-    with pytest.raises(StoragePoisoned, match="sync"):
+    with pytest.raises(StoragePoisoned):
         append(log)
+    assert "sync" in str(log.store.poisoned)
     third = opened(url)
     log = third.log(identity())
     append(log, 10)
     third.close()
     log = opened(url).log(identity())
     append(log)
-    with pytest.raises(StoragePoisoned, match="write"):
+    with pytest.raises(StoragePoisoned):
         append(log)
+    assert "write" in str(log.store.poisoned)
 
 
 def test_full_at_rejects_one_commit_and_allows_retry(opened: Opener) -> None:
@@ -144,8 +141,9 @@ def test_rejected_and_empty_commits_are_not_counted(opened: Opener) -> None:
         log.write(WriteBatch())
         with pytest.raises(InvalidBatch):
             log.append(entries(1))  # Index 1 is taken.
-    with pytest.raises(StoragePoisoned, match="commit 2"):
+    with pytest.raises(StoragePoisoned):
         append(log)
+    assert "commit 2" in str(log.store.poisoned)
 
 
 def test_faulty_without_options_injects_nothing(opened: Opener) -> None:
@@ -199,8 +197,9 @@ def test_url_options_are_split_between_wrappers_and_inner_store(opened: Opener) 
     assert described.url.startswith("slow+faulty+lmdb://")
     log = store.log(identity())
     append(log)
-    with pytest.raises(StoragePoisoned, match="commit 2"):
+    with pytest.raises(StoragePoisoned):
         append(log)
+    assert "commit 2" in str(log.store.poisoned)
     with pytest.raises(StoragePoisoned):
         log.get(1)
 
@@ -264,48 +263,22 @@ for room in range(64):
     assert 0 < int(process.stdout or 0) < 63, process.stderr
 
 
-def test_opening_twice_shares_wrapper_and_inner_store(opened: Opener) -> None:
+def test_wrapper_is_applied_once_and_affects_every_handle(opened: Opener) -> None:
     url = "faulty+sqlite://{}/a.db?fail_sync_at=3"
     one, other, direct = opened(url), opened(url), opened("sqlite://{}/a.db")
-    assert one.shared is other.shared
-    assert isinstance(one.shared, FaultyStore)
-    inner = one.shared.inner
-    assert isinstance(inner, SharedStore)
-    assert inner.shared is direct.shared
-    assert one.key == other.key != direct.key
+    assert one.describe().url.count("faulty+") == 1
     append(one.log(identity("a")))
     append(other.log(identity("b")))
-    append(direct.log(identity("c")))  # This commit bypasses the wrapper and is not counted.
     with pytest.raises(StoragePoisoned):
-        append(other.log(identity("b")))
+        append(direct.log(identity("c")))
     with pytest.raises(StoragePoisoned):
         one.log(identity("a"))
-    append(direct.log(identity("c")))
     opened(url)
-    with pytest.raises(ConfigError, match="fail_sync_at=3 there and fail_sync_at=4 here"):
+    with pytest.raises(ConfigError, match=r"fail_sync_at=3.*fail_sync_at=4"):
         opened("faulty+sqlite://{}/a.db?fail_sync_at=4")
 
 
-def test_closed_wrapper_raises_storage_closed(opened: Opener) -> None:
-    store = opened("faulty+memory://")
-    log = store.log(identity())
-    append(log)
-    store.close()
-    uses: list[Callable[[], object]] = [lambda: log.get(1), lambda: append(log)]
-    for use in uses:
-        with pytest.raises(StorageClosed):
-            use()
-
-
-def test_wrapper_rejects_log_of_another_store(opened: Opener) -> None:
-    one, other = opened("faulty+memory://"), opened("faulty+memory://")
-    log = other.log(identity())
-    with pytest.raises(InvalidBatch, match="not a log of this store"):
-        one.commit([(log, WriteBatch(entries=entries(1)))])
-
-
 def test_backend_list_marks_wrappers(capsys: pytest.CaptureFixture[str]) -> None:
-    assert isinstance(faulty, WrapperPlugin)
     marked = {each.scheme for each in list_backends() if each.wraps}
     assert marked >= {"faulty", "slow", "full"}
     assert "sqlite" not in marked

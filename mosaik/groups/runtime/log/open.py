@@ -32,14 +32,11 @@ from mosaik.storage import (
     Description,
     GroupLog,
     LogIdentity,
-    Repairable,
     Store,
     Writer,
 )
 from mosaik.storage.data_dir.store_check import StoreCheck, open_unrecorded
 from mosaik.storage.store.catalog import rolled_back_error
-from mosaik.storage.store.log import EngineLog
-from mosaik.storage.store.ownership import check_supplied_log
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import is_memory_url
 
@@ -56,7 +53,7 @@ _locks: Final[WeakValueDictionary[tuple[int, int, str], asyncio.Lock]] = WeakVal
 
 def _lock_of(writer: Writer, purpose: str) -> asyncio.Lock:
     """Return a lock that the groups of one store and one event loop share."""
-    key = id(asyncio.get_running_loop()), id(writer.shared_store), purpose
+    key = id(asyncio.get_running_loop()), id(writer.store.shared), purpose
     return _locks.setdefault(key, asyncio.Lock())
 
 
@@ -155,18 +152,18 @@ class OpenedLog:
         self.recovered = recovered
         self.volatile = Capability.KILL_SAFE not in writer.store.describe().capabilities
         """True if the store loses its data when the process dies."""
-        self.logs_with_commands = _logs_with_commands(writer, identity)
+        self.logs_with_commands = _logs_with_commands(writer)
         """The store's logs that hold commands. The writer thread updates it when a log is closed."""
 
     @property
-    def store(self) -> object:
+    def store(self) -> EngineStore:
         """The open store that holds the log. Other groups may share it."""
-        return self._writer.shared_store
+        return self._writer.store.shared
 
     @property
     def is_remote(self) -> bool:
         """True if the store is on a server and can be lost without notice; see `check`."""
-        return isinstance(self.store, EngineStore) and self.store.is_remote
+        return self.store.is_remote
 
     def check_duty(self) -> asyncio.Lock:
         """Return the lock of the one group that calls `check` for all groups of the store."""
@@ -174,8 +171,7 @@ class OpenedLog:
 
     async def check(self) -> None:
         """Raise `StorageError` if the store no longer belongs to this node."""
-        if isinstance(self.store, EngineStore):
-            await self._writer.call(self.store.check)
+        await self._writer.call(self.store.check)
 
     def write(self, batch: WriteBatch[Any], done: Callable[[StorageError | None], None]) -> None:
         """Commit a batch, and call ``done`` with None or the error."""
@@ -248,23 +244,16 @@ class OpenedLog:
         await self._writer.close()
 
     def _release(self) -> None:
-        if isinstance(self._log, EngineLog):
-            self._log.slot.released = True
+        self._log.slot.released = True
         if not self._is_deleted and self._log.hard_state.first_command:
             self.logs_with_commands[self.identity.group] = self.identity
         else:
             self.logs_with_commands.pop(self.identity.group, None)
 
 
-def _logs_with_commands(writer: Writer, own: LogIdentity) -> dict[bytes, LogIdentity]:
+def _logs_with_commands(writer: Writer) -> dict[bytes, LogIdentity]:
     if writer.worker.logs_with_commands is None:
-        store, found = writer.shared_store, list[LogIdentity]()
-        if isinstance(store, EngineStore):
-            found = store.logs_with_commands()
-        else:
-            with suppress(CorruptEntry):  # It must stop only the group whose log is corrupt.
-                others = [each for each in store.logs() if each.group != own.group]
-                found = [each for each in others if store.log(each).hard_state.first_command]
+        found = writer.store.shared.logs_with_commands()
         writer.worker.logs_with_commands = {each.group: each for each in found}
     return writer.worker.logs_with_commands
 
@@ -283,37 +272,28 @@ class CorruptLog:
 
     def __init__(self, writer: Writer, identity: LogIdentity) -> None:
         self._writer = writer
+        self._store = writer.store.shared
         self._identity = identity
 
     async def first_corrupt(self, index: int) -> int:
-        """Return the index at which the repair must start; see `Repairable`."""
-        store, identity = self._writer.store, self._identity
-        if not isinstance(store, Repairable):
-            return index
-        return await self._writer.call(lambda: store.first_corrupt(identity, index))
+        """Return the index at which the repair must start."""
+        return await self._writer.call(partial(self._store.first_corrupt, self._identity, index))
 
     async def discard_covered(self, index: int) -> bool:
-        """Prune the log up to its snapshot, if that can remove the corruption; see `Repairable`."""
-        store, shared, identity = self._writer.store, self._writer.shared_store, self._identity
+        """Prune the log up to its snapshot, if that can remove the corruption."""
         first = await self.first_corrupt(index)
 
         def discard() -> bool:
             # The entry that follows the snapshot may be hidden by a corrupt one in its segment.
-            if (
-                isinstance(shared, EngineStore)
-                and first > shared.snapshot_index(identity.group) + 1
-            ):
+            if first > self._store.snapshot_index(self._identity.group) + 1:
                 return False
-            return isinstance(store, Repairable) and store.discard_covered(identity)
+            return self._store.discard_covered(self._identity)
 
         return await self._writer.call(discard)
 
     async def repair(self, entries: Sequence[Entry[Any]]) -> bool:
-        """Write fetched entries back, and return True if that repaired the log; see `Repairable`."""
-        store, identity = self._writer.store, self._identity
-        return await self._writer.call(
-            lambda: isinstance(store, Repairable) and store.repair(identity, entries)
-        )
+        """Write fetched entries back, and return True if that repaired the log."""
+        return await self._writer.call(partial(self._store.repair, self._identity, entries))
 
     def read_for_repair(self, first: int, limit: int, on_entries: EntriesCallback) -> None:
         """Read entries for a peer's repair. If the read fails, the callback is not called."""
@@ -331,9 +311,7 @@ def _read_for_repair(
         if not isinstance(outcome, Exception):
             on_entries(outcome)
 
-    store = writer.store
-    if isinstance(store, Repairable):
-        writer.run(partial(store.read_for_repair, identity, first, limit), on_result)
+    writer.run(partial(writer.store.shared.read_for_repair, identity, first, limit), on_result)
 
 
 def _identity_of(config: GroupConfig, node: HostNode) -> LogIdentity:
@@ -353,13 +331,11 @@ async def _open_writer(choice: StorageChoice, node: HostNode, check: StoreCheck 
     chosen = choice.storage
     if chosen is None:
         raise ConfigError("no storage was chosen; resolve() the choice first")
-    if not isinstance(chosen, GroupLog | Store):
-        return await Writer.open(
-            partial(check.open, chosen)
-            if check
-            else partial(open_unrecorded, chosen, peer=node.peer)
-        )
-    return Writer(chosen.store if isinstance(chosen, GroupLog) else chosen)
+    if isinstance(chosen, Store):
+        return Writer(chosen)
+    return await Writer.open(
+        partial(check.open, chosen) if check else partial(open_unrecorded, chosen, peer=node.peer)
+    )
 
 
 async def open_corrupt_log(
@@ -398,17 +374,11 @@ async def open_log(
     """
     identity = _identity_of(config, node)
     decode = Codec[Any](machine.command_type, strict=True).decode
-    supplied_log = choice.storage if isinstance(choice.storage, GroupLog) else None
     check = _store_check(node, identity)
     writer = await _open_writer(choice, node, check)
 
-    def opened(marked_faulty: bool) -> OpenedLog:
-        store = writer.store
-        if supplied_log is None or marked_faulty:
-            log: GroupLog[Any] = store.log(identity, decode)
-        else:
-            check_supplied_log(identity, supplied_log.identity, store.describe().url)
-            log = supplied_log
+    def opened() -> OpenedLog:
+        log = writer.store.log(identity, decode)
         if check is not None:
             check.accept(log)
         if previous is not None:
@@ -419,16 +389,15 @@ async def open_log(
         _require_durability(choice, node, writer.store)
         if check is not None:
             check.require_log(writer.store)
-        if supplied_log is None and isinstance(writer.shared_store, EngineStore):
-            writer.shared_store.rebind_unused(identity, check.require_expected if check else None)
-        if isinstance(previous, EngineLog) and isinstance(writer.shared_store, EngineStore):
-            writer.shared_store.resume_log(previous.slot)
+        writer.store.shared.rebind_unused(identity, check.require_expected if check else None)
+        if previous is not None:
+            writer.store.shared.resume_log(previous.slot)
         if corruption is None or _is_readable(writer.store, identity, corruption.index):
-            return opened(marked_faulty=False)
+            return opened()
         earliest = corruption
         while _mark_faulty(writer.store, identity, earliest):
             try:
-                return opened(marked_faulty=True)
+                return opened()
             except CorruptEntry as error:
                 if error.index >= earliest.index:
                     raise  # Marking the entry faulty made no progress.
@@ -444,7 +413,7 @@ async def open_log(
 
 
 def _require_continuation(previous: GroupLog[Any], log: GroupLog[Any]) -> None:
-    """Refuse a reopened log that went back. Only an `EngineStore` can turn that into a suspect tail."""
+    """Refuse a reopened log that went back. The store should have turned that into a suspect tail."""
 
     def progress(each: GroupLog[Any]) -> tuple[int, int, bool, int]:
         hard, last = each.hard_state, each.last_id
@@ -461,7 +430,7 @@ def _require_continuation(previous: GroupLog[Any], log: GroupLog[Any]) -> None:
 
 def _is_readable(store: Store, identity: LogIdentity, index: int) -> bool:
     """Return True if a corrupt entry can be read again. A repair may have finished after its timeout."""
-    if not index or not isinstance(store, Repairable):
+    if not index:
         return False
     try:
         return store.log(identity).get(index) is not None
@@ -471,9 +440,9 @@ def _is_readable(store: Store, identity: LogIdentity, index: int) -> bool:
 
 def _mark_faulty(store: Store, identity: LogIdentity, corruption: CorruptEntry) -> bool:
     """Mark a corrupt entry and all later ones as faulty. Return True if the log can then be opened."""
-    if not corruption.index or not isinstance(store, Repairable):
+    if not corruption.index:
         return False  # Index 0 means corrupt metadata. No peer can restore a lost vote.
-    return store.mark_faulty(identity, corruption.index)
+    return store.shared.mark_faulty(identity, corruption.index)
 
 
 def _require_durability(choice: StorageChoice, node: HostNode, store: Store) -> None:

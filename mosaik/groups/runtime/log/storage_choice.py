@@ -11,7 +11,6 @@ from mosaik.errors import (
 )
 from mosaik.groups._host import HostNode
 from mosaik.storage import (
-    GroupLog,
     Storage,
     Store,
 )
@@ -30,7 +29,7 @@ class StorageChoice:
     """The application's choice of where to store a group's log.
 
     Args:
-        storage: A backend name or URL, a `Storage`, an open `Store`, a `GroupLog`, or None for the
+        storage: A backend name or URL, a `Storage`, an open `Store`, or None for the
             configured store.
         allow_volatile: Accept a store that loses its data when the process dies.
     """
@@ -39,7 +38,7 @@ class StorageChoice:
 
     def __init__(
         self,
-        storage: str | Storage[Any] | Store | GroupLog[Any] | None = None,
+        storage: str | Storage[Any] | Store | None = None,
         *,
         allow_volatile: bool = False,
     ) -> None:
@@ -49,7 +48,7 @@ class StorageChoice:
     @classmethod
     def checked(
         cls,
-        storage: str | Storage[Any] | Store | GroupLog[Any],
+        storage: str | Storage[Any] | Store,
         *,
         allow_volatile: bool,
     ) -> StorageChoice:
@@ -58,7 +57,7 @@ class StorageChoice:
         Raises:
             ConfigError: The argument is not a store, or is an incomplete one.
         """
-        if isinstance(storage, str | GroupLog | Store):
+        if isinstance(storage, str | Store):
             if storage == "":
                 raise ConfigError(
                     "with_log_storage got an empty name; name a backend, or omit the call"

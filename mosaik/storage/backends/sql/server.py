@@ -46,9 +46,10 @@ from mosaik.errors import (
 )
 from mosaik.primitives.ids import short
 from mosaik.storage.backends.sql.dialect import Dialect, ServerOptions
-from mosaik.storage.contract import Capability, Description, Store
+from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import SEGMENT_SIZE, Change, Layout, Location, Probe
 from mosaik.storage.plugin import EnginePlugin
+from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL
 
 if TYPE_CHECKING:

@@ -28,14 +28,15 @@ from mosaik.errors import ConfigError, MosaikError, StorageUnavailable
 from mosaik.storage.backends.user.adapter import RemoteStorageEngine, StorageEngine
 from mosaik.storage.backends.user.builtin import LogStore, native_url
 from mosaik.storage.backends.user.thread import StoreMethodError
-from mosaik.storage.contract import Capability, Store
+from mosaik.storage.contract import Capability
 from mosaik.storage.engine import Layout, Probe
 from mosaik.storage.plugin import API_VERSION
 from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage
 from mosaik.storage.store.fork_safety import store_file_matcher
 from mosaik.storage.store.open import SidecarFiles, StoreLock, open_engine_store, probe_missing_path
 from mosaik.storage.store.ownership import read_owner
-from mosaik.storage.store.pool import share
+from mosaik.storage.store.pool import Store, share
+from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL, read_options
 
 _PYTHON: Final = "python"
@@ -275,12 +276,14 @@ def _sidecars_of(store: Storage[Any]) -> SidecarFiles | None:
     return SidecarFiles.of(path.with_name(f"{path.name}.mosaik"), Layout.FILE)
 
 
-def _open(store: Storage[Any], key: str, url: str, peer: bytes, data_dir: Path | None) -> Store:
+def _open(
+    store: Storage[Any], key: str, url: str, peer: bytes, data_dir: Path | None
+) -> EngineStore:
     def open_with(
         connect: Callable[[], StorageEngine],
         sidecars: SidecarFiles | None,
         watermark_path: Path | None = None,
-    ) -> Store:
+    ) -> EngineStore:
         if sidecars is not None:
             make_directory(sidecars.lock.parent)
         return open_engine_store(

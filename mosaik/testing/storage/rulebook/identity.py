@@ -15,10 +15,7 @@ from mosaik.errors import (
     StorageError,
     StorageMismatch,
 )
-from mosaik.storage import Store
 from mosaik.storage.store.format import metadata
-from mosaik.storage.store.pool import SharedStore
-from mosaik.storage.store.store import EngineStore
 from mosaik.testing.storage.builders import make_entries, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
@@ -205,8 +202,6 @@ def stale_copy(context: RuleContext) -> None:
 def newer_format(context: RuleContext) -> None:
     with _patched(metadata, "FORMAT", metadata.FORMAT + 1):
         store = context.open()
-        if not isinstance(_innermost(store), EngineStore):
-            raise NotApplicable("the store does not use mosaik's record format")
         store.log(make_identity()).append(make_entries(3))
         context.close()
     with assert_raises(StorageMismatch, "opening a store of a newer format"):
@@ -227,7 +222,3 @@ def _patched(where: object, name: str, value: object) -> Generator[None]:
         yield
     finally:
         setattr(where, name, before)
-
-
-def _innermost(store: Store) -> Store:
-    return store.shared if isinstance(store, SharedStore) else store

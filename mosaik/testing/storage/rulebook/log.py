@@ -33,7 +33,8 @@ _MAX_PAYLOAD: Final = MAX_ENTRY_SIZE - HEADER_SIZE
     ),
 )
 def empty(context: RuleContext) -> None:
-    log = context.open_log()
+    store = context.open()
+    log = store.log(make_identity())
     assert_entries(log, [], "in a new log")
     if tuple(log.last()) != (0, 0) or log.snapshot is not None or log.suspect is not None:
         raise RuleViolation(
@@ -44,7 +45,7 @@ def empty(context: RuleContext) -> None:
         raise RuleViolation(
             f"a new log has the store id {log.hard_state.store!r}, expected 16 random bytes"
         )
-    if log.store.log(make_identity("other")).hard_state.store == log.hard_state.store:
+    if store.log(make_identity("other")).hard_state.store == log.hard_state.store:
         raise RuleViolation("two new logs have the same store id")
 
 

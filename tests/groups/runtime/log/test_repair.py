@@ -18,7 +18,7 @@ from mosaik.groups.runtime.log import open, repair, repair_fetch
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.machines import Counter
 from mosaik.primitives.entry import join_sealed
-from mosaik.storage import Capability, Description
+from mosaik.storage import Capability, Description, Store
 from mosaik.storage.store.format.segments import HEAD_SIZE
 from tests.groups.fakes import KEY, FakeNode, World, fast
 from tests.groups.test_group import CounterGroup, close_all, join, settle
@@ -43,7 +43,7 @@ class Site:
         self.disk = Disk()
 
     def join(self) -> CounterGroup:
-        self.store = open_disk(self.disk, self.path, engine=Engine, peer=self.node.peer)
+        self.store = Store(open_disk(self.disk, self.path, engine=Engine, peer=self.node.peer))
         stage = self.node.groups.with_key(KEY).with_state_machine(Counter())
         config = fast(bootstrap_expect=self.members)
         return stage.with_log_storage(self.store).with_consensus_config(config).join()
@@ -317,5 +317,5 @@ async def test_fetcher_gives_up_early_only_if_peer_participates(
 def test_corrupt_metadata_cannot_be_marked_faulty(tmp_path: Path) -> None:
     """Corrupt metadata is reported with index 0, and no peer can restore a lost vote."""
     store = open_disk(Disk(), tmp_path)
-    assert not open._mark_faulty(store, identity(), CorruptEntry(0, "a vote is lost"))
+    assert not open._mark_faulty(Store(store), identity(), CorruptEntry(0, "a vote is lost"))
     store.close()

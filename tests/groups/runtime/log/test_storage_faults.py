@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import copy
 import inspect
 import threading
 import time
@@ -36,7 +35,8 @@ from mosaik.machines import Counter
 from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.storage import LogIdentity
 from mosaik.storage.backends.memory import MemoryEngine
-from tests.groups.fakes import KEY, FakeLog, FakeNode, FakeStore, World, fast
+from mosaik.storage.store.state import LogSlot
+from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
 from tests.groups.test_group import CounterGroup, close_all, join, settle
 from tests.waiting import until
 
@@ -147,7 +147,7 @@ async def test_group_ends_with_cause_after_three_store_failures(world: World) ->
 
 
 def corrupt_entry(reason: str) -> CorruptEntry:
-    return CorruptEntry(1, reason)
+    return CorruptEntry(0, reason)  # Metadata, which no peer can repair.
 
 
 @pytest.mark.parametrize("error", [corrupt_entry, StorageMismatch, InvalidBatch])
@@ -354,7 +354,7 @@ async def test_unreachable_store_is_retried_beyond_failure_limit(
     node, store, back = await world.node(), FakeStore(), asyncio.Event()
     loop, log = asyncio.get_running_loop(), store.log
 
-    def unavailable(identity: LogIdentity, decode: Any = None) -> FakeLog:
+    def unavailable(identity: LogIdentity, decode: Any = None) -> Any:
         if store.openings < 3 * lifecycle.MAX_FAILURES:
             store.openings += 1
             raise StorageUnavailable("the server restarts")
@@ -374,7 +374,7 @@ async def test_unreachable_store_is_retried_beyond_failure_limit(
 
 
 @pytest.mark.parametrize("lost", ["entries", "term", "vote", "cluster"])
-async def test_group_ends_when_a_store_without_an_engine_reopens_with_less(
+async def test_group_ends_when_its_store_fails_to_notice_a_rollback(
     world: World, lost: str
 ) -> None:
     store = FakeStore()
@@ -382,13 +382,14 @@ async def test_group_ends_when_a_store_without_an_engine_reopens_with_less(
     await group.when().online()
     await group.execute_many([Counter.Increment(1)] * 5)
     ((key, log),) = store.opened.items()
-    older = store.opened[key] = copy.copy(log)
-    older.rows = log.rows[:-2] if lost == "entries" else log.rows
-    older.hard_state = {
-        "term": replace(log.hard_state, term=log.hard_state.term - 1),
-        "vote": replace(log.hard_state, voted_for=None),
-        "cluster": HardState(store=bytes(16)),
-    }.get(lost, log.hard_state)
+    hard, last = log.hard_state, log.last_id
+    changes: dict[str, Any] = {
+        "entries": {"last_id": last._replace(index=last.index - 2)},
+        "term": {"hard_state": replace(hard, term=hard.term - 1)},
+        "vote": {"hard_state": replace(hard, voted_for=None)},
+        "cluster": {"hard_state": HardState(store=bytes(16))},
+    }
+    store.shared._slots[key] = LogSlot(log.identity, replace(log.slot.state, **changes[lost]))
     ended = group.when().committed().advanced()
     group._running._on_storage_error(StoragePoisoned("planted by the test"))
     with pytest.raises(GroupTerminated, match="rolled back or replaced") as raised:

@@ -17,7 +17,7 @@ from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.membership import next_store_id
 from mosaik.storage import open_storage
 from mosaik.storage.data_dir.manifest import Manifest
-from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import reset_log
 from mosaik.tickets import Ticket
 from tests.groups.bonds.test_bootstrap_guard import AnyGroup, Nodes, nodes
@@ -108,7 +108,7 @@ async def test_empty_log_that_was_used_still_refuses_other_parameters(
             store.commit([(log, WriteBatch(hard_state=fresh, reset_to=LogId()))])
     if past == "reset":
         with open_offline("sqlite", data_dir=tmp_path) as store:
-            reset_log(as_engine_store(store), identity.group)
+            reset_log(store.shared, identity.group)
     error = await failure(nodes.join(network, store="sqlite"))
     assert isinstance(error, StorageMismatch)
     assert error.part == "query_timeout"

@@ -13,6 +13,7 @@ from mosaik.errors import InvalidSnapshot
 from mosaik.groups.bonds.wire import SnapshotAvailable, SnapshotRequest
 from mosaik.groups.runtime.log import repair_fetch
 from mosaik.groups.runtime.snapshots import contents, transfer
+from mosaik.storage import Store
 from tests.groups.runtime.log.test_repair import Engine, Site
 from tests.groups.runtime.snapshots.harness import ONE, VALUE, corrupt
 from tests.groups.runtime.snapshots.members import Member, Members, count_and_prune
@@ -110,7 +111,9 @@ class Faulty:
 
     def start(self) -> None:
         member, site = self._member, self.site
-        member.storage = open_disk(site.disk, site.path, engine=Engine, peer=member.node.peer)
+        member.storage = Store(
+            open_disk(site.disk, site.path, engine=Engine, peer=member.node.peer)
+        )
         member.start()
 
     async def stop(self) -> None:

@@ -12,7 +12,6 @@ import pytest
 from mosaik.errors import StorageFull
 from mosaik.storage import GroupLog, Store, open_storage
 from mosaik.storage.backends.lmdb.engine import LmdbEngine
-from mosaik.storage.store.pool import SharedStore
 from mosaik.storage.store.store import EngineStore
 from tests.storage.stores import require, url_of
 from tests.storage.support import PEER, entries, identity
@@ -37,7 +36,7 @@ def growing(tmp_path: Path) -> Generator[Store]:
 
 def map_size(store: Store) -> int:
     """Return the current map size that the engine reports."""
-    assert isinstance(store, SharedStore)
+    assert isinstance(store, Store)
     assert isinstance(store.shared, EngineStore)
     engine = store.shared._engine
     assert engine is not None

@@ -14,7 +14,7 @@ from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import short
 from mosaik.storage import Store, open_storage
 from mosaik.storage.backends.sql.mariadb import mariadb
-from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.offline import open_offline
 from mosaik.storage.store import rollback
 from mosaik.storage.store.format.watermark import Header, Watermark
 from mosaik.storage.store.maintenance import reset_log
@@ -338,7 +338,7 @@ def test_restored_store_is_accepted_once_all_its_logs_are_reset(node: Node) -> N
         with pytest.raises(CorruptEntry, match=f"was rolled back after.*{short(each.group)}"):
             node.last()
         with open_offline(node.url) as store:
-            reset_log(as_engine_store(store), each.group)
+            reset_log(store.shared, each.group)
     assert node.last() == 0
     assert node.append() == 1
     node.lose_entries(1)

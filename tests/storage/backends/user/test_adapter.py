@@ -29,7 +29,6 @@ from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import (
     Batch,
     Capability,
-    Repairable,
     Storage,
     Store,
     list_backends,
@@ -37,7 +36,6 @@ from mosaik.storage import (
     open_storage,
 )
 from mosaik.storage.backends.user import adapter
-from mosaik.storage.offline import as_engine_store
 from mosaik.testing.storage import BackendUnderTest, Rule, RuleOutcome, rules, run_rule
 from tests.storage.backends.example_plugin import ROOT
 from tests.storage.backends.user.stores import DictStore, NeverSyncs
@@ -210,8 +208,7 @@ def test_corrupt_entry_is_reported_and_can_be_repaired(lost: bool, tmp_path: Pat
         with pytest.raises(CorruptEntry) as caught:
             log.get_range(1, 9)
         assert caught.value.index == 4
-        assert isinstance(handle, Repairable)
-        assert handle.repair(identity(), entries(9)[3:6])
+        assert handle.shared.repair(identity(), entries(9)[3:6])
         assert log.get_range(1, 9) == entries(9)
 
 
@@ -276,11 +273,11 @@ def test_check_notices_a_second_writer_of_a_store_without_a_path() -> None:
     fill(store, 3)
     other.record, other.entries = store.record, store.entries
     with opened(store) as handle:
-        as_engine_store(handle).check()
+        handle.shared.check()
         fill(other, 1)
         store.record = other.record
         with pytest.raises(StorageLocked, match="another process"):
-            as_engine_store(handle).check()
+            handle.shared.check()
 
 
 def test_commit_does_not_overwrite_a_second_writer_of_a_store_without_a_path() -> None:

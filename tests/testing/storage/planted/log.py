@@ -17,14 +17,14 @@ from mosaik.storage.store import store as store_module
 from mosaik.storage.store.batch import _Draft
 from mosaik.storage.store.format.metadata import LogRecord, RecordCodec
 from mosaik.storage.store.format.segments import Segment
-from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.store import EngineStore
 
 from .bug import Original, caught_by, missing_check
 
 __all__: list[str] = []
 
-GET_RANGE = (EngineLog, "get_range")
+GET_RANGE = (GroupLog, "get_range")
 VALIDATE_ENTRIES = (_Draft, "_validate_runs")
 RECORDS = (RecordCodec, "encode")
 
@@ -46,14 +46,14 @@ def last_entry_is_not_returned(original: Original, *args: Any, **kwargs: Any) ->
 
 @caught_by("LOG-03", "get_range(1, 7)", GET_RANGE)
 def range_end_is_exclusive(
-    original: Original, log: EngineLog[Any], first: int, last: int, **kwargs: Any
+    original: Original, log: GroupLog[Any], first: int, last: int, **kwargs: Any
 ) -> Any:
     return original(log, first, last - (last < log.last_id.index), **kwargs)
 
 
 @caught_by("LOG-03", "get_range(0, 99)", GET_RANGE)
 def range_start_is_not_clamped(
-    original: Original, log: EngineLog[Any], first: int, last: int, **kwargs: Any
+    original: Original, log: GroupLog[Any], first: int, last: int, **kwargs: Any
 ) -> Any:
     return original(log, first, last, **kwargs) if first > log.last_pruned.index else []
 

@@ -18,7 +18,7 @@ from mosaik.storage.store import store as store_module
 from mosaik.storage.store.format import metadata
 from mosaik.storage.store.format.metadata import RecordCodec
 from mosaik.storage.store.format.watermark import Mark, Watermark
-from mosaik.storage.store.pool import SharedStore
+from mosaik.storage.store.pool import Store
 from mosaik.storage.store.store import EngineStore
 
 from .bug import Original, caught_by
@@ -26,7 +26,7 @@ from .bug import Original, caught_by
 __all__: list[str] = []
 
 
-@caught_by("READ-02", "get on a closed store should", (SharedStore, "close"))
+@caught_by("READ-02", "get on a closed store should", (Store, "close"))
 def close_does_nothing(*_: object) -> None:
     """Do nothing."""
 
@@ -39,9 +39,9 @@ def closed_store_raises_wrong_error(original: Original, *args: Any) -> Any:
         raise AttributeError("'NoneType' object has no attribute 'rows'") from error
 
 
-@caught_by("READ-02", "it is closed already", (SharedStore, "close"))
-def second_close_raises(original: Original, store: SharedStore) -> None:
-    if store._opened is None:
+@caught_by("READ-02", "it is closed already", (Store, "close"))
+def second_close_raises(original: Original, store: Store) -> None:
+    if store._closed:
         raise StorageClosed("it is closed already")
     original(store)
 

@@ -23,9 +23,7 @@ from mosaik.storage import (
     Store,
 )
 from mosaik.storage.engine import Location
-from mosaik.storage.offline import as_engine_store
 from mosaik.storage.store.format.segments import HEAD_SIZE, all_segments, expanded
-from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.open import SidecarFiles, open_engine_store
 
 from .engines import DropsAfterCorruption, FallsBack, Trusts
@@ -37,7 +35,7 @@ _HEADER = struct.Struct(">BBHIQQQII")
 class LogProxy:
     """A proxy for a log."""
 
-    def __init__(self, inner: EngineLog[Any], store: StoreProxy) -> None:
+    def __init__(self, inner: GroupLog[Any], store: StoreProxy) -> None:
         self.inner = inner
         self.store = store
 
@@ -63,7 +61,7 @@ class StoreProxy:
         return getattr(self.inner, name)
 
     def log(self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None) -> Any:
-        return self.log_type(self.inner.log(identity, decode), self)  # type: ignore[arg-type]  # any of the proxies here
+        return self.log_type(self.inner.log(identity, decode), self)
 
     def commit(self, batches: Sequence[tuple[Any, WriteBatch[Any]]]) -> None:
         self.inner.commit([(getattr(log, "inner", log), batch) for log, batch in batches])
@@ -234,7 +232,7 @@ class MarksEnds(StoreProxy):
 
     def __init__(self, inner: Store) -> None:
         super().__init__(inner)
-        marks = as_engine_store(inner)._watermark
+        marks = inner.shared._watermark
         assert marks is not None
         acknowledge = marks.acknowledge
         marks.acknowledge = lambda log, mark: acknowledge(log, mark._replace(revision=0))  # type: ignore[method-assign]  # the planted bug
