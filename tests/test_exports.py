@@ -77,6 +77,16 @@ def test_unknown_name_raises_attribute_error() -> None:
         _ = mosaik.nonsense
 
 
+def test_public_name_has_one_meaning() -> None:
+    """A blocking handle has the name of the asynchronous one that it wraps."""
+    meanings: dict[str, object] = {}
+    for module in map(import_module, PUBLIC):
+        for name in module.__all__:
+            value = getattr(module, name)
+            if module.__name__ != "mosaik.blocking":
+                assert meanings.setdefault(name, value) is value, f"{module.__name__}.{name}"
+
+
 def test_at_most_220_names_are_public_outside_testing() -> None:
     modules = [import_module(each) for each in PUBLIC if not each.startswith("mosaik.testing")]
     assert len({name for module in modules for name in module.__all__}) <= 220

@@ -49,9 +49,9 @@ def _writes(
 
 # A writer is also a reader, and a `OnceReader` a `CellReader`. The keywords keep the overloads apart.
 @overload
-def _opens(*, writer: _Async[Args, aio.Map[K, V]]) -> _Sync[Args, Map[K, V]]: ...
+def _opens(*, writer: _Async[Args, aio.Dict[K, V]]) -> _Sync[Args, Dict[K, V]]: ...
 @overload
-def _opens(*, reader: _Async[Args, aio.MapReader[K, V]]) -> _Sync[Args, MapReader[K, V]]: ...
+def _opens(*, reader: _Async[Args, aio.DictReader[K, V]]) -> _Sync[Args, DictReader[K, V]]: ...
 @overload
 def _opens(*, writer: _Async[Args, aio.Vec[T]]) -> _Sync[Args, Vec[T]]: ...
 @overload
@@ -132,8 +132,8 @@ class Collection(Closing[A_co]):
         return read(self, len)
 
 
-class MapReader(Collection[aio.MapReader[K, V]], Mapping[K, V], Generic[K, V]):
-    """A read-only handle of a `Map`."""
+class DictReader(Collection[aio.DictReader[K, V]], Mapping[K, V], Generic[K, V]):
+    """A read-only handle of a `Dict`."""
 
     def __getitem__(self, key: K) -> V:
         return read(self, lambda each: each[key])
@@ -151,7 +151,7 @@ class MapReader(Collection[aio.MapReader[K, V]], Mapping[K, V], Generic[K, V]):
 
 
 class _Values(ValuesView[V]):
-    _mapping: MapReader[object, V]
+    _mapping: DictReader[object, V]
 
     def __contains__(self, value: object) -> bool:
         return any(each == value for each in self)
@@ -161,23 +161,23 @@ class _Values(ValuesView[V]):
 
 
 class _Items(ItemsView[K, V]):
-    _mapping: MapReader[K, V]
+    _mapping: DictReader[K, V]
 
     def __iter__(self) -> Iterator[tuple[K, V]]:
         return _iterate(self._mapping, lambda each: iter(each.items()))
 
 
-class Map(MapReader[K, V]):
-    """The blocking form of `mosaik.collections.Map`."""
+class Dict(DictReader[K, V]):
+    """The blocking form of `mosaik.collections.Dict`."""
 
-    writer = _opens(writer=aio.Map.writer)
-    reader = _opens(reader=aio.Map.reader)
-    insert = _writes(aio.Map[K, V].insert)
-    extend = _writes(aio.Map[K, V].extend)
-    remove = _writes(aio.Map[K, V].remove)
-    remove_many = _writes(aio.Map[K, V].remove_many)
-    compare_exchange = _writes(aio.Map[K, V].compare_exchange)
-    clear = _writes(aio.Map[K, V].clear)
+    writer = _opens(writer=aio.Dict.writer)
+    reader = _opens(reader=aio.Dict.reader)
+    insert = _writes(aio.Dict[K, V].insert)
+    extend = _writes(aio.Dict[K, V].extend)
+    remove = _writes(aio.Dict[K, V].remove)
+    remove_many = _writes(aio.Dict[K, V].remove_many)
+    compare_exchange = _writes(aio.Dict[K, V].compare_exchange)
+    clear = _writes(aio.Dict[K, V].clear)
 
 
 class VecReader(Collection[aio.VecReader[T]], Sequence[T], Generic[T]):

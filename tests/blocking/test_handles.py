@@ -18,9 +18,9 @@ from mosaik.blocking import (
     KV,
     Cell,
     Client,
+    Dict,
     Election,
     Lock,
-    Map,
     Network,
     Once,
     PriorityQueue,
@@ -131,7 +131,7 @@ def test_handles_name_the_kind_of_target_that_they_need(client: AnyClient) -> No
         Lock(kv, "name")
     target: Any = client
     with pytest.raises(ConfigError, match="needs a Network"):
-        Map.writer(target, "name", str, str, key=KEY)
+        Dict.writer(target, "name", str, str, key=KEY)
 
 
 def test_kv_on_another_machine_says_that_it_needs_key_value(network: Network) -> None:
@@ -237,13 +237,13 @@ def test_call_from_the_loop_raises_instead_of_waiting(client: AnyClient) -> None
 def test_collections_read_and_write_with_exact_types(network: Network) -> None:
     options: OpenOptions = {"key": KEY, "consensus": ALONE}
     with (
-        Map.writer(network, "map", str, int, **options) as ages,
+        Dict.writer(network, "map", str, int, **options) as ages,
         Vec.writer(network, "vec", int, **options) as vec,
         Set.writer(network, "set", str, **options) as names,
         Cell.writer(network, "cell", int, **options) as cell,
         Once.writer(network, "once", int, **options) as once,
         PriorityQueue.writer(network, "jobs", int, str, bytes, capacity=2, **options) as jobs,
-        Map.reader(network, "map", str, int, **options) as reader,
+        Dict.reader(network, "map", str, int, **options) as reader,
     ):
         assert assert_type(ages.insert("ann", 1), int | None) is None
         assert dict(reader.items()) == {"ann": assert_type(ages["ann"], int)}

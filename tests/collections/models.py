@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from hypothesis import strategies as st
 
-from mosaik.collections import Cell, Map, Once, PriorityQueue, Set, Vec
+from mosaik.collections import Cell, Dict, Once, PriorityQueue, Set, Vec
 
 KEYS = ["a", "b", "c", "d"]
 key = st.sampled_from(KEYS)
@@ -300,7 +300,7 @@ QUEUE: Writes = {
     "clear": (),
 }
 CASES = [
-    Case("map", Map.writer, (str, list[int]), MapModel, MAP),
+    Case("map", Dict.writer, (str, list[int]), MapModel, MAP),
     Case("set", Set.writer, (str,), SetModel, SET),
     Case("vec", Vec.writer, (list[int],), VecModel, VEC),
     Case("cell", Cell.writer, (list[int],), CellModel, CELL),

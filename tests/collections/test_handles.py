@@ -17,8 +17,8 @@ from mosaik import Group, GroupKey, Network, SnapshotPolicy
 from mosaik.collections import (
     Cell,
     Collection,
-    Map,
-    MapReader,
+    Dict,
+    DictReader,
     Once,
     OpenOptions,
     PriorityQueue,
@@ -92,9 +92,9 @@ async def node(nodes: Nodes) -> Network:
 
 
 async def test_reader_is_an_observer_that_follows_the_writer(nodes: Nodes, node: Network) -> None:
-    users = Map.writer(node, "users", str, User, **ALONE)
-    view = Map.reader(await nodes.start(), "users", str, User, **ALONE)
-    assert_type(view, MapReader[str, User])
+    users = Dict.writer(node, "users", str, User, **ALONE)
+    view = Dict.reader(await nodes.start(), "users", str, User, **ALONE)
+    assert_type(view, DictReader[str, User])
     assert_type(await users.insert("ann", User("Ann", {"admin"})), User | None)
     assert await view.when().reaches(users.version) == users.version
     assert view == {"ann": User("Ann", {"admin"})}
@@ -210,7 +210,7 @@ async def test_store_holds_many_collections_and_refuses_changed_types(
 
 
 async def test_caller_cannot_modify_a_value_inside_the_replica(node: Network) -> None:
-    users, ann = Map.writer(node, "users", str, User, **ALONE), User("Ann", set())
+    users, ann = Dict.writer(node, "users", str, User, **ALONE), User("Ann", set())
     await users.insert("ann", ann)
     for each in (ann, users["ann"], *users.values()):
         each.roles.add("admin")
@@ -224,7 +224,7 @@ async def test_equal_values_match_whatever_their_order_or_number_type(node: Netw
 
 
 async def test_iterators_keep_their_state_while_writes_are_applied(node: Network) -> None:
-    table, vec = Map.writer(node, "m", int, int, **ALONE), Vec.writer(node, "v", int, **ALONE)
+    table, vec = Dict.writer(node, "m", int, int, **ALONE), Vec.writer(node, "v", int, **ALONE)
     members = Set.writer(node, "s", int, **ALONE)
     queue = PriorityQueue.writer(node, "q", int, int, int, **ALONE)
     await table.extend({1: 2, 3: 4})

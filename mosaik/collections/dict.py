@@ -1,4 +1,4 @@
-"""`Map`, a replicated dictionary."""
+"""`Dict`, a replicated dictionary."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ K2 = TypeVar("K2")
 V2 = TypeVar("V2")
 
 
-class MapReader(Collection[Table], Mapping[K, V], Generic[K, V]):
-    """A read-only handle of a `Map`. It is a `Mapping` that iterates in insertion order."""
+class DictReader(Collection[Table], Mapping[K, V], Generic[K, V]):
+    """A read-only handle of a `Dict`. It is a `Mapping` that iterates in insertion order."""
 
     _kind = "map"
 
@@ -59,20 +59,20 @@ class MapReader(Collection[Table], Mapping[K, V], Generic[K, V]):
 
 # The standard views look up each key during the iteration, and fail if it has been removed.
 class _Values(ValuesView[V]):
-    _mapping: MapReader[object, V]
+    _mapping: DictReader[object, V]
 
     def __iter__(self) -> Iterator[V]:
         return self._mapping._iter_values()  # pyright: ignore[reportPrivateUsage]
 
 
 class _Items(ItemsView[K, V]):
-    _mapping: MapReader[K, V]
+    _mapping: DictReader[K, V]
 
     def __iter__(self) -> Iterator[tuple[K, V]]:
         return zip(self._mapping, self._mapping.values(), strict=True)
 
 
-class Map(MapReader[K, V]):
+class Dict(DictReader[K, V]):
     """A replicated dictionary."""
 
     _is_writer = True
@@ -84,7 +84,7 @@ class Map(MapReader[K, V]):
         key_type: TypeOf[K2],
         value_type: TypeOf[V2],
         **options: Unpack[OpenOptions],
-    ) -> Map[K2, V2]:
+    ) -> Dict[K2, V2]:
         """Open the map for reading and writing. See `Collection` for the rules and errors.
 
         Args:
@@ -94,7 +94,7 @@ class Map(MapReader[K, V]):
             value_type: The type of the values.
             **options: The secret ``key`` and other `OpenOptions`.
         """
-        return Map(network, name, key_type, value_type, options)
+        return Dict(network, name, key_type, value_type, options)
 
     @staticmethod
     def reader(
@@ -103,9 +103,9 @@ class Map(MapReader[K, V]):
         key_type: TypeOf[K2],
         value_type: TypeOf[V2],
         **options: Unpack[OpenOptions],
-    ) -> MapReader[K2, V2]:
+    ) -> DictReader[K2, V2]:
         """Open the map for reading only, as an observer. The arguments are those of `writer`."""
-        return MapReader(network, name, key_type, value_type, options)
+        return DictReader(network, name, key_type, value_type, options)
 
     async def insert(self, key: K, value: V) -> V | None:
         """Store a value. Return the previous value, or None if the key was absent."""
