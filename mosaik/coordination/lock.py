@@ -2,8 +2,7 @@
 
 One command creates a lease and queues it, and one command releases the lock and grants it to the
 next waiter. That waiter already has a long poll open for the event of its own grant. So a handoff
-takes one commit, and wakes one process. The leader lets a client's request for a held lock wait
-briefly (`StateMachine.can_defer`), so under contention it shares the commit of the next release.
+takes one commit, and wakes one process.
 """
 
 from __future__ import annotations

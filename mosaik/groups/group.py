@@ -19,9 +19,9 @@ from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.reconfigure import reconfigure
 from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch
+from mosaik.groups.runtime import changes
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.requests.request import VALIDATED_PER_TURN, CommandRequest, ExecuteCalls
 from mosaik.groups.session import Session, SharedSession, open_session, skip_ahead
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.when import When
@@ -73,9 +73,9 @@ class Group(Generic[C, Q, R]):
 
     def __init__(self, running: RunningGroup) -> None:
         self._running = running
-        self._driver = running.driver
+        self._requests = running.requests
         self._loop = asyncio.get_running_loop()
-        self._codec = running.driver.codec
+        self._codec = running.requests.codec
         self._pid = os.getpid()
         self._open = True
         self._shared_session = SharedSession()
@@ -96,7 +96,7 @@ class Group(Generic[C, Q, R]):
     @property
     def settings(self) -> ConsensusConfig:
         """The consensus parameters in force on this node, including the changes of `reconfigure`."""
-        return self._driver.consensus
+        return self._running.settings
 
     @property
     def leader(self) -> PeerId | None:
@@ -190,7 +190,7 @@ class Group(Generic[C, Q, R]):
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         self._require_writable()
-        return self._execute(command, self._codec.encode_checked(command))
+        return self._requests.execute(command)
 
     @overload
     def execute_many(self, commands: Sequence[Returning[C, T]]) -> Pending[AppliedRange[T]]: ...
@@ -252,27 +252,11 @@ class Group(Generic[C, Q, R]):
         commands = list(commands)
         if not commands:
             raise ConfigError("the batch is empty; pass at least one command")
-        payloads = self._codec.encode(commands)
-        # `CommandRequest` validates the other commands in later turns.
-        self._codec.validate(commands[:VALIDATED_PER_TURN], payloads[:VALIDATED_PER_TURN])
-        validate = self._codec.validate if len(commands) > VALIDATED_PER_TURN else None
-        pending: Pending[Any] = Pending(loop=self._loop)
-        self._driver.propose(
-            CommandRequest(commands, payloads, pending, many=many, feed=feed, validate=validate)
-        )
-        return pending
-
-    def _execute(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
-        pending: Pending[Any] = Pending(loop=self._loop)
-        if self._driver.pipeline.join_last(command, payload, pending):
-            self._driver.on_request()
-        else:
-            self._driver.propose(ExecuteCalls(command, payload, pending))
-        return pending
+        return self._requests.submit_whole(commands, many=many, feed=feed)
 
     def _require_writable(self) -> None:
         self._require_open()
-        view = self._driver.view
+        view = self._running.port.view
         if view is not None and view.lost:
             raise ClusterLost(
                 "writes are disabled: a majority of the in-memory voters restarted and "
@@ -360,7 +344,7 @@ class Group(Generic[C, Q, R]):
     def _propose_payload(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
         """Replicate an encoded payload unchanged, with the outcomes of `execute`."""
         self._require_writable()
-        return self._execute(command, payload)
+        return self._requests.execute(command, payload)
 
     def _encode_canonical(self, command: C) -> bytes:
         """Validate a command and return an encoding that is equal in every process.
@@ -404,15 +388,7 @@ class Group(Generic[C, Q, R]):
                 f"unknown consistency {consistency!r}; use Consistency.STRONG or Consistency.WEAK"
             ) from error
         self._require_open()
-        pending: Pending[R] = Pending(loop=self._loop)
-        if is_strong:
-            self._driver.reads.submit(query, pending)
-            self._driver.on_request()
-        else:
-            self._driver.reads.submit_weak(query, pending, self._loop.time())
-            if not pending.done():
-                self._driver.on_request()  # The turn starts the timer for the query's timeout.
-        return pending
+        return self._requests.query(query, is_strong=is_strong)
 
     async def read_events(self, request: EventRequest) -> EventPage:
         """Return the next events of the state machine, waiting for one if necessary.
@@ -433,7 +409,7 @@ class Group(Generic[C, Q, R]):
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         self._require_open()
-        return await self._driver.watchers.read(request)
+        return await self._running.host.watchers.read(request)
 
     # -- inspection, snapshots and backup -----------------------------------------------------------
 
@@ -466,8 +442,8 @@ class Group(Generic[C, Q, R]):
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         self._require_open()
-        inventory = self._driver.snapshots.require_inventory()
-        return snapshot_report(await self._driver.snapshots.take(), inventory.archive.store.url)
+        inventory = self._running.snapshots.require_inventory()
+        return snapshot_report(await self._running.snapshots.take(), inventory.archive.store.url)
 
     def stream_backup(self) -> AsyncGenerator[bytes, None]:
         """Return the bytes of a backup as a stream of chunks. See `backup` for content and errors."""
@@ -512,7 +488,7 @@ class Group(Generic[C, Q, R]):
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         self._require_open()
-        return await self._running.upgrade()
+        return await changes.upgrade(self._running)
 
     # -- membership ---------------------------------------------------------------------------------
 
@@ -554,8 +530,8 @@ class Group(Generic[C, Q, R]):
             "query_timeout": query_timeout,
             "max_voters": max_voters,
         }
-        changes = {name: value for name, value in values.items() if value is not None}
-        return await reconfigure(self._running, changes)
+        given = {name: value for name, value in values.items() if value is not None}
+        return await reconfigure(self._running, given)
 
     async def transfer_leadership(self, peer: PeerId | None = None) -> None:
         """Transfer leadership to another voter (thesis §3.10). Call this on the leader.
@@ -571,7 +547,7 @@ class Group(Generic[C, Q, R]):
             OutcomeUnknown: The request timed out. The transfer may still happen.
         """
         self._require_open()
-        await self._running.transfer(peer)
+        await changes.transfer(self._running, peer)
 
     async def remove(self, peer: PeerId) -> None:
         """Remove another member from the group permanently. Any member may call this.
@@ -586,7 +562,7 @@ class Group(Generic[C, Q, R]):
             OutcomeUnknown: No leader replied in time. The removal may still happen.
         """
         self._require_open()
-        await self._running.remove(peer)
+        await changes.remove(self._running, peer)
 
     async def leave(self, *, end_cluster: bool = False) -> None:
         """Leave the group permanently: remove this node from the membership and delete its log.
@@ -607,7 +583,7 @@ class Group(Generic[C, Q, R]):
             StorageUnavailable: The node was removed, but its log could not be deleted.
         """
         self._require_open()
-        await self._running.leave(end_cluster=end_cluster)
+        await changes.leave(self._running, end_cluster=end_cluster)
         self._open = False
         self._running.handles -= 1
 

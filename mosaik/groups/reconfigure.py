@@ -40,18 +40,19 @@ async def reconfigure(running: RunningGroup, changes: Mapping[str, Any]) -> Cons
 async def _attempt(running: RunningGroup, changes: Mapping[str, Any]) -> ConsensusConfig | None:
     """Return the committed settings if they include the changes. Otherwise request those."""
     await running.caught_up()
-    driver, declared = running.driver, running.config.consensus
-    applied = driver.applier.applied
-    for index, configuration in driver.applier.metadata(b"").configs[-1:]:
+    applier, declared = running.host.applier, running.config.consensus
+    applied = applier.applied
+    for index, configuration in applier.metadata(b"").configs[-1:]:
         current = declared.with_settings(configuration.settings)
         wanted = current.with_changes(changes)
         if wanted == current:
             return current
         _require_feasible(configuration, wanted)
         _require_reversible(wanted, known=(declared, current))
-        driver.change_settings(ChangeSettings(index, wanted.settings()))
+        if running.view is not None:
+            running.port.push(ChangeSettings(index, wanted.settings()))
     with suppress(TimeoutError):
-        async with asyncio.timeout(driver.consensus.heartbeat_interval):
+        async with asyncio.timeout(running.settings.heartbeat_interval):
             await running.state.applied.until(lambda now: now != applied)
     return None
 

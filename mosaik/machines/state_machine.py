@@ -214,19 +214,6 @@ class StateMachine(ABC, Generic[C, Q, R]):
         if origin and (history := internals_of(self).event_history) is not None:
             history.start_at(origin)
 
-    def can_defer(self, command: C) -> bool:
-        """Return True if, in the current state, no caller would gain by a prompt commit. Optional.
-
-        An example is a request to queue for a lock that is held. The leader lets such a command of a
-        `Client` wait for the next command, so that both share one write. Their order is kept. The wait
-        ends 10 ms after the earlier commands have been applied, or when this method returns False.
-        It is called on the leader only, and must not change the state.
-
-        Raises:
-            Exception: Any exception stops the group on this node with an `ApplyError`.
-        """
-        return False
-
     def last_applied(self) -> LogId | None:
         """Return the last command in the machine's own durable state, or None if it has none. Optional.
 

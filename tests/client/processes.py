@@ -83,7 +83,7 @@ class Clients:
         return self.processes[-1]
 
     def sessions(self, node: SimNode) -> int:
-        return len(self.cluster.group(node)._driver.applier.sessions)
+        return len(self.cluster.group(node)._running.host.applier.sessions)
 
 
 @contextmanager

@@ -217,7 +217,7 @@ def test_long_poll_moves_to_another_member_and_keeps_its_deadline() -> None:
 
 def test_cancelled_long_poll_is_released_on_the_member() -> None:
     with with_clients(KeyValue) as (cluster, clients):
-        waiting = cluster.group(cluster.leader)._driver.watchers._index
+        waiting = cluster.group(cluster.leader)._running.host.watchers._index
         process = clients.new(cluster.leader)
         task = process.start(lambda client: client.read_events(EventRequest(since=0, wait=60)))
         cluster.run_until(lambda: waiting)

@@ -11,7 +11,7 @@ import pytest
 from mosaik.coordination import KV, Lease, Lock
 from mosaik.coordination import lease as lease_module
 from mosaik.errors import LeaseLost
-from mosaik.groups.runtime.driver import Driver
+from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.timers import LeaderClock
 from mosaik.machines.key_value import Get, Grant, Put, Renew
 from mosaik.machines.key_value.leases import LeaseTable
@@ -175,9 +175,9 @@ def expiry_ignores_the_term(patch: pytest.MonkeyPatch) -> None:
 
 def deposed_leader_retries_its_expiry(patch: pytest.MonkeyPatch) -> None:
     """A leader sends its expiry on to its successor, and the machine trusts every expiry."""
-    propose = vars(Driver)["_propose"]
+    propose = vars(MachineHost)["_propose"]
 
-    def retry(self: Driver, command: Any) -> asyncio.Future[Any]:
+    def retry(self: MachineHost, command: Any) -> asyncio.Future[Any]:
         pending: asyncio.Future[Any] = propose(self, command)
         pending.add_done_callback(lambda _: pending.exception() and retry(self, command))
         return pending
@@ -186,7 +186,7 @@ def deposed_leader_retries_its_expiry(patch: pytest.MonkeyPatch) -> None:
         return expire.lease in self.records
 
     patch.setattr(LeaseTable, "is_valid", is_valid)
-    patch.setattr(Driver, "_propose", retry)
+    patch.setattr(MachineHost, "_propose", retry)
 
 
 def new_leader_starts_no_timers(patch: pytest.MonkeyPatch) -> None:

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -15,15 +13,10 @@ import pytest
 from mosaik import Client
 from mosaik.coordination import KV, Election, Holder, Lock, LockLease, Put
 from mosaik.errors import LeaseLost, LockUnavailable, Offline, OutcomeUnknown
-from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.machine.watchers import Watchers
-from mosaik.groups.runtime.requests import proposals
 from mosaik.machines import KeyValue
 from mosaik.machines.events import EventPage, EventRequest
 from tests.coordination.cluster import AnyGroup, simulated
-from tests.simulation import NetworkQuality
-from tests.simulation.checks.key_value import HISTORY_EVENTS
-from tests.simulation.world.client import SimClient
 from tests.simulation.world.node import SimNode
 
 AnyClient = Client[Any, Any, Any]
@@ -55,69 +48,6 @@ def test_waiters_acquire_in_order_and_each_is_woken_once(monkeypatch: pytest.Mon
         cluster.run_until(lambda: len(order) == 9)
     assert order == list(range(9))
     assert len(polls) == 9
-
-
-@pytest.mark.parametrize("contenders", [2, 4])
-def test_handoff_between_clients_takes_one_batch(
-    contenders: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    holders: list[tuple[str, int]] = []
-    batches, dispatch = 0, Driver.dispatch
-
-    def counted(self: Driver, to: proposals.LeaderTerm, token: int, batch: Sequence[bytes]) -> bool:
-        nonlocal batches
-        batches += 1
-        return dispatch(self, to, token, batch)
-
-    async def contend(process: SimClient, client: AnyClient) -> None:
-        while True:
-            async with Lock(client, "job"):
-                holders.append((process.name, batches))
-
-    monkeypatch.setattr(Driver, "dispatch", counted)
-    monkeypatch.setattr(proposals, "MAX_DEFERRAL", 0.1)  # The simulated network is slow.
-    with simulated(partial(KeyValue, history_events=HISTORY_EVENTS)) as cluster:
-        # With jitter, the next holder's release can overtake the last holder's new request.
-        cluster.world.network.quality = NetworkQuality(delay_seconds=(0.002, 0.002))
-        processes = [SimClient(cluster.world, f"c{n}", contend) for n in range(contenders)]
-        for process in processes:
-            process.start()
-        cluster.run_until(lambda: len(holders) >= 40)
-        for process in processes:
-            process.crash()
-    steps = list(pairwise(holders[20:]))
-    assert all(one != other and after == before + 1 for (one, before), (other, after) in steps)
-
-
-def test_deferred_request_is_not_overtaken_by_a_forwarded_one(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    order: list[str] = []
-
-    async def contend(name: str, target: AnyClient | AnyGroup) -> None:
-        async with Lock(target, "job", ttl=60):
-            order.append(name)
-
-    async def on_client(_: SimClient, client: AnyClient) -> None:
-        while client.member != client.leader or client.leader is None:
-            await KV(client).put("a", b"")
-        await contend("client", client)
-
-    monkeypatch.setattr(proposals, "MAX_DEFERRAL", 3.0)
-    with simulated(partial(KeyValue, history_events=HISTORY_EVENTS)) as cluster:
-        node = cluster.followers[0]
-        lock = Lock(cluster.group(node), "job", ttl=60)
-        first = cluster.run(node, lock.acquire())
-        process = SimClient(cluster.world, "c", on_client)
-        process.start()
-        cluster.run_for(2)
-        assert cluster.run(node, lock.state()).waiters == 0
-        cluster.start(node, contend("member", cluster.group(node)))
-        cluster.run_until(lambda: cluster.run(node, lock.state()).waiters == 2)
-        cluster.run(node, first.release())
-        cluster.run_until(lambda: len(order) == 2)
-        process.crash()
-    assert order == ["client", "member"]
 
 
 @pytest.mark.parametrize("timeout", [0, 0.5])

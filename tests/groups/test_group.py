@@ -78,7 +78,7 @@ async def formed(
 
 def voters(group: CounterGroup) -> list[bytes]:
     """Return the voters in this node's configuration."""
-    view = group._driver.view
+    view = group._running.view
     assert view is not None
     return [replica.peer for replica in view.configuration.voters]
 

@@ -25,7 +25,7 @@ from mosaik.groups.runtime.machine.session_table import (
     SessionTable,
     UnknownSession,
 )
-from mosaik.groups.runtime.requests.request import ExecuteCalls
+from mosaik.groups.runtime.requests.request import Request
 from mosaik.groups.session import _MAX_CONCURRENT
 from mosaik.machines import Counter
 from mosaik.primitives.entry import EntryKind, seal
@@ -45,10 +45,10 @@ class ResultLoss:
     def __init__(self, patch: pytest.MonkeyPatch, times: int) -> None:
         self.left = times
         self.lost = 0
-        on_applied = ExecuteCalls.on_applied
+        on_applied = Request.on_applied
 
-        def applied(calls: ExecuteCalls, index: int, results: list[Any]) -> None:
-            for pending, result in zip(calls.futures[calls._next :], results, strict=False):
+        def applied(calls: Request, index: int, results: list[Any]) -> None:
+            for pending, result in zip(calls.futures[calls.settled :], results, strict=False):
                 if self.left and isinstance(result, CachedResult):
                     self.left -= 1
                     self.lost += 1
@@ -56,7 +56,7 @@ class ResultLoss:
                         pending.set_exception(OutcomeUnknown("the result was lost"))
             on_applied(calls, index, results)
 
-        patch.setattr(ExecuteCalls, "on_applied", applied)
+        patch.setattr(Request, "on_applied", applied)
 
 
 # -- groups -----------------------------------------------------------------------------------------

@@ -157,11 +157,11 @@ async def test_resumed_session_may_reserve_before_retrying_old_commands(world: W
 async def test_pending_remove_and_leave_fail_when_group_closes(world: World) -> None:
     nodes, groups = await formed(world)
     world.hub.isolate(nodes[0].peer)
-    driver = groups[0]._driver
+    requests = groups[0]._requests
     removal = asyncio.ensure_future(groups[0].remove(nodes[1].peer))
-    await until(lambda: bool(driver.reads._batches))
+    await until(lambda: bool(requests._reads._batches))
     leaving = asyncio.ensure_future(groups[0].leave())
-    await until(lambda: bool(driver._pending_changes))
+    await until(lambda: bool(requests._changes))
     await groups[0].close()
     for asked in (removal, leaving):
         with pytest.raises(GroupTerminated):

@@ -1,7 +1,8 @@
-"""Quiescence: an idle group stops its heartbeats, and the pings of its connections stand in for them.
+"""When a group may step its core: an idle group stops its timers, and elections take turns.
 
 Theory of operation
 -------------------
+**Quiescence.** An idle group stops its heartbeats, and the pings of its connections stand in for them.
 A leader whose log has not grown for a few heartbeats, and whose core has nothing else to do, sends
 `Quiesce` to every bonded member and stops its timers. A follower that has the same log and is idle too
 stops its own. Any other follower replies `Wake`. Both messages travel on the bonds, in order and
@@ -24,6 +25,14 @@ If a node with many groups fails, they wake a few at a time (`TurnQueue`). A gro
 its turn if it has a request or a message, or if it loses a second peer or its quorum.
 
 A node with a single group does not make it quiescent, because the pings would cost as much.
+
+**Elections.** A pause of a few seconds can cost a thousand groups their leaders. If all of them
+campaigned once per election timeout, every reply would arrive too late, and the node would never recover.
+So a voter without a leader runs its timers only in its turn. The turn ends when there is a leader, or
+after an election timeout. Until its next turn the replica still handles messages, and so it votes and
+follows a new leader. Those steps begin with `Resumed`, which keeps it from campaigning too. A replica
+without bonds to a quorum takes no turn, because it could not use it. On a node with few groups, no
+replica ever waits. Only timers are delayed, so safety is not affected.
 """
 
 from __future__ import annotations
@@ -33,7 +42,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from mosaik.consensus import Consensus, Envelope, Resumed, View
+from mosaik.consensus import Consensus, Envelope, Input, Resumed, View
 from mosaik.consensus.messages import AppendEntriesReply
 from mosaik.groups.bonds.bond import Bond, Bonds
 from mosaik.groups.bonds.peering import Peering
@@ -46,7 +55,7 @@ _IDLE_HEARTBEATS: Final = 2.0
 
 
 class Quiescence:
-    """The quiescence of one replica.
+    """The decision whether one replica's timers run.
 
     Args:
         bonds: The group's bonds.
@@ -55,7 +64,8 @@ class Quiescence:
         request_step: Schedules a turn that steps the core.
 
     Attributes:
-        is_quiescent: The core's timers are stopped. Its next step must begin with `resume`.
+        is_quiescent: The core's timers are stopped. Its next step must begin with `before_step`.
+        is_waiting: The timers are stopped until this replica's turn to campaign.
         is_queued: It is quiescent although it has lost a peer. Requests must wait for the next step,
             or they could be forwarded to a silent leader.
         check_at: The time from which every turn must end with `check`.
@@ -72,7 +82,7 @@ class Quiescence:
         self._peering = peering
         self._request_turn = request_turn
         self._request_step = request_step
-        self.is_quiescent = self.is_queued = False
+        self.is_quiescent = self.is_queued = self.is_waiting = False
         self.check_at = -inf
         #: The bonds whose connections stand in for heartbeats, and those that expect a `Wake`.
         self._watched: list[Bond] = []
@@ -205,7 +215,13 @@ class Quiescence:
                 self._to_wake = []  # The leader is awake already.
             self._request_step()
 
-    def resume(self) -> Resumed:
+    def before_step(self, inputs: list[Input]) -> list[Input]:
+        """Return the inputs of a step, led by `Resumed` if the core's timers were stopped."""
+        if self.is_quiescent:
+            return [self._resume(), *inputs]
+        return [Resumed(()), *inputs] if self.is_waiting else inputs
+
+    def _resume(self) -> Resumed:
         """Wake the replica and its peers. Return the first input of the core's next step."""
         watched, self._watched = self._watched, []
         to_wake, self._to_wake = self._to_wake, []
@@ -220,7 +236,38 @@ class Quiescence:
         """Wake the peers, because this replica no longer leads or acknowledges."""
         self._decline()
         self._end_failover()
-        self.resume()
+        self._resume()
+        self._leave_elections()
+
+    def must_wait_to_campaign(self, view: View, peer: PeerId, config: ConsensusConfig) -> bool:
+        """Enter or leave the node's queue of elections after a step. Return True if the timers must stop."""
+        elections = self._peering.elections
+        if view.leader is not None or not _can_win(view, peer, self._bonds):
+            self._leave_elections()
+        elif not self.is_waiting and not elections.has_turn(self._on_turn):
+            elections.add(self._on_turn, config.election_timeout)
+            self.is_waiting = not elections.has_turn(self._on_turn)
+        return self.is_waiting
+
+    def _leave_elections(self) -> None:
+        self.is_waiting = False
+        self._peering.elections.remove(self._on_turn)
+
+    def _on_turn(self) -> None:
+        if self.is_waiting:
+            self.is_waiting = False
+            self._request_step()
+
+
+def has_quorum(view: View, peer: PeerId, bonds: Bonds) -> bool:
+    """Return True if the node ``peer`` and its bonded peers include a majority of the voters."""
+    voters = [voter.peer for voter in view.configuration.voters]
+    return sum(map(bonds.contains_peer, voters)) + (peer in voters) > len(voters) // 2
+
+
+def _can_win(view: View, peer: PeerId, bonds: Bonds) -> bool:
+    is_voter = any(voter.peer == peer for voter in view.configuration.voters)
+    return is_voter and has_quorum(view, peer, bonds)
 
 
 def _position(view: View) -> Quiesce:

@@ -123,14 +123,14 @@ class ClientConnection:
         self.link: Final = link
         self.expires = expires
         self._group = group
-        self._driver = group.running.driver
+        self._requests = group.running.requests
+        self._host = group.running.host
         self._entry = entry
         self._loop = asyncio.get_running_loop()
         #: Each step is a function and its arguments.
         self._steps: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
-        #: The valid commands of the current slice, and their decoded values.
+        #: The valid commands of the current slice.
         self._checked: list[Request] = []
-        self._commands: list[Any] = []
         #: The payload size of each unanswered request, and their sum.
         self._unanswered: dict[int, int] = {}
         self._unanswered_bytes = 0
@@ -180,12 +180,12 @@ class ClientConnection:
 
     def _is_current(self, requests: Requests) -> bool:
         """Return True if this member has applied everything that the client has seen."""
-        view = self._driver.view
+        view = self._group.running.view
         return (
             view is not None
             and view.bootstrapped
             and requests.cluster in (b"", view.cluster_id)
-            and self._driver.applier.applied >= requests.seen
+            and self._host.applier.applied >= requests.seen
         )
 
     def _queue(self, step: Callable[..., None], *arguments: Iterable[Any]) -> None:
@@ -238,31 +238,27 @@ class ClientConnection:
 
     def _check(self, request: Request) -> None:
         try:
-            self._commands.append(self._driver.codec.check(request.payload))
+            self._requests.codec.check(request.payload)
         except CodecError as error:
             self._fail(request.id, error)
         else:
             self._checked.append(request)
 
     def _propose_checked(self) -> None:
-        requests, commands = self._checked, self._commands
-        self._checked, self._commands = [], []
-        ids, applier = list(map(_id, requests)), self._driver.applier
+        requests, self._checked = self._checked, []
+        ids = list(map(_id, requests))
         if self._group.running.state.draining.value:
             reason = b"the member is shutting down"
             self._queue(self._reply, ids, repeat(Outcome.NOT_SERVED), repeat(reason))
             return
-
-        def can_defer() -> bool:
-            return all(each is not None and applier.can_defer(each) for each in commands)
-
         payloads = list(map(_payload, requests))
-        self._driver.propose_each(payloads, partial(self._on_outcomes, ids), can_defer)
+        self._requests.submit_each(payloads, partial(self._on_outcomes, ids))
 
     def _on_outcomes(self, ids: list[int], outcomes: Outcomes) -> None:
         if self.link.closed:
             return
-        ids, error = ids[outcomes.start : outcomes.stop], outcomes.error
+        ids = ids[outcomes.start : outcomes.stop]
+        error = None if outcomes.error is None else outcomes.error(())
         if isinstance(error, OutcomeUnknown | GroupTerminated | ClusterLost):
             self._queue(self._reply, ids, repeat(Outcome.UNKNOWN), repeat(_reason(error)))
         elif error is not None:
@@ -298,7 +294,7 @@ class ClientConnection:
     # -- queries and events -------------------------------------------------------------------------
 
     def _start_barrier(self, requests: list[Request]) -> None:
-        self._when_done(self._driver.catch_up(), partial(self._pass_barrier, requests))
+        self._when_done(self._requests.catch_up(), partial(self._pass_barrier, requests))
 
     def _pass_barrier(self, requests: list[Request], barrier: Pending[int]) -> None:
         if (error := barrier.exception()) is None:
@@ -307,9 +303,8 @@ class ClientConnection:
             self._queue(self._fail, map(_id, requests), repeat(error))
 
     def _query(self, request: Request, min_index: int) -> None:
-        driver = self._driver
-        applied = driver.applier.applied
-        if applied < min_index or driver.reads.is_suspended:
+        applied = self._host.applier.applied
+        if applied < min_index or self._host.applier.is_suspended:
             self._reply(request.id, Outcome.NOT_SERVED, b"the member is rebuilding its state")
             return
         try:
@@ -318,7 +313,7 @@ class ClientConnection:
             self._fail(request.id, error)
             return
         try:
-            result = driver.versions.gate.query(query)
+            result = self._host.query(query)
         except (KeyboardInterrupt, SystemExit):
             raise  # These are meant for the process.
         except BaseException as error:  # noqa: BLE001 - the client receives the error
@@ -333,7 +328,7 @@ class ClientConnection:
 
     def _start_poll(self, request: Request) -> None:
         async def poll() -> EventPage:
-            return await self._driver.watchers.read(event_request_codec.decode(request.payload))
+            return await self._host.watchers.read(event_request_codec.decode(request.payload))
 
         task = self._loop.create_task(poll(), name="mosaik client events")
         self._when_done(task, partial(self._finish_poll, request.id))
@@ -350,9 +345,9 @@ class ClientConnection:
         try:
             data = event_page_codec.encode(task.result())
         except MosaikError as error:
-            self._fail(id_, error, self._driver.applier.applied)
+            self._fail(id_, error, self._host.applier.applied)
         else:
-            self._reply(id_, Outcome.RESULT, data, self._driver.applier.applied)
+            self._reply(id_, Outcome.RESULT, data, self._host.applier.applied)
 
     # -- replying -----------------------------------------------------------------------------------
 
@@ -402,7 +397,7 @@ class ClientConnection:
         if self._checked:
             self._propose_checked()
         if self._replies or self._status is not None:
-            view = self._driver.view
+            view = self._group.running.view
             frame = Replies(b"" if view is None else view.cluster_id, self._replies, self._status)
             self.link.send(replies_codec.encode(frame))
             self._replies, self._reply_bytes = [], 0

@@ -19,6 +19,7 @@ from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError, GroupError, Offline, UnknownMember
 from mosaik.groups.reconfigure import reconfigure
 from mosaik.groups.runtime.backup import stream_group
+from mosaik.groups.runtime.changes import remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.status.build import is_connected
@@ -71,7 +72,7 @@ class RemoveMember(_Operation, frozen=True, tag=1):
             raise GroupError(
                 f"{peer.short} is still running and would join again at once; {remedy}"
             )
-        await running.remove(peer)
+        await remove(running, peer)
 
 
 class TransferLeader(_Operation, frozen=True, tag=2):
@@ -92,7 +93,7 @@ class TransferLeader(_Operation, frozen=True, tag=2):
                 raise GroupError(
                     f"{peer.short} is unreachable or cannot write; choose another voter"
                 )
-        await running.transfer(peer)
+        await transfer(running, peer)
         return bytes(peer or running.state.leader.value or b"")
 
 
@@ -102,7 +103,7 @@ class TakeSnapshot(_Operation, frozen=True, tag=3):
     needs_quorum: ClassVar[bool] = False
 
     async def run(self, running: RunningGroup) -> SnapshotReport:
-        snapshots = running.driver.snapshots
+        snapshots = running.snapshots
         url = snapshots.require_inventory().archive.store.url
         return snapshot_report(await snapshots.take(), url)
 
@@ -111,7 +112,7 @@ class Upgrade(_Operation, frozen=True, tag=4):
     """Put the newest common machine version in force."""
 
     async def run(self, running: RunningGroup) -> int:
-        return await running.upgrade()
+        return await upgrade(running)
 
 
 class Reconfigure(_Operation, frozen=True, tag=5):
@@ -158,7 +159,7 @@ async def perform(running: RunningGroup, operation: Operation, sender: PeerId) -
 
 
 def _configuration(running: RunningGroup) -> Configuration:
-    view = running.driver.view
+    view = running.view
     if view is None:
         raise running.store_unavailable()
     return view.configuration
@@ -192,5 +193,5 @@ def _require_member(configuration: Configuration, peer: PeerId) -> Member:
 
 
 def _is_available(running: RunningGroup, peer: bytes) -> bool:
-    view = running.driver.view
+    view = running.view
     return view is not None and is_connected(running, peer) and not is_disabled(running, view, peer)

@@ -66,8 +66,8 @@ class ClientService:
             status=self.publish_status(),
             version=version,
             schema=self._schemas[version],
-            heartbeat_interval=running.driver.consensus.heartbeat_interval,
-            election_timeout=running.driver.consensus.election_timeout,
+            heartbeat_interval=running.settings.heartbeat_interval,
+            election_timeout=running.settings.election_timeout,
             max_requests=limits.max_requests,
             max_bytes=limits.max_bytes,
         )
@@ -162,7 +162,7 @@ class ClientService:
 
     def _read_status(self) -> Status:
         running = self._running
-        state, view = running.state, running.driver.view
+        state, view = running.state, running.view
         entries = (running.node.entry(), *(bond.peer() for bond in running.bonds))
         members = tuple(Member(each.entry.peer, each.entry.addresses) for each in entries)
         problem = ""

@@ -58,15 +58,15 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
     """
     if running.store is None:
         raise running.store_unavailable()
-    lost = running.driver.view is not None and running.driver.view.lost
+    lost = running.view is not None and running.view.lost
     if not lost:  # A lost cluster has no leader to confirm the commit index.
         await _wait_for_catch_up(running)
-    opened, view = running.opened, running.driver.view
+    opened, view = running.opened, running.view
     if opened is None or view is None:
         raise running.store_unavailable()
     # After the store was reopened, the core's commit index may lag behind the applied index.
     committed = (
-        view.last_index if lost else max(view.applicable_index, running.driver.applier.applied)
+        view.last_index if lost else max(view.applicable_index, running.host.applier.applied)
     )
     head = BackupHeader(
         made_ms=time.time_ns() // 1_000_000,
@@ -75,7 +75,7 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
         peer=bytes(running.node.peer),
         hot=True,
     )
-    manager = running.driver.snapshots
+    manager = running.snapshots
     inventory = manager.inventory
     with nullcontext() if inventory is None else inventory.pin_newest(committed) as snapshot:
         header = await opened.call(lambda: _read_header(opened, committed, snapshot))

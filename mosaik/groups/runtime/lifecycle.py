@@ -31,23 +31,21 @@ import logging
 import os
 import random
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from mosaik._util.shortage import may_be_shortage
-from mosaik.consensus import LAST_VOTER, Consensus, Done, Leave, Refused, TransferLeadership, View
+from mosaik.consensus import Consensus, Leave, TransferLeadership, View
 from mosaik.errors import (
     ApplyError,
     ConfigError,
     CorruptEntry,
-    GroupError,
     GroupTerminated,
     InvalidBatch,
     MosaikError,
-    OutcomeUnknown,
     QueryOffline,
     StorageError,
     StorageFull,
@@ -58,16 +56,20 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.groups._host import HostNode
-from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.bonds.bootstrap_guard import BootstrapGuard
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.bonds.peering import Peering
-from mosaik.groups.config import GroupConfig
+from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
 from mosaik.groups.runtime.log.repair import discard_covered, repair
+from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
+from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.versions.stored import require_stored_record
+from mosaik.groups.runtime.port import CorePort
+from mosaik.groups.runtime.requests.owner import Requests
+from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.resume import (
     find_resume_point,
@@ -75,6 +77,7 @@ from mosaik.groups.runtime.snapshots.resume import (
     read_last_applied,
 )
 from mosaik.groups.runtime.snapshots.store_choice import choose_store
+from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.hard_state import LogId
@@ -109,15 +112,10 @@ _TRANSIENT_ERRORS: Final = (StorageUnavailable, StorageLost, StorageLocked, Stor
 class RunningGroup:
     """One run of a group on this node, shared by all its handles.
 
+    It builds the parts of the runtime. Callers use those parts, and never the driver.
+
     Args:
-        node: The node that hosts the group.
-        config: The group's identity and parameters.
-        machine: The state machine.
-        storage: Where the log is stored.
-        policy: The snapshot policy.
-        peering: The connections that all groups of the node share.
         after: The task of an earlier run of this group, which must end before the store is opened.
-        on_ended: Called when this run has ended.
         on_poisoned: Called when the store is poisoned, which affects all groups that share it.
     """
 
@@ -153,7 +151,6 @@ class RunningGroup:
         """The error that ended the group, if any."""
         self.store_error = ""
         """The class of the error with which the store last failed, if any."""
-        self._core: Consensus | None = None
         self.has_ended = False
         """True once the group has ended or is about to."""
         self.closing = False
@@ -174,29 +171,48 @@ class RunningGroup:
         #: Interrupts `_serve_once`: with a store error to reopen, with None to stop, or by raising
         #: the error that ends the group.
         self._interrupt: asyncio.Future[StorageError | None] = self._loop.create_future()
-        self.bonds = BondTable()
-        self.driver = Driver(
-            node.peer,
-            config,
-            machine,
-            self.bonds,
-            self.state,
-            policy=policy,
+        port = self.port = CorePort(node.peer, config, self.state, self._on_fatal)
+        self.bonds, self.activity = port.bonds, port.activity
+        self.host = MachineHost(port, machine)
+        self.requests = Requests(port, self.host)
+        self.snapshots = SnapshotManager(port, self.host, policy)
+        self.transfers = SnapshotTransfers(port, self.snapshots)
+        self._repair_fetcher = RepairFetcher(
+            port.bonds,
+            lambda: port.view is not None and port.view.last_index > 0,
+            lambda: port.view.pruned_index if port.view is not None else 0,
+        )
+        self._driver = Driver(
+            port,
+            self.host,
+            self.requests,
+            self.snapshots,
+            self.transfers,
+            self._repair_fetcher,
             peering=peering,
             on_storage_error=self._on_storage_error,
-            on_fatal=self._on_fatal,
             on_left=self._on_left,
         )
         #: The last command in the machine's own durable state, until it is compared with the log.
         self._unverified: LogId | None = None
         if may_be_durable(machine):
-            self.driver.suspend_machine()
+            self.host.suspend()
         self.mesh = Mesh(
-            node, config, self.bonds, self.driver, peering, self.driver.versions.schemas
+            node, config, self.bonds, self._driver, peering, self.host.versions.schemas
         )
-        self.guard = self.driver.guard = BootstrapGuard(node, config, self.mesh)
+        self.guard = self._driver.guard = BootstrapGuard(node, config, self.mesh)
         name = f"mosaik group {config.group_id.short}"
         self.task = self._loop.create_task(self._run(after), name=name)
+
+    @property
+    def view(self) -> View | None:
+        """The core's state after its last step, or None while the store is not open."""
+        return self.port.view
+
+    @property
+    def settings(self) -> ConsensusConfig:
+        """The consensus parameters in force."""
+        return self.port.settings
 
     # -- opening, serving and reopening -------------------------------------------------------------
 
@@ -207,7 +223,7 @@ class RunningGroup:
             self._unverified = read_last_applied(self.machine)
             if self._unverified is None:
                 # The machine may hold state from an earlier run, or state that the application put there.
-                self.driver.reset_machine()
+                self.host.reset()
             # Announce the group before opening the store, which can be slow. A new peer must not
             # conclude meanwhile that the group does not exist.
             self.mesh.start()
@@ -215,7 +231,7 @@ class RunningGroup:
         except MosaikError as error:
             # Log the traceback only if the application's own code raised.
             cause = error.__cause__ if isinstance(error, ApplyError) else None
-            extra = self.driver.activity.log_fields("ended")
+            extra = self.activity.log_fields("ended")
             log.error(ENDED, self.config, error, exc_info=cause, extra=extra)  # noqa: TRY400 - raised later
             self.cause = error
         except Exception as error:  # Report it through the handles; this task is never awaited.
@@ -267,7 +283,7 @@ class RunningGroup:
                 await self._back_off(pause, error, count)
 
     async def _back_off(self, seconds: float, error: Exception, count: str) -> None:
-        activity, detail = self.driver.activity, f"{error}; reopening it in {seconds:.1f} s"
+        activity, detail = self.activity, f"{error}; reopening it in {seconds:.1f} s"
         self.store_error = type(error).__name__
         activity.counters.store_failures += 1
         activity.record("store_failed", f"the store failed ({count})", logging.ERROR, detail=detail)
@@ -283,7 +299,7 @@ class RunningGroup:
             self._pruned_for.add(index)
             if await discard_covered(str(self.config), index, open_store):
                 return True
-        fetcher = self.driver.repair_fetcher
+        fetcher = self._repair_fetcher
         if not await repair(str(self.config), index, open_store, fetcher, self._stop):
             return False
         self._repaired.add(index)
@@ -303,8 +319,8 @@ class RunningGroup:
         self._last_log = opened.storage
         try:
             if not self._served:
-                await require_stored_record(self.driver.applier.code, opened)
-            applied, metadata = self.driver.applier.last_id, self.driver.applier.metadata(b"")
+                await require_stored_record(self.host.applier.code, opened)
+            applied, metadata = self.host.applier.last_id, self.host.applier.metadata(b"")
             recovered = replace(opened.recovered, applied=applied, applied_metadata=metadata)
             await self._resume_machine(opened)
             self._volatile = opened.volatile
@@ -316,11 +332,11 @@ class RunningGroup:
             if self._stop.is_set():
                 return
             self._interrupt = self._loop.create_future()
-            self.driver.snapshots.attach(self._open_archive(opened), opened.checksum_at)
-            self.opened, self._core = opened, core
+            self.snapshots.attach(self._open_archive(opened), opened.checksum_at)
+            self.opened = opened
             self.guard.attach(opened.describe().url, opened.logs_with_commands)
-            self.driver.attach(core, opened)
-            self.driver.repair_fetcher.reader = opened.read_for_repair
+            self._driver.attach(core, opened)
+            self._repair_fetcher.reader = opened.read_for_repair
             if not self._served:
                 self._served = True
                 self._record_start(opened, core.view)
@@ -331,19 +347,19 @@ class RunningGroup:
                 raise error
             if self._delete_log:
                 # Stop first, or the driver would write to the deleted log.
-                self.driver.stop(self.terminated)
+                self._driver.stop(self.terminated)
                 await opened.delete()
                 self._log_deleted = True
                 await self._delete_snapshots()
         finally:
-            self.opened = self._core = None
+            self.opened = None
             if self.has_ended:
-                self.driver.stop(self.terminated)
+                self._driver.stop(self.terminated)
             else:
-                self.driver.detach()
+                self._driver.detach()
             try:
-                await self.driver.transfers.wait_idle()
-                await self.driver.snapshots.wait_idle()
+                await self.transfers.wait_idle()
+                await self.snapshots.wait_idle()
             finally:
                 await opened.close()
 
@@ -351,13 +367,11 @@ class RunningGroup:
         engine, peer = opened.describe().engine, self.node.peer.short
         position = f"term {view.term}, index {view.last_index}" if view.last_index else "no log"
         message = f"started {type(self.machine).__name__} as {peer} on {engine} ({position})"
-        self.driver.activity.record(
-            "started", message, peer=peer, term=view.term, index=view.last_index
-        )
+        self.activity.record("started", message, peer=peer, term=view.term, index=view.last_index)
 
     def match_indices(self) -> dict[bytes, int]:
         """Return `Consensus.match_indices`, or nothing while the store is not open."""
-        return self._core.match_indices() if self._core and self.driver.view else {}
+        return self.port.core.match_indices() if self.port.core is not None else {}
 
     async def _resume_machine(self, opened: OpenedLog) -> None:
         """Resume a machine with durable state. Otherwise it stays suspended until it is restored."""
@@ -369,7 +383,7 @@ class RunningGroup:
         )
         self._unverified = None
         if point is not None:
-            self.driver.resume_machine(point, opened.recovered.snapshot)
+            self.snapshots.resume_machine(point, opened.recovered.snapshot)
 
     def _open_archive(self, opened: OpenedLog) -> SnapshotArchive | None:
         if self._archive is None:
@@ -389,11 +403,11 @@ class RunningGroup:
 
     async def _delete_snapshots(self) -> None:
         """Delete the snapshots of a log that was deleted. In the other order, a crash would lose data."""
-        await self.driver.transfers.wait_idle()
-        await self.driver.snapshots.wait_idle()
+        await self.transfers.wait_idle()
+        await self.snapshots.wait_idle()
         if self._archive is not None:
             try:
-                await self._archive.retain([], self.driver.snapshots.clusters)
+                await self._archive.retain([], self.snapshots.clusters)
             except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
                 log.warning("%s: the snapshots could not be deleted: %s", self.config, error)
 
@@ -438,7 +452,7 @@ class RunningGroup:
 
     def release_store(self, error: StorageError) -> bool:
         """Stop using the store, which failed in this or another group. Return False if already stopped."""
-        self.driver.detach()
+        self._driver.detach()
         if self._interrupt.done():
             return False
         self._interrupt.set_result(error)
@@ -449,7 +463,7 @@ class RunningGroup:
         self.cause = error
         self.has_ended = True
         self._stop.set()
-        self.driver.stop(self.terminated)
+        self._driver.stop(self.terminated)
         if not self._interrupt.done():
             self._interrupt.set_exception(error)
 
@@ -469,11 +483,11 @@ class RunningGroup:
         self.has_ended = True
         if self.cause is not None:
             message = f"ended because of {type(self.cause).__name__}"
-            self.driver.activity.remember("ended", message, logging.ERROR)
+            self.activity.remember("ended", message, logging.ERROR)
         elif self._served:
-            applied = self.driver.applier.applied
-            self.driver.activity.record("closed", f"closed at index {applied}", index=applied)
-        self.driver.stop(self.terminated)
+            applied = self.host.applier.applied
+            self.activity.record("closed", f"closed at index {applied}", index=applied)
+        self._driver.stop(self.terminated)
         await self.mesh.stop("the group was closed", self.terminated)
         if self.storage.ends_with_group and not self._log_deleted:
             await self._delete_snapshots()  # The log is gone, and no later run would delete them.
@@ -506,7 +520,7 @@ class RunningGroup:
     @property
     def leader_timeout(self) -> float:
         """Seconds within which a healthy group elects a leader and that leader replies."""
-        consensus = self.driver.consensus
+        consensus = self.settings
         return consensus.forward_timeout + 4 * consensus.election_timeout
 
     async def close(self) -> None:
@@ -522,7 +536,7 @@ class RunningGroup:
         self.state.draining.set(True)
         try:
             await self._await_promotion()
-            await self._drain_requests()
+            await self.drain_requests()
             await self._release_role()
         finally:
             self._request_stop()
@@ -534,7 +548,7 @@ class RunningGroup:
         online, which is a few heartbeats before that successor is promoted. The group would then
         lose its quorum permanently.
         """
-        interval = self.driver.consensus.heartbeat_interval
+        interval = self.settings.heartbeat_interval
         deadline = self._loop.time() + _PROMOTION_HEARTBEATS * interval
         while not self.has_ended and self._promotion_needs_this_voter():
             if self._loop.time() >= deadline:
@@ -543,7 +557,7 @@ class RunningGroup:
             await asyncio.sleep(interval / 4)  # No single event covers the log and the bonds.
 
     def _promotion_needs_this_voter(self) -> bool:
-        view = self.driver.view
+        view = self.view
         if view is None:
             return False
         configuration = view.configuration
@@ -561,14 +575,14 @@ class RunningGroup:
             for member in configuration.members
         )
 
-    async def _drain_requests(self) -> None:
+    async def drain_requests(self) -> None:
         """Wait up to ``forward_timeout`` for the pending commands and queries to finish."""
-        view, waiting = self.driver.view, self.driver.pending_results()
+        view, waiting = self.view, self.requests.unfinished()
         if view is None or (self.bonds.is_empty and len(view.configuration.voters) != 1):
             return  # They cannot finish without a quorum.
         finished = asyncio.Event()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self.driver.consensus.forward_timeout):
+            async with asyncio.timeout(self.settings.forward_timeout):
                 # Awaiting the futures themselves would cancel them at the timeout.
                 for pending in reversed(waiting):
                     if not pending.done():
@@ -582,7 +596,7 @@ class RunningGroup:
             await asyncio.wait([self.task])
 
     async def _release_role(self) -> None:
-        view = self.driver.view
+        view = self.view
         if view is None or not view.bootstrapped:
             return
         others = len(view.configuration.voters) > 1
@@ -602,14 +616,14 @@ class RunningGroup:
             request: Builds the core's input from a token.
             alone: The change needs no other member, so keep waiting even without bonds.
         """
-        change = self._loop.create_task(self.driver.request_change(request))
+        change = self._loop.create_task(self.requests.change(request))
         waiting: list[asyncio.Task[Any]] = [change]
         if not alone:
             waiting.append(self._loop.create_task(self._until_alone()))
         try:
             await asyncio.wait(
                 waiting,
-                timeout=2 * self.driver.consensus.election_timeout,
+                timeout=2 * self.settings.election_timeout,
                 return_when=asyncio.FIRST_COMPLETED,
             )
             if not change.done():
@@ -641,10 +655,8 @@ class RunningGroup:
                 self._close_gracefully(), name="mosaik dropped group"
             )
 
-    async def leave(self, *, end_cluster: bool) -> None:
-        """Remove this replica from the group permanently and delete its log."""
-        await self._drain_requests()
-        await self._request_change(lambda token: Leave(token, None, end_cluster), "leave")
+    async def delete(self) -> None:
+        """End the group and delete its log, because this replica has been removed."""
         self._delete_log = True
         self._request_stop()
         await self.wait_ended()
@@ -654,82 +666,17 @@ class RunningGroup:
                 f"deleted; run `mosaik log reset {self.storage}`"
             ) from self.cause
 
-    async def remove(self, peer: bytes) -> None:
-        """Remove another peer's replica permanently."""
-        if peer == self.node.peer:
-            raise GroupError("remove() cannot remove this node itself; use leave()")
-        # Catch up first: a stale configuration may name an earlier replica of that peer, or none.
-        await self._request_change(lambda token: Leave(token, peer), "remove", after=self.caught_up)
-
-    async def transfer(self, peer: bytes | None) -> None:
-        """Transfer leadership to ``peer``, or to a voter of the core's choice."""
-        await self._request_change(
-            lambda token: TransferLeadership(token, peer), "transfer_leadership"
-        )
-
-    async def upgrade(self) -> int:
-        """Put the newest machine version that every member runs in force, and return it."""
-        target = 0
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self.leader_timeout):
-                await self.caught_up()
-                while (view := self.driver.view) is None:
-                    await self.caught_up()
-                target = self.driver.versions.activation.target(view)
-                while self.state.machine_version.value < target:
-                    # Repeat the request: the leader may change, or lack a bond for a moment.
-                    self.driver.versions.request_upgrade()
-                    with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(self.driver.consensus.heartbeat_interval):
-                            await self.state.machine_version.until(lambda now: now >= target)
-                return self.state.machine_version.value
-        reason = "the leader is not connected to every member" if target else "no leader replied"
-        raise OutcomeUnknown(
-            f"upgrade: not confirmed within {self.leader_timeout:g} s, probably because {reason}. "
-            "Calling it again is safe"
-        )
-
     async def caught_up(self) -> None:
         """Wait until this replica has applied everything that was committed before the call."""
         while not self.has_ended:
             try:
-                await self.driver.catch_up()
+                await self.requests.catch_up()
             except QueryOffline:
                 # Poll: the leader that this node knows may be dead, and no event announces that.
-                await asyncio.sleep(self.driver.consensus.heartbeat_interval)
+                await asyncio.sleep(self.settings.heartbeat_interval)
             else:
                 return
         raise self.terminated()
-
-    async def _request_change(
-        self,
-        request: Callable[[int], Leave | TransferLeadership],
-        operation: str,
-        *,
-        after: Callable[[], Awaitable[None]] | None = None,
-    ) -> None:
-        if self.has_ended:
-            raise self.terminated()
-
-        async def request_after(other: Callable[[], Awaitable[None]]) -> Done | Refused:
-            await other()
-            return await self.driver.request_change(request)
-
-        # Without ``after``, submit in this turn of the loop, so that later calls are ordered behind it.
-        reply = self.driver.request_change(request) if after is None else request_after(after)
-        try:
-            answer = await asyncio.wait_for(reply, self.leader_timeout)
-        except TimeoutError:
-            raise OutcomeUnknown(
-                f"{operation}: no reply within {self.leader_timeout:g} s; it may still happen"
-            ) from None
-        if isinstance(answer, Refused):
-            if answer.reason == LAST_VOTER:
-                raise ConfigError(
-                    "the only voter cannot leave, because that would end the cluster and "
-                    "discard its data; call leave(end_cluster=True) if that is intended"
-                )
-            raise GroupError(f"{operation}: {answer.reason}")
 
 
 def _require_not_durable_member(core: Consensus) -> None:

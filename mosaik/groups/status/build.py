@@ -50,9 +50,9 @@ async def inspect_group(running: RunningGroup) -> GroupReport:
 
 def build_report(running: RunningGroup) -> GroupReport:
     """Build the report of a group from memory. It uses the members' replies only if they are recent."""
-    driver, view, machine = running.driver, _current_view(running), running.machine
+    applier, view, machine = running.host.applier, _current_view(running), running.machine
     members = _member_reports(running, view)
-    inventory = driver.snapshots.inventory
+    inventory = running.snapshots.inventory
     snapshot_url = inventory.archive.store.url if inventory is not None else ""
     report = GroupReport(
         group=running.config.group_id.hex(),
@@ -60,7 +60,7 @@ def build_report(running: RunningGroup) -> GroupReport:
         machine=type(machine).__name__,
         time=time.time(),
         components=running.config.components,
-        settings=_settings_report(driver.consensus),
+        settings=_settings_report(running.settings),
         cluster_id=view.cluster_id.hex(),
         bootstrapped=view.bootstrapped,
         online=running.state.online.value,
@@ -72,29 +72,29 @@ def build_report(running: RunningGroup) -> GroupReport:
         leader=view.leader.peer.hex() if view.leader else None,
         term=view.term,
         commit_index=running.state.commit_index,
-        applied=driver.applier.applied,
+        applied=applier.applied,
         last_index=view.last_index,
-        machine_version=driver.applier.version,
+        machine_version=applier.version,
         kind=("durable" if view.configuration.durable else "volatile") if members else None,
         members=members,
         bonds=tuple(bond.remote.hex() for bond in running.bonds),
         refused=dict(running.bonds.refused),
         log=_log_report(running),
         snapshot=snapshot_report(view.snapshot, snapshot_url) if view.snapshot else None,
-        bytes_since_snapshot=driver.snapshots.bytes_since_snapshot,
-        restoring=driver.applier.is_suspended,
+        bytes_since_snapshot=running.snapshots.bytes_since_snapshot,
+        restoring=applier.is_suspended,
         transfers=_transfer_reports(running),
         diverged={
             peer.hex(): index
-            for peer, index in driver.digests.diverged.items()
+            for peer, index in running.snapshots.digests.diverged.items()
             if view.configuration.of_peer(peer) is not None
         },
-        pending=len(driver.pipeline),
+        pending=running.requests.commands_pending,
         clients=running.state.clients,
-        watchers=driver.watchers.waiting,
+        watchers=running.host.watchers.waiting,
         leases=machine.lease_count if isinstance(machine, KeyValue) else None,
-        events=tuple(driver.activity.events),
-        activity=driver.activity.report(),
+        events=tuple(running.activity.events),
+        activity=running.activity.report(),
     )
     return replace(report, problems=find_problems(running, view, report))
 
@@ -107,7 +107,7 @@ def describe_to_peer(running: RunningGroup) -> StatusReply:
         release=__version__,
         term=view.term,
         commit_index=running.state.commit_index,
-        applied=running.driver.applier.applied,
+        applied=running.host.applier.applied,
         has_quorum=_has_quorum(running, view),
         problems=tuple(problem.code for problem in own_problems(running, view)),
         match_indices=tuple(matches[:MAX_STATUS_MEMBERS]),
@@ -122,8 +122,8 @@ def snapshot_report(snapshot: SnapshotRef, url: str) -> SnapshotReport:
 
 def _current_view(running: RunningGroup) -> View:
     """Return the core's view. While the store is closed, return the last one, without a leader."""
-    if running.driver.view is not None:
-        return running.driver.view
+    if running.view is not None:
+        return running.view
     last = running.state.last_view or _NO_VIEW
     return replace(last, leader=None, is_leader=False, online=False, role="follower")
 
@@ -154,7 +154,7 @@ def _has_quorum(running: RunningGroup, view: View) -> bool:
 
 
 def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ...]:
-    statuses, applier = running.mesh.statuses, running.driver.applier
+    statuses, applier = running.mesh.statuses, running.host.applier
     matches: Mapping[bytes, int] = running.match_indices()
     commit_index = running.state.commit_index
     if (from_leader := _leader_reply(running, view)) is not None:
@@ -205,7 +205,7 @@ def _settings_report(consensus: ConsensusConfig) -> dict[str, int | float]:
 
 
 def _transfer_reports(running: RunningGroup) -> tuple[TransferReport, ...]:
-    transfers = running.driver.transfers
+    transfers = running.transfers
     download = transfers.download
     return tuple(
         TransferReport(
@@ -221,7 +221,7 @@ def _transfer_reports(running: RunningGroup) -> tuple[TransferReport, ...]:
 
 
 def _log_report(running: RunningGroup) -> LogReport | None:
-    opened, view = running.opened, running.driver.view
+    opened, view = running.opened, running.view
     if opened is None or view is None:
         return None
     described = opened.describe()

@@ -151,12 +151,11 @@ def find_problems(running: RunningGroup, view: View, report: GroupReport) -> tup
 
 def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
     """Yield the problems of this node itself, which its peers cannot see."""
-    driver = running.driver
     if running.cause is not None:
         yield problem("ended", error=type(running.cause).__name__)
     if running.has_ended:
         return
-    if driver.view is None:
+    if running.view is None:
         error = running.store_error
         yield problem("store_unavailable", cause=f" after {error}" if error else " yet")
         return
@@ -170,8 +169,8 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("suspect_tail")
     if not running.guard.expects_joins and (logs := running.guard.unserved_logs()):
         yield problem("unserved_logs", groups=format_some([short(each.group) for each in logs]))
-    if driver.snapshots.last_error:
-        yield problem("snapshot_failed", error=driver.snapshots.last_error)
+    if running.snapshots.last_error:
+        yield problem("snapshot_failed", error=running.snapshots.last_error)
 
 
 def is_disabled(running: RunningGroup, view: View, peer: bytes) -> bool:

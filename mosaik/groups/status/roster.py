@@ -22,7 +22,7 @@ class Totals:
 
     def add(self, running: RunningGroup) -> None:
         """Add those of one group."""
-        self.activity = total_activity([self.activity, running.driver.activity.report()])
+        self.activity = total_activity([self.activity, running.activity.report()])
         self.refused.update(running.bonds.refused)
 
 

@@ -171,10 +171,6 @@ class LeaseTable:
             self._grant_lock(id)
         return self.claim(id)
 
-    def would_wait(self, request: Acquire) -> bool:
-        """Return True if an `Acquire` would now be queued behind a holder."""
-        return request.wait and request.name in self._queues
-
     def _grant_lock(self, id: int) -> None:
         record = self.records[id]
         token = self._history.append(grant_key(record.lock, id), record.value)

@@ -117,9 +117,6 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         super().on_new_cluster(context, origin)
         self._store.leases.start_cluster(context.time_ms, context.checksum)
 
-    def can_defer(self, command: KeyValueCommand) -> bool:
-        return isinstance(command, Acquire) and self._store.leases.would_wait(command)
-
     def _holds(self, condition: Condition) -> bool:
         if isinstance(condition, LeaseIsAlive):
             return self._store.leases.is_alive(condition.lease)

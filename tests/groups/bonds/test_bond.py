@@ -309,7 +309,7 @@ async def test_leader_accepts_forward_only_for_its_term_and_cluster(
         await group.when().online()
         _, streams = await bond_by_hand(world, node)
         link = streams.first
-        term, view = group.log_position.term, group._running.driver.view
+        term, view = group.log_position.term, group._running.view
         assert view is not None
 
         async def answer() -> Any:

@@ -84,7 +84,7 @@ async def nodes() -> AsyncIterator[Nodes]:
 
 
 def has_log(group: AnyGroup) -> bool:
-    view = group._driver.view
+    view = group._running.view
     return view is not None and bool(view.cluster_id)
 
 

@@ -28,17 +28,20 @@ async def test_voter_without_turn_votes_but_does_not_campaign(
         monkeypatch.setattr(each._running.mesh.peering.elections, "_limit", 0)
     with monkeypatch.context() as patch:  # The first campaign needs no turn, so it must fail.
         for each in (chosen, other):
-            patch.setattr(each._driver, "on_message", drop)
+            patch.setattr(each._running._driver, "on_message", drop)
         leader._running._request_stop()
-        await until(lambda: all(each._driver._campaigns.is_waiting for each in (chosen, other)), 20)
+        await until(
+            lambda: all(each._running._driver._quiescence.is_waiting for each in (chosen, other)),
+            20,
+        )
         await leave_time(CONFIG.election_timeout + CONFIG.election_timeout_jitter)
-    other._driver._expire()  # a step after its timer has expired
+    other._running._driver._expire()  # a step after its timer has expired
     await leave_time(0.1)
     assert chosen.leader is other.leader is None
     queue = chosen._running.mesh.peering.elections
     monkeypatch.setattr(queue, "_limit", 1)
     queue._admit()
     await until(lambda: chosen.is_leader and other.leader is not None, 20)
-    assert not other._driver._campaigns.is_waiting
+    assert not other._running._driver._quiescence.is_waiting
     await until(lambda: not queue._running, 20)
     await asyncio.gather(*(each.close() for each in groups))

@@ -25,7 +25,7 @@ CONFIG = fast(bootstrap_expect=3, election_timeout=0.3, max_missed_heartbeats=10
 
 
 def is_quiescent(group: CounterGroup) -> bool:
-    return group._driver.quiescence.is_quiescent
+    return group._running._driver._quiescence.is_quiescent
 
 
 class Member:
@@ -85,7 +85,7 @@ async def test_quiescent_group_takes_no_steps_until_a_request(
     members: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     steps, step = list[Consensus](), Consensus.step
-    cores = [each.group._driver._core for each in members]
+    cores = [each.group._running.port.core for each in members]
 
     def counted(core: Consensus, *arguments: Any) -> Any:
         steps.append(core)

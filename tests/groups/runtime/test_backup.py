@@ -51,8 +51,8 @@ async def test_backup_includes_applied_entries_when_core_commit_index_lags(
 
     async def rewind_commit_index(running: RunningGroup) -> None:
         await learn(running)
-        assert running.driver.view is not None
-        running.driver.view = msgspec.structs.replace(running.driver.view, applicable_index=1)
+        assert running.view is not None
+        running.port.view = msgspec.structs.replace(running.view, applicable_index=1)
 
     monkeypatch.setattr(online_backup, "_wait_for_catch_up", rewind_commit_index)
     await groups[0].backup(tmp_path / "backup")
@@ -71,8 +71,8 @@ async def test_backup_fails_without_reachable_leader(
     world.hub.isolate(nodes[0].peer)
     if restarted:
         groups[0]._running._on_storage_error(StoragePoisoned("planted by the test"))
-        await until(lambda: groups[0]._driver.view is None)
-        await until(lambda: groups[0]._driver.view is not None)
+        await until(lambda: groups[0]._running.view is None)
+        await until(lambda: groups[0]._running.view is not None)
     with pytest.raises(StorageUnavailable, match="did not catch up"):
         await groups[0].backup(tmp_path / "backup")
     assert not (tmp_path / "backup").exists()
@@ -130,12 +130,12 @@ async def test_backup_starts_at_snapshot_that_is_being_recorded(
         last = await group.execute(harness.ONE)
         held: asyncio.Queue[Compact] = asyncio.Queue()
         with monkeypatch.context() as patch:
-            patch.setattr(group._driver, "submit", held.put_nowait)
+            patch.setattr(group._running.snapshots, "_submit", held.put_nowait)
             taking = asyncio.create_task(group.snapshot())
             compact = await held.get()
         stream = group.stream_backup()
         first = await anext(stream)
-        group._driver.submit(compact)
+        group._running.snapshots._submit(compact)
         await taking
         (tmp_path / "backup").write_bytes(b"".join([first, *[piece async for piece in stream]]))
         assert check_backup(tmp_path / "backup").logs[0].last_id.index == last

@@ -24,9 +24,16 @@ from mosaik.errors import ClusterLost, MosaikError, Offline, QueryOffline
 from mosaik.groups import SnapshotPolicy
 from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.bonds.peering import Peering
-from mosaik.groups.config import GroupConfig
+from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.runtime.driver import Driver
-from mosaik.groups.runtime.requests.request import ExecuteCalls
+from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
+from mosaik.groups.runtime.machine.apply import AnyMachine
+from mosaik.groups.runtime.machine.host import MachineHost
+from mosaik.groups.runtime.port import CorePort
+from mosaik.groups.runtime.requests.owner import Requests
+from mosaik.groups.runtime.requests.request import Request, resolve_each
+from mosaik.groups.runtime.snapshots.manager import SnapshotManager
+from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState
 from mosaik.machines import Counter
 from mosaik.primitives.encoding.codec import Codec
@@ -85,25 +92,36 @@ class HeldLog:
         self.writes.append(done)
 
 
-class DriverHarness:
+class Runtime:
+    """The parts of a runtime, built as `RunningGroup` builds them."""
+
+    def __init__(self, machine: AnyMachine, consensus: ConsensusConfig) -> None:
+        self.failed: list[MosaikError] = []
+        self.state, config = GroupState(), GroupConfig(KEY, consensus, machine.signature())
+        port = self.port = CorePort(
+            PeerId.from_bytes(ME.peer), config, self.state, self.failed.append
+        )
+        self.host = MachineHost(port, machine)
+        self.requests = Requests(port, self.host)
+        self.snapshots = SnapshotManager(port, self.host, SnapshotPolicy())
+        self.driver = Driver(
+            port,
+            self.host,
+            self.requests,
+            self.snapshots,
+            SnapshotTransfers(port, self.snapshots),
+            RepairFetcher(port.bonds, lambda: True),
+            peering=Peering(cast("Any", None), lambda link: None),
+            on_storage_error=self.failed.append,
+            on_left=lambda: None,
+        )
+
+
+class DriverHarness(Runtime):
     """A driver over a scripted core."""
 
     def __init__(self) -> None:
-        machine = Counter()
-        config = GroupConfig(KEY, FAST, machine.signature())
-        self.failed: list[MosaikError] = []
-        self.driver = Driver(
-            PeerId.from_bytes(ME.peer),
-            config,
-            machine,
-            BondTable(),
-            GroupState(),
-            policy=SnapshotPolicy(),
-            peering=Peering(cast("Any", None), lambda link: None),
-            on_storage_error=self.failed.append,
-            on_fatal=self.failed.append,
-            on_left=lambda: None,
-        )
+        super().__init__(Counter(), FAST)
         self.core, self.log = ScriptedCore(), HeldLog()
         self.driver.attach(cast("Consensus", self.core), cast("Any", self.log))
 
@@ -124,14 +142,14 @@ class DriverHarness:
             effects.send = [cast("Any", None)] if sends else []
 
         self.core.then = fill
-        self.driver._core_due, self.driver._housekeeping_due = 0.0, inf
-        self.driver._turns.request()
+        self.driver._core_due, self.port.housekeeping_due = 0.0, inf
+        self.port.turns.request()
         await until(lambda: self.core.then is None)
         await turns()
 
     def submit_query(self) -> asyncio.Future[int]:
         answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self.driver.reads.submit(Counter.Value(), cast("Any", answer))
+        self.requests._reads.submit(Counter.Value(), cast("Any", answer))
         self.driver.wake()
         return answer
 
@@ -166,7 +184,7 @@ async def test_read_index_of_ended_cluster_is_not_used_in_next_cluster() -> None
         await answer
     harness.core.log, harness.core.applicable = increments(9), 5
     await harness.run_step(lambda effects, inputs: None)
-    assert harness.driver.applier.applied == 5
+    assert harness.host.applier.applied == 5
 
 
 @pytest.mark.parametrize(
@@ -183,8 +201,8 @@ async def test_pending_command_is_offline_unless_cluster_was_lost(
     """A failed bootstrap and an abandoned cluster never held a command."""
     harness = DriverHarness()
     pending: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    call = ExecuteCalls(1, b"x", cast("Any", pending))
-    harness.driver.pipeline.submit(call)
+    call = Request([1], [b"x"], [cast("Any", pending)], resolve_each)
+    harness.requests._submit(call)
 
     def end(effects: Effects, _: Sequence[Input]) -> None:
         effects.reset_machine = True
@@ -211,22 +229,22 @@ async def test_turn_that_sends_applies_after_links_have_flushed(
     harness, applied_at_flush = await replicating(), list[int]()
 
     def flush() -> None:
-        applied_at_flush.append(harness.driver.applier.applied)
+        applied_at_flush.append(harness.host.applier.applied)
 
     def send(bonds: BondTable, messages: object) -> None:
         asyncio.get_running_loop().call_soon(flush)
 
     monkeypatch.setattr(BondTable, "send", send)
     await harness.run_routine_step(sends=True)
-    assert (applied_at_flush, harness.driver.applier.applied) == ([0], 1)
+    assert (applied_at_flush, harness.host.applier.applied) == ([0], 1)
 
 
 async def test_turn_that_writes_applies_when_write_completes() -> None:
     harness = await replicating()
     await harness.run_routine_step(writes=True)
-    assert harness.driver.applier.applied == 0
+    assert harness.host.applier.applied == 0
     harness.log.writes.pop()(None)
-    await until(lambda: harness.driver.applier.applied == 1)
+    await until(lambda: harness.host.applier.applied == 1)
 
 
 async def test_turn_after_skipped_one_applies_although_it_writes() -> None:
@@ -234,7 +252,7 @@ async def test_turn_after_skipped_one_applies_although_it_writes() -> None:
     harness, applied = await replicating(), list[int]()
     for _ in range(4):
         await harness.run_routine_step(writes=True)
-        applied.append(harness.driver.applier.applied)
+        applied.append(harness.host.applier.applied)
     assert applied == [0, 2, 2, 4]
 
 
@@ -243,5 +261,5 @@ async def test_turn_that_writes_applies_at_once_while_request_waits() -> None:
     answer = harness.submit_query()
     await harness.run_step(lambda effects, inputs: None)
     await harness.run_routine_step(writes=True)
-    assert harness.driver.applier.applied == 1
+    assert harness.host.applier.applied == 1
     answer.cancel()

@@ -23,7 +23,7 @@ from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.groups.runtime.machine import apply as applier
-from mosaik.groups.runtime.requests.proposals import ProposalPipeline
+from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.position import Cursor
 from tests.groups.fakes import KEY, FakeStore, World, fast
@@ -115,15 +115,13 @@ async def test_error_in_later_apply_turn_ends_group(
         await group.execute_many([Counter.Increment(1)] * 900)
         await group.close()
     once: list[int] = []
-    landed, apply = ProposalPipeline.on_applied, Counter.apply
+    landed, apply = InFlight.on_applied, Counter.apply
 
-    def mosaik_bug(
-        pipeline: ProposalPipeline, first: int, term: int, results: Sequence[Any]
-    ) -> None:
+    def mosaik_bug(in_flight: InFlight, first: int, term: int, results: Sequence[Any]) -> None:
         if first > 500 and not once:
             once.append(first)
             raise IndexError("planted by the test")
-        landed(pipeline, first, term, results)
+        landed(in_flight, first, term, results)
 
     def machine_bug(machine: Counter, command: Any, context: ApplyContext) -> int:
         if context.cursor.index > 500:
@@ -133,7 +131,7 @@ async def test_error_in_later_apply_turn_ends_group(
         return apply(machine, command, context)
 
     if origin == "mosaik":
-        monkeypatch.setattr(ProposalPipeline, "on_applied", mosaik_bug)
+        monkeypatch.setattr(InFlight, "on_applied", mosaik_bug)
     else:
         monkeypatch.setattr(Counter, "apply", machine_bug)
     if replayed:
@@ -372,7 +370,7 @@ async def test_driver_stops_before_log_is_deleted(
     delete = OpenedLog.delete
 
     async def watched(opened: OpenedLog) -> None:
-        running.append(group._driver._core is not None)
+        running.append(group._running.port.core is not None)
         await delete(opened)
 
     monkeypatch.setattr(OpenedLog, "delete", watched)

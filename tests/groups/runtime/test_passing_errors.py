@@ -65,7 +65,7 @@ class FailingStore(FileSnapshotStore):
 
 
 async def until_retried(group: AnyGroup, counter: str) -> None:
-    counters = group._driver.activity.counters
+    counters = group._running.activity.counters
     await until(lambda: getattr(counters, counter) > 4 or group._running.has_ended)
     assert group._running.cause is None
 

@@ -75,7 +75,7 @@ async def test_inspect_reports_offline_until_the_log_is_applied(
 
     group = join(await world.node())
     with monkeypatch.context() as patch:
-        patch.setattr(group._driver.applier, "advance", stalled)
+        patch.setattr(group._running.host.applier, "advance", stalled)
         await until(lambda: group.commit_index > 1)
         report = await group.inspect()
         assert (report.online, report.applied, report.commit_index) == (
@@ -96,8 +96,8 @@ async def test_voter_resolves_once_the_promotion_is_committed(world: World) -> N
 
     async def promoted(group: CounterGroup) -> None:
         await group.when().voter()
-        assert group._driver._core is not None
-        core = group._driver._core._core
+        assert group._running.port.core is not None
+        core = group._running.port.core._core
         index = min(at for at, listed in core.summary.configs if core.me in listed.voters)
         assert index <= group.commit_index
 

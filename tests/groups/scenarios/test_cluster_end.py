@@ -64,7 +64,7 @@ async def test_survivor_refuses_writes_after_volatile_majority_restarts(world: W
         await group.close()
     world.hub.heal()
     restarted = [join(node, FakeStore(durable=False), config) for node in nodes[1:]]
-    await until(lambda: survivor._driver.view is not None and survivor._driver.view.lost, 10)
+    await until(lambda: survivor._running.view is not None and survivor._running.view.lost, 10)
     with pytest.raises(ClusterLost):
         survivor.execute(Counter.Increment(1))
     assert await survivor.query(Counter.Value(), Consistency.WEAK) == 1

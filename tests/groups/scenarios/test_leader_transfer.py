@@ -85,7 +85,7 @@ def delay(
     monkeypatch: pytest.MonkeyPatch, receiver: CounterGroup, sender: CounterGroup
 ) -> list[Callable[[], None]]:
     """Hold back all messages from one node to another. Return a live list of delivery functions."""
-    receive, delayed = receiver._driver.on_message, list[Callable[[], None]]()
+    receive, delayed = receiver._running._driver.on_message, list[Callable[[], None]]()
 
     def received(bond: Bond, message: BondEvent) -> None:
         if bond.remote == sender._running.node.peer:
@@ -93,7 +93,7 @@ def delay(
         else:
             receive(bond, message)
 
-    monkeypatch.setattr(receiver._driver, "on_message", received)
+    monkeypatch.setattr(receiver._running._driver, "on_message", received)
     return delayed
 
 
@@ -103,7 +103,7 @@ async def test_command_that_a_closing_leader_never_read_is_applied_once(
     groups = await cluster(world)
     delay(monkeypatch, groups[0], groups[3])
     command = groups[3].execute(ONE)
-    await until(lambda: not groups[3]._driver.pipeline.has_queued)
+    await until(lambda: not groups[3]._running.requests._queue.count)
     await groups[0].close()
     assert (await command).result == 1
     await close_all(groups)
@@ -119,7 +119,7 @@ async def test_command_succeeds_when_commit_of_new_leader_overtakes_reply(
     await groups[0].when().committed().reaches(index)
     await groups[0].transfer_leadership()
     await until(lambda: observer.term > term and observer.commit_index > index)
-    await until(lambda: observer._driver.view and observer._driver.view.applicable_index > index)
+    await until(lambda: observer._running.view and observer._running.view.applicable_index > index)
     for deliver in late:
         deliver()
     assert (await command).result == 1

@@ -12,7 +12,7 @@ import pytest_asyncio
 from mosaik import Group, SnapshotPolicy
 from mosaik.errors import Offline, QueryOffline
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.requests import forwarding, proposals, reads
+from mosaik.groups.runtime.requests import forwarding, queue, reads
 from mosaik.machines import Counter
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.engine import Change
@@ -50,7 +50,7 @@ async def test_command_beyond_the_limit_raises_at_the_call_and_is_not_applied(
 ) -> None:
     (group,) = await start("memory")
     size = len(group._codec.encode_checked(ONE)) if limit == "MAX_QUEUED_BYTES" else 1
-    monkeypatch.setattr(proposals, limit, 3 * size)
+    monkeypatch.setattr(queue, limit, 3 * size)
     for before in (0, 3):
         calls = [group.execute(ONE) for _ in range(3)]
         with pytest.raises(Offline, match="Await earlier calls") as raised:
@@ -63,13 +63,13 @@ async def test_command_beyond_the_limit_raises_at_the_call_and_is_not_applied(
 async def test_returned_commands_count_against_the_limit_until_they_fail(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(proposals, "MAX_QUEUED_BYTES", 4)
+    monkeypatch.setattr(queue, "MAX_QUEUED_BYTES", 4)
     harness = PipelineHarness()
     held = harness.submit("four")
     harness.refused(harness.send(), "try again", retry=True)
     with pytest.raises(Offline):
         harness.submit("more")
-    harness.pipeline.reject_all("over")
+    harness.in_flight.reject_all("over")
     assert isinstance(held.exception(), Offline)
     assert not harness.submit("more").done()
 
@@ -78,7 +78,7 @@ async def test_session_retries_commands_beyond_the_limit(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (group,) = await start("memory")
-    monkeypatch.setattr(proposals, "MAX_QUEUED_COMMANDS", 2)
+    monkeypatch.setattr(queue, "MAX_QUEUED_COMMANDS", 2)
     async with await group.session() as session:
         await asyncio.gather(*(session.execute(ONE) for _ in range(5)))
     assert await group.query(VALUE) == 5
@@ -126,7 +126,7 @@ async def test_leader_with_a_slow_disk_lets_forwarded_commands_wait(
     try:
         index = await follower.execute(ONE)  # The followers commit it without the leader's disk.
         later = follower.execute(ONE)
-        await until(lambda: leader._driver._forwarded.has_queued or later.done())
+        await until(lambda: leader._running.requests._forwarded.has_queued or later.done())
         assert await follower.query(VALUE) == 2
         assert leader.log_position.index == index
     finally:
@@ -152,4 +152,4 @@ async def test_in_memory_node_frees_pruned_entries_and_old_snapshots(
     (engine,) = engines
     stored = sum(len(blob) for log in engine._logs.values() for blob in log.blobs.values())
     assert stored < 2000 * 40
-    assert len(await group._driver.snapshots.require_inventory().archive.list()) == 1
+    assert len(await group._running.snapshots.require_inventory().archive.list()) == 1

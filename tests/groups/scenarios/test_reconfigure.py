@@ -38,10 +38,9 @@ async def test_change_from_follower_reaches_core_and_runtime_of_every_member(
     assert (round(settings.heartbeat_jitter, 6), settings.max_voters) == (0.06, 3)
     await until(lambda: all(member.group.settings == settings for member in members))
     for member in members:
-        driver: Any = member.group._driver
-        assert driver._core._core.parameters.election_timeout == 3
-        assert (driver.pipeline.timeout, driver.reads.timeout) == (7, 8)
-        assert driver.transfers.config == settings
+        running: Any = member.group._running
+        assert running.port.core._core.parameters.election_timeout == 3
+        assert (running.requests._in_flight.timeout, running.requests._reads.timeout) == (7, 8)
         assert timings(member.group) == [_Timing.of(settings)] * 2
         assert (member.group.id, member.group.config.consensus) == (group_id, declared)
         assert (await member.group.inspect()).settings["election_timeout"] == 3

@@ -13,7 +13,7 @@ from tests.waiting import until
 
 def members(group: CounterGroup) -> list[bytes]:
     """Return the members in this node's configuration."""
-    view = group._driver.view
+    view = group._running.view
     assert view is not None
     return [member.replica.peer for member in view.configuration.members]
 

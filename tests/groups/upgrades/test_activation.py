@@ -122,7 +122,7 @@ async def test_durable_machine_that_lost_its_migration_restores_the_snapshot(nod
     machine = Durable()
     await (await node.restart(machine)).execute(AddV2(3))
     await node.group.upgrade()
-    node.group._driver.snapshots.inventory.prune_target = lambda _: 0  # type: ignore[method-assign, union-attr]
+    node.group._running.snapshots.inventory.prune_target = lambda _: 0  # type: ignore[method-assign, union-attr]
     await node.group.snapshot()
     machine.total, machine.stored_version = 3, 1
     assert await (await node.restart(machine)).query(Total()) == 300
@@ -155,7 +155,7 @@ async def test_old_code_does_not_restore_a_newer_snapshot_from_the_leader(nodes:
     if leader is late:
         await late.group.transfer_leadership()
     # The node stores nothing from here on, so it is rolled back without the activation.
-    late.group._driver.detach()
+    late.group._running._driver.detach()
     await others[0].group.upgrade()
     await late.group.close()
     for node in others:

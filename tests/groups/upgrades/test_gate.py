@@ -45,7 +45,7 @@ async def test_refusal_does_not_affect_the_commands_around_it(nodes: Nodes) -> N
     with pytest.raises(VersionNotInForce):
         await refused
     assert [(await before).result, (await after).result] == [1, 3]
-    assert len(group._driver.pipeline) == 0
+    assert group._running.requests.commands_pending == 0
 
 
 async def upgradable(nodes: Nodes) -> list[Node]:
@@ -60,7 +60,7 @@ async def upgradable(nodes: Nodes) -> list[Node]:
 async def test_lagging_follower_holds_a_new_command_and_keeps_the_order(nodes: Nodes) -> None:
     leader, follower, _ = await upgradable(nodes)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(follower.group._driver.applier, "advance", do_nothing)
+        patch.setattr(follower.group._running.host.applier, "advance", do_nothing)
         await leader.group.upgrade()
         new, old = follower.group.execute(AddV2(1, times=2)), follower.group.execute(AddV2(1))
         await leader.group.query(Total())
@@ -73,7 +73,7 @@ async def test_leader_that_has_not_applied_the_activation_accepts_new_commands(
 ) -> None:
     leader, follower, _ = await upgradable(nodes)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(leader.group._driver.applier, "advance", do_nothing)
+        patch.setattr(leader.group._running.host.applier, "advance", do_nothing)
         await follower.group.upgrade()
         assert (await follower.group.execute(AddV2(1, times=2))).result == 200
         assert leader.group.machine_version == 1
@@ -83,7 +83,7 @@ async def test_leader_refuses_a_new_command_that_a_member_failed_to_check(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, follower, _ = await upgradable(nodes)
-    monkeypatch.setattr(follower.group._driver.versions.gate, "refusal", do_nothing)
+    monkeypatch.setattr(follower.group._running.host.versions.gate, "refusal", do_nothing)
     with pytest.raises(Offline, match="needs version 2"):
         await follower.group.execute(Clear())
 
@@ -108,7 +108,7 @@ async def test_new_command_in_the_log_is_skipped_also_by_a_replay_after_the_upgr
 async def test_new_command_without_a_leader_is_offline(nodes: Nodes) -> None:
     node = await nodes.add()
     group = node.start(V2(), bootstrap_expect=2)
-    group._driver.reads.timeout = 0.05
+    group._running.requests._reads.timeout = 0.05
     with pytest.raises(Offline):
         await group.execute(Clear())
-    assert len(group._driver.pipeline) == 0
+    assert group._running.requests.commands_pending == 0

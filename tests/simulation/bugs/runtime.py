@@ -27,9 +27,9 @@ from mosaik.groups.runtime.machine.session_table import (
     SessionTable,
     UnknownSession,
 )
-from mosaik.groups.runtime.requests.proposals import ProposalPipeline
+from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.groups.runtime.requests.reads import ReadQueue, run_query
-from mosaik.groups.runtime.requests.request import CommandRequest, Request
+from mosaik.groups.runtime.requests.request import Request
 from mosaik.groups.session import Session
 from mosaik.machines import ApplyContext, Map
 from mosaik.primitives.session_header import SessionHeader
@@ -61,13 +61,11 @@ def failed_write_counts_as_persisted(patch: pytest.MonkeyPatch) -> None:
 def proposal_is_matched_by_index_only(patch: pytest.MonkeyPatch) -> None:
     """A command counts as applied when another leader's entry is applied at its index."""
 
-    def on_applied(
-        pipeline: ProposalPipeline, first: int, term: int, results: Sequence[Any]
-    ) -> None:
+    def on_applied(in_flight: InFlight, first: int, term: int, results: Sequence[Any]) -> None:
         del term
-        pipeline._resolve_batches(first, results, is_stream_term=True)
+        in_flight._resolve_batches(first, results, is_own_term=True)
 
-    patch.setattr(ProposalPipeline, "on_applied", on_applied)
+    patch.setattr(InFlight, "on_applied", on_applied)
 
 
 @bug(Property.LINEARIZABLE, seeds=10)
@@ -138,21 +136,21 @@ def failure_does_not_cancel_later_commands(patch: pytest.MonkeyPatch) -> None:
     def without_rejecting_queue(method: Callable[..., None]) -> Callable[..., None]:
         def call(*arguments: object) -> None:
             with pytest.MonkeyPatch.context() as inner:
-                inner.setattr(ProposalPipeline, "_reject_queued", keep_commands)
+                inner.setattr(InFlight, "reject_queued", keep_commands)
                 method(*arguments)
 
         return call
 
-    patch.setattr(ProposalPipeline, "_fail_later", keep_commands)
+    patch.setattr(InFlight, "_fail_later", keep_commands)
     for name in ("on_disconnected", "_fail_superseded", "mark_all_unknown"):
-        method = getattr(ProposalPipeline, name)
-        patch.setattr(ProposalPipeline, name, without_rejecting_queue(method))
+        method = getattr(InFlight, name)
+        patch.setattr(InFlight, name, without_rejecting_queue(method))
 
 
 @bug(Property.ACKNOWLEDGED, seeds=20, faults={"connection reset": 0.3})
 def forwarded_command_is_resent_after_disconnect(patch: pytest.MonkeyPatch) -> None:
     """A broken link is treated as a graceful shutdown, so a command is applied twice."""
-    patch.setattr(ProposalPipeline, "on_disconnected", ProposalPipeline.on_goodbye)
+    patch.setattr(InFlight, "on_disconnected", InFlight.on_goodbye)
 
 
 @bug(Property.WEAK_READ, seeds=10)
@@ -329,14 +327,16 @@ def session_releases_result_after_timeout(patch: pytest.MonkeyPatch) -> None:
 def batch_completes_with_its_first_command(patch: pytest.MonkeyPatch) -> None:
     """`execute_many` returns before the remaining commands are committed."""
 
-    def applied(request: CommandRequest, index: int, results: Sequence[Any]) -> None:
-        if request.many and not request.pending.done():
+    def applied(request: Request, index: int, results: Sequence[Any]) -> None:
+        if request._is_whole and not request.is_feed and not request.futures[0].done():
             count = len(request.commands)
-            request.pending.set_result(AppliedRange(index, index + count - 1, [results[0]] * count))
+            request.futures[0].set_result(
+                AppliedRange(index, index + count - 1, [results[0]] * count)
+            )
         original(request, index, results)
 
-    original = CommandRequest.on_applied
-    patch.setattr(CommandRequest, "on_applied", applied)
+    original = Request.on_applied
+    patch.setattr(Request, "on_applied", applied)
 
 
 @bug(Property.ACKNOWLEDGED, Property.NO_BUG_REPORTED, seeds=10, faults={"crash": 2.0})

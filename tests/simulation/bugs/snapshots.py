@@ -12,7 +12,7 @@ import pytest
 
 from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.groups.runtime.machine.session_table import SessionTable
-from mosaik.groups.runtime.requests.proposals import ProposalPipeline
+from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.machines import Map
 from mosaik.machines.values.capture import Capture
@@ -48,10 +48,10 @@ LEADER_RETURNS_TO_SNAPSHOT = Scenario(
 def command_skipped_by_snapshot_is_reported_as_rejected(patch: pytest.MonkeyPatch) -> None:
     """Applying resumes after its index, so it counts as replaced, although the snapshot includes it."""
 
-    def on_restored(pipeline: ProposalPipeline, _: int) -> None:
-        pipeline._progressed = True
+    def on_restored(in_flight: InFlight, _: int) -> None:
+        in_flight._progressed = True
 
-    patch.setattr(ProposalPipeline, "on_restored", on_restored)
+    patch.setattr(InFlight, "on_restored", on_restored)
 
 
 @bug(Property.SNAPSHOT_METADATA, seeds=5)

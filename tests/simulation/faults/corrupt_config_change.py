@@ -97,8 +97,8 @@ def _split_voters(world: World, leader: SimNode) -> tuple[list[SimNode], SimNode
 
 async def _remove_without_barrier(group: Group[Any, Any, Any], peer: PeerId) -> None:
     """Remove a peer as `Group.remove` does if the partition starts just after its leadership check."""
-    driver = group._driver  # pyright: ignore[reportPrivateUsage]  # `remove` would repeat the check
-    answer = await driver.request_change(lambda token: Leave(token, bytes(peer)))
+    requests = group._requests  # pyright: ignore[reportPrivateUsage]  # `remove` would repeat the check
+    answer = await requests.change(lambda token: Leave(token, bytes(peer)))
     if isinstance(answer, Refused):
         raise GroupError(answer.reason)
 

@@ -206,7 +206,7 @@ class SimNode(MonitoredNode):
     @property
     def is_quiescent(self) -> bool:
         """Whether the running replica has stopped its timers."""
-        return self.group is not None and self.group._driver.quiescence.is_quiescent  # pyright: ignore[reportPrivateUsage]  # no public equivalent
+        return self.group is not None and self.group._running._driver._quiescence.is_quiescent  # pyright: ignore[reportPrivateUsage]  # no public equivalent
 
     @property
     def configuration(self) -> Configuration:
@@ -218,7 +218,7 @@ class SimNode(MonitoredNode):
     def applied_index(self) -> int:
         """The index of the last entry that the running replica has applied."""
         assert self.group is not None
-        return self.group._driver.applier.applied  # pyright: ignore[reportPrivateUsage]  # the public index lags behind
+        return self.group._running.host.applier.applied  # pyright: ignore[reportPrivateUsage]  # the public index lags behind
 
     @property
     def running_version(self) -> int:
@@ -235,7 +235,7 @@ class SimNode(MonitoredNode):
         machine, group = self.machine, self.group
         if machine is None or group is None or not self.cluster_id:
             return
-        if not group._driver.applier.is_suspended:  # pyright: ignore[reportPrivateUsage]  # no public equivalent
+        if not group._running.host.applier.is_suspended:  # pyright: ignore[reportPrivateUsage]  # no public equivalent
             state = MachineState(
                 node=self.name,
                 cluster_id=self.cluster_id,

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import reprlib
 import time
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -51,7 +52,6 @@ from mosaik.groups.runtime.machine.session_table import (
     fingerprint,
     identify,
 )
-from mosaik.groups.runtime.requests.command_codec import preview
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.machines.values.rejections import detach
@@ -83,6 +83,13 @@ _MAX_TAKEN: Final = 1024
 READ_BYTES: Final = 128 * 1024
 #: These exceptions are meant for the process. Anything else that a machine raises is an `ApplyError`.
 _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit)
+
+
+def preview(command: Any) -> str:
+    """Return a bounded ``repr``, which is safe for values that are deep, large or cyclic."""
+    brief = reprlib.Repr()
+    brief.maxstring = brief.maxother = 200
+    return f"{brief.repr(command):.200}"
 
 
 def apply_session_entry(
@@ -283,11 +290,6 @@ class Applier:
                 f"{type(self._machine).__name__} raised {type(error).__name__} in {method}(): {error}",
                 index=index,
             ) from error
-
-    def can_defer(self, command: Any) -> bool:
-        """Return `StateMachine.can_defer`. Raise `ApplyError` if that raises."""
-        with self._calling("can_defer", self.applied):
-            return not self.is_suspended and self._machine.can_defer(command)
 
     def stop(self) -> None:
         """Stop applying permanently."""

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import reprlib
 from collections.abc import Sequence
 from typing import Any, Final
 
 from mosaik.errors import CodecError, FrameTooLarge
+from mosaik.groups.runtime.machine.apply import preview
 from mosaik.machines.calls import Command, describe_misuse
 from mosaik.machines.machine import Machine
 from mosaik.machines.state_machine import StateMachine
@@ -18,13 +18,6 @@ from mosaik.primitives.session_header import SESSION_OVERHEAD, command_of, comma
 
 _MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
 _TOO_DEEP: Final = f"it is nested more than {MAX_NESTING} levels deep"
-
-
-def preview(command: Any) -> str:
-    """Return a bounded ``repr``, which is safe for values that are deep, large or cyclic."""
-    brief = reprlib.Repr()
-    brief.maxstring = brief.maxother = 200
-    return f"{brief.repr(command):.200}"
 
 
 class CommandCodec:

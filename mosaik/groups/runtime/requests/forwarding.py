@@ -6,12 +6,11 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from mosaik.consensus import Accepted, Consensus, Refused
+from mosaik.consensus import Accepted, Refused
 from mosaik.errors import CodecError
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
-from mosaik.groups.runtime.log.io import LogIO
-from mosaik.groups.runtime.requests.proposals import LeaderTerm
+from mosaik.groups.runtime.port import CorePort, LeaderTerm, Reply
 
 #: Commands to append in one turn of the event loop, so that encoding the entries does not stall it.
 _COMMANDS_PER_TURN: Final = 512
@@ -26,8 +25,9 @@ _MAX_QUEUED_BYTES: Final = 256 * 1024 * 1024
 MAX_UNSTABLE_BYTES: Final = 32 * 1024 * 1024
 
 
-def can_admit(core: Consensus | None, log_io: LogIO | None) -> bool:
+def can_admit(port: CorePort) -> bool:
     """Return True if queued forwarded commands can be appended or refused now."""
+    core, log_io = port.core, port.log_io
     if core is None or log_io is None or log_io.write_error or not core.view.is_leader:
         return True
     return core.unstable_bytes < MAX_UNSTABLE_BYTES
@@ -111,9 +111,9 @@ class ForwardQueue:
         return True
 
     @staticmethod
-    def reply(bond: Bond, token: int, answer: Accepted | Refused) -> None:
+    def reply(bond: Bond, token: int, answer: Reply) -> None:
         """Send the core's reply to the member that forwarded the batch."""
         if isinstance(answer, Accepted):
             bond.send(ForwardAccepted(token, answer.first, answer.term))
-        else:
+        elif isinstance(answer, Refused):
             bond.send(ForwardRefused(token, answer.reason, retry=True))

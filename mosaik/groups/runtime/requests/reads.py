@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from mosaik.errors import GroupTerminated, QueryOffline
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.requests.hold import Backoff
+from mosaik.groups.runtime.requests.retry import RetrySchedule
 from mosaik.groups.runtime.turns import SLICE
 
 #: The most queries that may wait. Further calls are refused.
@@ -84,7 +84,7 @@ class ReadQueue:
         self._by_token: dict[int, list[_Batch]] = {}
         #: Batches that were refused and wait for the next round.
         self._held: list[_Batch] = []
-        self._backoff = Backoff(timeout)
+        self._retries = RetrySchedule(timeout)
         self._call_soon = call_soon
         self._scheduled = False
         #: The state machine's applied index.
@@ -101,7 +101,7 @@ class ReadQueue:
         """Return the event loop's time at which the next round with this leader is due."""
         if self._queued:
             return float("-inf")
-        return self._backoff.due(leadership) if self._held else float("inf")
+        return self._retries.due(leadership) if self._held else float("inf")
 
     def pending_results(self) -> list[Pending[Any]]:
         """Return the futures of the unfinished queries."""
@@ -153,7 +153,7 @@ class ReadQueue:
             self._batches.append(batches[-1])
             self._queued = []
         self._by_token[token] = batches
-        self._backoff.record_attempt(leadership, now)
+        self._retries.record_attempt(leadership, now)
 
     def on_confirmed(self, token: int, index: int, applied: int) -> None:
         """Record the read index for ``token``, and run the queries if it is already applied."""
@@ -184,10 +184,6 @@ class ReadQueue:
         for batch in batches:
             self._fail(batch, reason)
         self.reject_queued(reason)
-
-    def on_machine_reset(self) -> None:
-        """Reset the applied index, so that confirmed queries wait for the replay."""
-        self._applied_index = 0
 
     def on_applied(self, index: int) -> None:
         """Record the applied index, and run the queries that waited for it."""

@@ -21,13 +21,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
 from typing import Any, Final
 
 from mosaik._version import __version__
 from mosaik.consensus import View
-from mosaik.groups.bonds.bond import Bond, Bonds
+from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import SnapshotPoint, StateDigest
+from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.machines.state_machine import Hasher, StateMachine
 from mosaik.primitives.hard_state import LogId
@@ -44,34 +44,17 @@ _KEPT: Final = 4
 class StateDigests:
     """The snapshot points and state digests of one group on this node.
 
-    Args:
-        name: The group's name, for log messages.
-        peer: This node's id.
-        machine: The state machine.
-        policy: The node's snapshot policy.
-        bonds: The connections to the other members.
-        wake: Schedules a turn of the driver.
-
     Attributes:
         point: The index beyond which nothing may be applied until `pass_point`, or None.
         diverged: For each peer whose state differed in the last comparison, the index of that comparison.
     """
 
     def __init__(
-        self,
-        name: str,
-        peer: PeerId,
-        machine: StateMachine[Any, Any, Any],
-        policy: SnapshotPolicy,
-        bonds: Bonds,
-        wake: Callable[[], None],
+        self, port: CorePort, machine: StateMachine[Any, Any, Any], policy: SnapshotPolicy
     ) -> None:
-        self._name = name
-        self._peer = peer
+        self._port = port
         self._machine = machine
         self._policy = policy
-        self._bonds = bonds
-        self._wake = wake
         self._is_supported = machine.supports_snapshots and machine.state_digest() is not None
         self._code = Digest(f"mosaik {__version__}, machine {machine.version}")
         self.point: int | None = None
@@ -84,7 +67,7 @@ class StateDigests:
 
     def _peers(self) -> list[Bond]:
         """Return the bonds with the members whose states can be compared with this one."""
-        return list(self._bonds) if self._is_supported else []
+        return list(self._port.bonds) if self._is_supported else []
 
     # -- snapshot points ----------------------------------------------------------------------------
 
@@ -100,7 +83,7 @@ class StateDigests:
 
     def _on_timeout(self) -> None:
         self._has_timed_out = True
-        self._wake()
+        self._port.wake()
 
     def stop_waiting(self) -> None:
         """End the wait of a due snapshot, because it is being taken or is no longer due."""
@@ -112,7 +95,7 @@ class StateDigests:
         """Let entries beyond ``point`` be applied."""
         if self.point == point:
             self.point = None
-            self._wake()
+            self._port.wake()
 
     def limit(self, index: int) -> int:
         """Return how far the committed entries up to ``index`` may be applied now."""
@@ -123,7 +106,7 @@ class StateDigests:
         is_wanted = policy.enabled and policy.entries <= point.entries and policy.size <= point.size
         if self._is_supported and is_wanted:
             self.point = point.index
-            self._wake()
+            self._port.wake()
 
     # -- comparing ----------------------------------------------------------------------------------
 
@@ -159,7 +142,9 @@ class StateDigests:
             return
         index = own.last.index
         if own.digest == theirs.digest:
-            log.debug("%s: the state at index %d equals that of %s", self._name, index, peer.short)
+            log.debug(
+                "%s: the state at index %d equals that of %s", self._port.name, index, peer.short
+            )
             self.diverged.pop(peer, None)
             return
         self.diverged[peer] = index
@@ -167,5 +152,11 @@ class StateDigests:
             "%s: the states of %s (this node) and %s differ at index %d. %s is not deterministic, or "
             "its state was changed outside apply(). Fix that, then run `mosaik log reset` on the "
             "member whose state is wrong",
-            *(self._name, self._peer.short, peer.short, index, type(self._machine).__name__),
+            *(
+                self._port.name,
+                self._port.peer.short,
+                peer.short,
+                index,
+                type(self._machine).__name__,
+            ),
         )

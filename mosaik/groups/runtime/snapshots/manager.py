@@ -27,28 +27,27 @@ import asyncio
 import logging
 from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine
 from contextlib import aclosing, closing, suppress
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from mosaik._util.shortage import is_shortage
 from mosaik.consensus import Compact, SnapshotReceived, View
 from mosaik.errors import (
     ApplyError,
     ConfigError,
-    InternalError,
     InvalidSnapshot,
     MosaikError,
     SnapshotUnavailable,
     StorageError,
     StorageUnavailable,
 )
-from mosaik.groups.runtime.activity import Activity
-from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.host import MachineHost
+from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.groups.runtime.snapshots.digests import StateDigests
 from mosaik.groups.runtime.snapshots.inventory import Inventory, index_of
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+from mosaik.groups.runtime.snapshots.resume import ResumePoint
 from mosaik.groups.runtime.snapshots.store_choice import NO_STORE
-from mosaik.machines.state_machine import StateMachine
 from mosaik.machines.values.shapes import UnsupportedValue
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
@@ -66,82 +65,25 @@ _MAX_FETCHES: Final = 3
 _READ_PAUSES: Final = (0.1, 0.5, 1.0, 1.0, 2.0, 2.0, 5.0, 5.0)
 
 
-class SnapshotHost(Protocol):
-    """The manager's access to the driver."""
-
-    view: View | None
-
-    @property
-    def activity(self) -> Activity:
-        """The group's recorder."""
-        ...
-
-    @property
-    def retain_index(self) -> int:
-        """The lowest index that a bonded member still needs from this leader, or 0."""
-        ...
-
-    def submit(self, item: Compact | SnapshotReceived) -> None:
-        """Pass an input to the core."""
-        ...
-
-    def wake(self) -> None:
-        """Schedule a turn, which calls `SnapshotManager.poll`."""
-        ...
-
-    def resign(self) -> None:
-        """Hand leadership to another voter, if this node is the leader."""
-        ...
-
-    def suspend_machine(self) -> None:
-        """Stop applying and querying, because the machine is about to be restored."""
-        ...
-
-    def on_restored(self, index: int) -> None:
-        """Resume applying and querying after the snapshot's last entry."""
-        ...
-
-    def reset_machine(self) -> None:
-        """Reset the machine, and resume applying from the start of the log."""
-        ...
-
-
 class SnapshotManager:
     """The snapshots of one group on this node.
 
-    Args:
-        name: The group's name, for log messages.
-        policy: The node's policy.
-        machine: The state machine.
-        applier: The applier of that machine.
-        digests: The comparison of its state with the other members'.
-        host: The driver.
-        on_fatal: Called when the group cannot continue.
-
     Attributes:
+        digests: The comparison of the machine's state with the other members'.
         inventory: The local snapshots. None while the log is closed, or if there is no snapshot store.
         fetch_from_peer: Called when the log is pruned and no local snapshot is valid, with the
             snapshot that the log records. It passes a snapshot that is at least as new to `receive`,
             and returns False if it finds none. It is cancelled when the log records another snapshot.
     """
 
-    def __init__(
-        self,
-        name: str,
-        policy: SnapshotPolicy,
-        machine: StateMachine[Any, Any, Any],
-        applier: Applier,
-        digests: StateDigests,
-        host: SnapshotHost,
-        on_fatal: Callable[[MosaikError], None],
-    ) -> None:
-        self._name = name
-        self.policy: Final = policy
-        self._machine = machine
-        self._applier = applier
-        self._digests = digests
+    def __init__(self, port: CorePort, host: MachineHost, policy: SnapshotPolicy) -> None:
+        self._port = port
+        self._name = port.name
         self._host = host
-        self._on_fatal = on_fatal
+        self._machine = host.machine
+        self._applier = host.applier
+        self.policy: Final = policy
+        self.digests: Final = StateDigests(port, host.machine, policy)
         self._loop = asyncio.get_running_loop()
         self.inventory: Inventory | None = None
         self.fetch_from_peer: Callable[[SnapshotRef], Awaitable[bool]] | None = None
@@ -172,6 +114,7 @@ class SnapshotManager:
         self._has_warned_of_results = False
         self.last_error = ""
         """Why the last snapshot failed, in words that quote no data. Empty if it succeeded."""
+        host.snapshots = self
 
     # -- opening and closing ------------------------------------------------------------------------
 
@@ -188,7 +131,7 @@ class SnapshotManager:
         """
         if archive is not None:
             self.inventory = Inventory(
-                archive, self.policy, checksum_at, self._host.wake, self.clusters
+                archive, self.policy, checksum_at, self._port.wake, self.clusters
             )
         self._needs_scan = True
         self._prune_target = self._full_index = self._freed_index = 0
@@ -198,7 +141,7 @@ class SnapshotManager:
         self.inventory = None
         self._cancel_job()
         self._clear_retry()
-        self._digests.stop_waiting()
+        self.digests.stop_waiting()
         requests, self._requests, self._serving = [*self._serving, *self._requests], [], []
         for request in requests:
             if not request.done():
@@ -218,16 +161,21 @@ class SnapshotManager:
     def on_machine_reset(self) -> None:
         """Drop the job and the counters, which belong to the state that is being discarded."""
         self._cancel_job()
-        self._digests.stop_waiting()
-        self._digests.point = None
+        self.digests.stop_waiting()
+        self.digests.point = None
         self._last_index = self._last_size = self._prune_target = 0
         self._full_index = self._freed_index = 0
         self._last_bytes = self._applier.applied_bytes
 
-    def on_machine_resumed(self, recorded: SnapshotRef | None) -> None:
-        """Count from the recorded snapshot, although the machine was not restored from it."""
+    def resume_machine(self, point: ResumePoint, recorded: SnapshotRef | None) -> None:
+        """Continue after the last command in the machine's own durable state, without a restore."""
+        self._applier.code.require(point.metadata.machine, "in the log")
+        self._applier.resume(point.last, point.metadata, point.sessions)
+        self._applier.applied_bytes += point.size
         if recorded is not None:
             self._last_index, self._last_size = index_of(recorded), recorded.size
+        self._port.publisher.on_committed(point.last.index)
+        self._host.on_restored()
 
     # -- operations ---------------------------------------------------------------------------------
 
@@ -238,20 +186,20 @@ class SnapshotManager:
         self.require_inventory()
         request: asyncio.Future[SnapshotRef] = self._loop.create_future()
         self._requests.append(request)
-        self._host.wake()
+        self._port.wake()
         return await request
 
     def want(self, index: int) -> None:
         """Make a snapshot due unless the last one includes ``index``, because a peer needs it."""
         self._wanted_index = index
-        self._host.wake()
+        self._port.wake()
 
     def free_space(self) -> bool:
         """Shorten the log, because its store is full. Return False if that is not possible now.
 
         This ignores ``keep`` and the members that are catching up.
         """
-        view, inventory = self._host.view, self.inventory
+        view, inventory = self._port.view, self.inventory
         if view is None or inventory is None or self._applier.is_suspended:
             return False
         if not (self.policy.enabled and self._machine.supports_snapshots):
@@ -266,14 +214,14 @@ class SnapshotManager:
         if view.applicable_index <= index or not self._can_record(view):
             return False
         self._full_index = view.applicable_index
-        self._host.wake()
+        self._port.wake()
         return self._retry_timer is None
 
     def require_inventory(self) -> Inventory:
         """Return `inventory`. Raise `StorageUnavailable` or `ConfigError` if there is none."""
         if self.inventory is not None:
             return self.inventory
-        if self._host.view is None:
+        if self._port.view is None:
             raise StorageUnavailable("the store is being opened; try again shortly")
         raise ConfigError(NO_STORE)
 
@@ -288,7 +236,7 @@ class SnapshotManager:
             local = await inventory.archive.write_raw(snapshot, blocks)
             inventory.add_pending(local)
         if inventory is self.inventory:
-            self._host.submit(SnapshotReceived(local))
+            self._submit(SnapshotReceived(local))
         return local
 
     def report_invalid(self, snapshot: SnapshotRef, error: StorageError) -> None:
@@ -298,7 +246,7 @@ class SnapshotManager:
         )
         if self.inventory is not None:
             self.inventory.discard(snapshot)
-            self._host.wake()
+            self._port.wake()
 
     # -- choosing a job -----------------------------------------------------------------------------
 
@@ -309,14 +257,14 @@ class SnapshotManager:
             applier.applied - self._last_index >= policy.entries
             or applier.applied_bytes - self._last_bytes >= policy.size
             or self._last_index < max(self._wanted_index, self._full_index)
-            or self._digests.point is not None
+            or self.digests.point is not None
             or self._requests
         ):
             self.poll()
 
     def poll(self) -> None:
         """Start the job that is due, if any."""
-        view, inventory = self._host.view, self.inventory
+        view, inventory = self._port.view, self.inventory
         if view is None:
             return
         if inventory is not None and (
@@ -329,10 +277,10 @@ class SnapshotManager:
                 self._begin_restore()
         elif self._job is None:
             self._start_other_job(inventory, view)
-        point = self._digests.point
+        point = self.digests.point
         if point is not None and point <= self._applier.applied:
             # A job that was just started captures the state before this runs.
-            self._loop.call_soon(self._digests.pass_point, point)
+            self._loop.call_soon(self.digests.pass_point, point)
 
     def _needs_restore(self, view: View) -> bool:
         applier = self._applier
@@ -349,7 +297,7 @@ class SnapshotManager:
         )
 
     def _begin_restore(self) -> None:
-        self._host.suspend_machine()
+        self._host.suspend()
         if self._job is not None:
             self._cancel_job()
         else:
@@ -368,7 +316,7 @@ class SnapshotManager:
         is_paused = self._retry_timer is not None
         is_due = is_due or (inventory.is_recorded_invalid and self._machine.supports_snapshots)
         if (self._requests or (is_due and not is_paused)) and self._can_record(view):
-            self._digests.stop_waiting()
+            self.digests.stop_waiting()
             self._start(self._take(inventory), "snapshot")
         elif not is_paused and (self._needs_scan or inventory.can_delete):
             self._start(self._clean(inventory), "cleanup")
@@ -389,11 +337,11 @@ class SnapshotManager:
         is_wanted = self._last_index < self._full_index <= applied
         if not (policy.enabled and self._can_take):
             return False
-        if is_wanted or self._last_index < applied == self._digests.point:
+        if is_wanted or self._last_index < applied == self.digests.point:
             return True
         if has_grown and size >= self._last_size:
-            return not self._digests.wait_for_point(self._view()) or applied == self._digests.point
-        self._digests.stop_waiting()
+            return not self.digests.wait_for_point(self._view()) or applied == self.digests.point
+        self.digests.stop_waiting()
         return False
 
     def _unsupported(self) -> str:
@@ -415,12 +363,10 @@ class SnapshotManager:
         self._requests, self._serving = [*self._serving, *self._requests], []
         error = None if job.cancelled() else job.exception()
         if isinstance(error, MosaikError):
-            self._on_fatal(error)
+            self._port.on_fatal(error)
         elif error is not None:
-            end = InternalError(f"interrupted, or a bug in mosaik: {error!r}")
-            end.__cause__ = error
-            self._on_fatal(end)
-        self._host.wake()
+            self._port.on_bug(error)
+        self._port.wake()
 
     def _next_backoff(self) -> float:
         pause, self._backoff = self._backoff, min(2 * self._backoff, _MAX_BACKOFF)
@@ -438,7 +384,7 @@ class SnapshotManager:
 
     def _on_retry(self) -> None:
         self._retry_timer = None
-        self._host.wake()
+        self._port.wake()
 
     def _clear_retry(self) -> None:
         if self._retry_timer is not None:
@@ -448,9 +394,20 @@ class SnapshotManager:
     # -- taking, pruning and cleaning ---------------------------------------------------------------
 
     def _view(self) -> View:
-        view = self._host.view
+        view = self._port.view
         assert view is not None, "jobs are cancelled when the core is detached"
         return view
+
+    @property
+    def _retain_index(self) -> int:
+        """The lowest index that a bonded member still needs from this leader, or 0."""
+        return self._port.core.retain_index if self._port.core is not None else 0
+
+    def _submit(self, item: Compact | SnapshotReceived) -> None:
+        """Pass a durable snapshot to the core. It may make room for a refused write."""
+        self._port.push(item)
+        if self._port.log_io is not None:
+            self._port.log_io.retry()
 
     async def _take(self, inventory: Inventory) -> None:
         outcome: SnapshotRef | Exception
@@ -461,7 +418,7 @@ class SnapshotManager:
         except Exception as error:  # noqa: BLE001 - a failed snapshot must not end the group
             cause = error.__cause__ if isinstance(error.__cause__, UnsupportedValue) else None
             self.last_error = type(error).__name__ + (f" ({cause})" if cause else "")
-            self._host.activity.counters.snapshot_failures += 1
+            self._port.activity.counters.snapshot_failures += 1
             self._pause_after("the snapshot failed, so the log was not pruned", error)
             self._serving, self._requests = [*self._serving, *self._requests], []
             outcome = error
@@ -489,14 +446,14 @@ class SnapshotManager:
             last, applied_bytes = applier.last_id, applier.applied_bytes
             metadata = applier.metadata(self._view().cluster_id)
             capture = contents.Capture(
-                self._machine, applier.sessions.export(), self._digests.hasher
+                self._machine, applier.sessions.export(), self.digests.hasher
             )
             with closing(capture):
                 async with aclosing(capture.chunks()) as chunks:
                     snapshot = await inventory.archive.write(last, metadata, chunks)
             inventory.add_pending(snapshot)
         if capture.digest is not None:
-            self._digests.publish(last, capture.digest)
+            self.digests.publish(last, capture.digest)
         inventory.mark(last.index, applied_bytes)
         self._last_index, self._last_bytes = last.index, applied_bytes
         self._last_size = capture.size
@@ -511,7 +468,7 @@ class SnapshotManager:
             raise SnapshotUnavailable(
                 f"the log did not record the snapshot within {_RECORD_TIMEOUT:g} s; check its disk"
             )
-        self._host.activity.counters.snapshots_taken += 1
+        self._port.activity.counters.snapshots_taken += 1
         extent = f"; the log starts at index {inventory.pruned_index + 1}"
         self.record("snapshot_taken", "took a", snapshot, started_at, extent)
         return snapshot
@@ -522,7 +479,7 @@ class SnapshotManager:
         """Record a finished job on a snapshot as an event."""
         index, size, seconds = index_of(snapshot), snapshot.size, self._loop.time() - started_at
         message = f"{verb} snapshot at index {index} ({size} bytes) in {seconds:.2f} s{suffix}"
-        self._host.activity.record(kind, message, index=index, size=size, seconds=round(seconds, 3))
+        self._port.activity.record(kind, message, index=index, size=size, seconds=round(seconds, 3))
 
     def _warn_of_results(self, class_name: str) -> None:
         if class_name and not self._has_warned_of_results:
@@ -546,11 +503,11 @@ class SnapshotManager:
     def _prunable(self, inventory: Inventory) -> int:
         applied_bytes = self._applier.applied_bytes
         return inventory.prunable(
-            self._prune_target, self._host.retain_index, applied_bytes, self._last_size
+            self._prune_target, self._retain_index, applied_bytes, self._last_size
         )
 
     def _compact(self, snapshot: SnapshotRef, prune_to: int) -> None:
-        self._host.submit(Compact(snapshot, prune_to))
+        self._submit(Compact(snapshot, prune_to))
         if prune_to >= self._prune_target:
             self._prune_target = 0
 
@@ -570,7 +527,7 @@ class SnapshotManager:
     async def _clean(self, inventory: Inventory) -> None:
         try:
             await self._scan(inventory)
-            await inventory.delete_unused(self._host.retain_index)
+            await inventory.delete_unused(self._retain_index)
         except Exception as error:  # noqa: BLE001 - as in `_take`
             inventory.has_garbage = True
             self._pause_after("unused snapshots could not be deleted", error)
@@ -589,7 +546,7 @@ class SnapshotManager:
             view = self._view()
             if not view.pruned_index:
                 self.is_restoring, self._is_cancelled = False, True  # This job is done.
-                self._host.reset_machine()
+                self._host.reset()
                 return
             if self._recorded.is_set():
                 continue
@@ -610,8 +567,8 @@ class SnapshotManager:
         """Pause before the store is read again. If its error lasts, ask the peers for a snapshot."""
         pause = _READ_PAUSES[min(retries, len(_READ_PAUSES)) - 1]
         log.error("%s: the snapshot store failed: %s; retrying in %g s", self._name, error, pause)
-        self._host.activity.counters.snapshot_failures += 1
-        self._host.resign()
+        self._port.activity.counters.snapshot_failures += 1
+        self._port.resign()
         await asyncio.sleep(pause)
         if retries > len(_READ_PAUSES):
             await self._fetch(self._view().snapshot)
@@ -671,10 +628,10 @@ class SnapshotManager:
         self._applier.resume(snapshot.last_included, snapshot.metadata, restored.sessions)
         self._last_index, self._last_bytes = index_of(snapshot), self._applier.applied_bytes
         self._last_size = restored.size
-        self._host.activity.counters.snapshots_restored += 1
+        self._port.activity.counters.snapshots_restored += 1
         self.record("snapshot_restored", "restored the", snapshot, started_at)
         self.is_restoring = False
-        self._host.on_restored(index_of(snapshot))
+        self._host.on_restored()
         return None
 
     async def _fetch(self, recorded: SnapshotRef | None) -> bool:

@@ -21,13 +21,12 @@ import asyncio
 import itertools
 import logging
 import math
-from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 from mosaik.consensus import View
 from mosaik.errors import ConfigError, MosaikError
-from mosaik.groups.bonds.bond import Bond, Bonds
+from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import (
     SnapshotAvailable,
     SnapshotChunk,
@@ -38,8 +37,7 @@ from mosaik.groups.bonds.wire import (
     SnapshotRefused,
     SnapshotRequest,
 )
-from mosaik.groups.config import ConsensusConfig
-from mosaik.groups.runtime.activity import Activity
+from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.snapshots.download import Download
 from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
@@ -55,56 +53,16 @@ SEARCH_TIMEOUT: Final = 60.0
 _MAX_BACKOFF: Final = 15.0
 
 
-class TransferHost(Protocol):
-    """The transfers' access to the driver."""
-
-    view: View | None
-
-    @property
-    def activity(self) -> Activity:
-        """The group's recorder."""
-        ...
-
-    def resign(self) -> None:
-        """Hand leadership to another voter, if this node is the leader."""
-        ...
-
-
 class SnapshotTransfers:
-    """The downloads and uploads of one group on this node.
+    """The download in progress and the uploads of one group on this node."""
 
-    Args:
-        name: The group's name, for log messages.
-        config: The group's timing.
-        bonds: The connections to the other members.
-        manager: The local snapshots.
-        host: The driver.
-        on_fatal: Called when the group cannot continue.
-
-    Attributes:
-        download: The download in progress, if any.
-        uploader: The uploads.
-    """
-
-    def __init__(
-        self,
-        name: str,
-        config: ConsensusConfig,
-        bonds: Bonds,
-        manager: SnapshotManager,
-        host: TransferHost,
-        on_fatal: Callable[[MosaikError], None],
-    ) -> None:
-        self._name = name
-        self.config = config
-        self._bonds = bonds
+    def __init__(self, port: CorePort, manager: SnapshotManager) -> None:
+        self._port = port
         self._manager = manager
-        self._host = host
-        self._on_fatal = on_fatal
         self._loop = asyncio.get_running_loop()
-        self._counters = host.activity.counters
+        self._counters = port.activity.counters
         self.uploader: Final = Uploader(
-            name, manager.policy.rate, manager.report_invalid, self._counters
+            port.name, manager.policy.rate, manager.report_invalid, self._counters
         )
         self.download: Download | None = None
         self._task: asyncio.Task[None] | None = None
@@ -112,7 +70,7 @@ class SnapshotTransfers:
         #: The commit index at which the download was started.
         self._commit_index = 0
         self._paused_until = -math.inf
-        self._backoff = config.heartbeat_interval
+        self._backoff = port.settings.heartbeat_interval
         #: The lost snapshot for which a replacement is being searched.
         self._lost: SnapshotRef | None = None
         manager.fetch_from_peer = self._replace
@@ -121,16 +79,16 @@ class SnapshotTransfers:
 
     def on_offer(self, peer: bytes, snapshot: SnapshotRef) -> None:
         """Start to download a peer's snapshot, unless a download is in progress or paused."""
-        view = self._host.view
+        view = self._port.view
         if self.download is not None:
             self.download.offered_by = peer
         if view is None or self._task is not None or self._loop.time() < self._paused_until:
             return
         if self._is_needed(snapshot, view, view.commit_index):
             self._commit_index = view.commit_index
-            interval = self.config.heartbeat_interval
+            interval = self._port.settings.heartbeat_interval
             self.download = Download(
-                self._name, snapshot, peer, self._bonds, self._tokens, interval
+                self._port.name, snapshot, peer, self._port.bonds, self._tokens, interval
             )
             self._task = self._loop.create_task(self._run(self.download), name="mosaik download")
             self._task.add_done_callback(self._on_done)
@@ -191,14 +149,14 @@ class SnapshotTransfers:
         try:
             await download.run(partial(self._manager.receive, download.snapshot))
         except ConfigError as error:
-            self._on_fatal(ConfigError(f"this node needs a snapshot to catch up, but {error}"))
+            self._port.on_fatal(ConfigError(f"this node needs a snapshot to catch up, but {error}"))
         except Exception as error:
             self._counters.snapshot_failures += 1
             pause, self._backoff = self._backoff, min(2 * self._backoff, _MAX_BACKOFF)
             self._paused_until = self._loop.time() + pause
             log.warning(
                 "%s: the download of the snapshot at index %d from %s failed: %s; retrying in %g s",
-                self._name,
+                self._port.name,
                 index_of(download.snapshot),
                 short(download.peer),
                 error,
@@ -210,8 +168,8 @@ class SnapshotTransfers:
                 "snapshot_downloaded", "downloaded the", download.snapshot, started_at
             )
             # The leader offers its newest snapshot until it learns that entries now suffice.
-            self._paused_until = self._loop.time() + self.config.election_timeout
-            self._backoff = self.config.heartbeat_interval
+            self._paused_until = self._loop.time() + self._port.settings.election_timeout
+            self._backoff = self._port.settings.heartbeat_interval
 
     def _on_done(self, _: asyncio.Task[None]) -> None:
         self._task = self.download = None
@@ -229,34 +187,34 @@ class SnapshotTransfers:
         Give up at once if there is no other member, and otherwise after `SEARCH_TIMEOUT` in which no
         download has come further than the earlier ones.
         """
-        view, inventory = self._host.view, self._manager.require_inventory()
+        view, inventory = self._port.view, self._manager.require_inventory()
         if view is None or len(view.configuration.members) < 2:
             return False
         message = (
             "%s: no local snapshot is usable; requesting one from the other members for up to %g s"
         )
-        log.warning(message, self._name, SEARCH_TIMEOUT)
+        log.warning(message, self._port.name, SEARCH_TIMEOUT)
         self._lost = lost
         deadline, furthest = self._loop.time() + SEARCH_TIMEOUT, 0
         resign_at = -math.inf
         try:
             while inventory.is_recorded_invalid and (now := self._loop.time()) < deadline:
                 if now >= resign_at:
-                    resign_at = now + 2 * self.config.election_timeout
-                    self._host.resign()
+                    resign_at = now + 2 * self._port.settings.election_timeout
+                    self._port.resign()
                 if self.download is None:
-                    for bond in self._bonds:
+                    for bond in self._port.bonds:
                         bond.send(SnapshotQuery(lost.metadata.cluster_id, index_of(lost)))
                 elif self.download.offset > furthest:
                     deadline, furthest = now + SEARCH_TIMEOUT, self.download.offset
                 # Poll, because a peer may connect, catch up or take a snapshot later.
-                await asyncio.sleep(self.config.heartbeat_interval)
+                await asyncio.sleep(self._port.settings.heartbeat_interval)
         finally:
             self._lost = None
         return not inventory.is_recorded_invalid
 
     def _on_query(self, bond: Bond, query: SnapshotQuery) -> None:
-        view, inventory = self._host.view, self._manager.inventory
+        view, inventory = self._port.view, self._manager.inventory
         if view is None or inventory is None or query.cluster_id != view.cluster_id:
             return
         if inventory.valid and index_of(inventory.valid[-1]) >= query.index:

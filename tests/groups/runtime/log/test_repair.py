@@ -142,7 +142,7 @@ async def test_replica_that_gave_up_still_serves_entries_after_corrupt_one(
     sites[0].flip(last - 5)
     sites[1].flip(last - 1)
     first, third = sites[0].join(), sites[2].join()
-    await until(lambda: first._driver.view is not None)  # It has given up the repair.
+    await until(lambda: first._running.view is not None)  # It has given up the repair.
     second = sites[1].join()
     for group in (first, second, third):
         await group.when().online()

@@ -256,13 +256,13 @@ async def test_poisoned_store_is_released_by_all_groups_without_recursion(world:
     await asyncio.gather(*(group.when().online() for group in groups))
     depths: list[int] = []
     for group in groups:
-        detach = group._driver.detach
+        detach = group._running._driver.detach
 
         def record_depth(detach: Callable[[], None] = detach) -> None:
             depths.append(len(inspect.stack(0)))
             detach()
 
-        group._driver.detach = record_depth  # type: ignore[method-assign]  # on this instance only
+        group._running._driver.detach = record_depth  # type: ignore[method-assign]  # on this instance only
     groups[0]._running._on_storage_error(StoragePoisoned("planted by the test"))
     assert len(depths) == len(groups)
     assert max(depths) <= min(depths) + 2

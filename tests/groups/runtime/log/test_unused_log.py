@@ -85,7 +85,7 @@ async def test_unused_log_is_not_taken_from_a_running_group_or_another_machine(
 ) -> None:
     network = await nodes.start(identity=None, data_dir=tmp_path)
     async with nodes.join(network, fast(bootstrap_expect=3), store="sqlite") as waiting:
-        await until(lambda: waiting._driver.view is not None)
+        await until(lambda: waiting._running.view is not None)
         second = nodes.join(network, WRONG, store="sqlite")
         assert isinstance(await failure(second), StorageMismatch)
     async with nodes.join(network, store="sqlite", machine=NoOp()) as other:

@@ -1,17 +1,26 @@
-"""A harness for `ProposalPipeline` in which the test plays the leader and the log."""
+"""A harness for the queue, the batcher and `InFlight`, in which the test plays the leader and the log."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final
 
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.activity import Activity
-from mosaik.groups.runtime.requests.proposals import LeaderTerm, ProposalPipeline
-from mosaik.groups.runtime.requests.request import CommandRequest, ExecuteCalls
+from mosaik.groups.runtime.port import LeaderTerm
+from mosaik.groups.runtime.requests.batching import (
+    Batcher,
+)
+from mosaik.groups.runtime.requests.outcomes import InFlight
+from mosaik.groups.runtime.requests.queue import CommandQueue
+from mosaik.groups.runtime.requests.request import (
+    Request,
+    resolve_each,
+    resolve_whole,
+)
 from mosaik.primitives.ids import Digest
 
 __all__ = ["A1", "B2", "FakeLeader", "PipelineHarness", "outcome"]
@@ -40,31 +49,30 @@ class FakeLeader:
 class PipelineHarness:
     """A pipeline with shorthands for submitting, replying and applying."""
 
-    def __init__(self, kind: type[ProposalPipeline] = ProposalPipeline) -> None:
+    def __init__(self, kind: type[InFlight] = InFlight) -> None:
         self.leader = FakeLeader()
         self.activity = Activity(Digest("group"))
-        self.pipeline = kind(self.leader, 2.0, self.activity)
+        self.queue = CommandQueue(self.activity.counters)
+        self.in_flight = kind(self.queue, 2.0, self.activity.counters)
+        self.batcher = Batcher(self.queue, self.in_flight, self.leader.dispatch)
+
+    @property
+    def pending(self) -> int:
+        return self.queue.count + self.in_flight.count
 
     def submit(self, *names: str, many: bool = False, feed: bool = False) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
         payloads = [name.encode() for name in names]
         many = many or len(names) > 1
-        if many or feed:
-            self.pipeline.submit(
-                CommandRequest(list(names), payloads, pending, many=many, feed=feed)
-            )
-        else:
-            self.pipeline.submit(ExecuteCalls(payloads[0].decode(), payloads[0], pending))
+        is_whole = many or feed
+        report = resolve_whole(many=many) if is_whole else resolve_each
+        self.queue.submit(
+            Request(list(names), payloads, [pending], report, is_whole=is_whole, is_feed=feed)
+        )
         return pending
 
-    def submit_deferrable(self, name: str, can_defer: Callable[[], bool] = lambda: True) -> None:
-        self.submit(name)
-        self.pipeline.requests()[-1].can_defer = can_defer
-
-    def send(
-        self, leadership: LeaderTerm | None = A1, now: float = 0.0, *, may_defer: bool = True
-    ) -> int:
-        self.pipeline.advance(leadership, now, may_defer=may_defer)
+    def send(self, leadership: LeaderTerm | None = A1, now: float = 0.0) -> int:
+        self.batcher.advance(leadership, now)
         return self.leader.token if self.leader.batches else 0
 
     def _recipient(self, token: int) -> bytes:
@@ -72,15 +80,15 @@ class PipelineHarness:
         return next(leadership.peer for leadership, of, _ in self.leader.batches if of == token)
 
     def accepted(self, token: int, *, first: int, term: int, applied: int) -> None:
-        self.pipeline.on_accepted(self._recipient(token), token, first, term, applied)
+        self.in_flight.on_accepted(self._recipient(token), token, first, term, applied)
 
     def refused(self, token: int, reason: str, *, retry: bool = False) -> None:
-        self.pipeline.on_refused(self._recipient(token), token, reason, retry=retry)
+        self.in_flight.on_refused(self._recipient(token), token, reason, retry=retry)
 
     def apply(self, first: int, *terms: int) -> None:
         for term, group in groupby(enumerate(terms, first), key=itemgetter(1)):
             indices = [index for index, _ in group]
-            self.pipeline.on_applied(indices[0], term, [f"r{index}" for index in indices])
+            self.in_flight.on_applied(indices[0], term, [f"r{index}" for index in indices])
 
 
 def outcome(pending: Pending[Any]) -> Any:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from typing import Any, cast
 
@@ -13,12 +12,10 @@ from mosaik.errors import CodecError, Offline
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.activity import Activity
+from mosaik.groups.runtime.port import LeaderTerm
 from mosaik.groups.runtime.requests import forwarding
 from mosaik.groups.runtime.requests.forwarding import ForwardQueue
-from mosaik.groups.runtime.requests.proposals import LeaderTerm, ProposalPipeline
-from mosaik.groups.runtime.requests.request import CommandRequest
-from mosaik.primitives.ids import Digest
+from tests.groups.runtime.requests.pipeline_harness import PipelineHarness
 
 H = b"h" * 32
 LEADER_TERM = LeaderTerm(b"leader", 1, H)
@@ -101,7 +98,8 @@ class Follower:
     def __init__(self, queue: ForwardQueue) -> None:
         self.queue = queue
         self.bond = FakeBond()
-        self.pipeline = ProposalPipeline(self, 2.0, Activity(Digest("group")))
+        self.harness = PipelineHarness()
+        self.harness.batcher._dispatch = self.dispatch
         self.appended = 0
 
     def dispatch(self, leadership: LeaderTerm, token: int, payloads: Sequence[bytes]) -> bool:
@@ -109,12 +107,9 @@ class Follower:
         self.queue.add(cast("Bond", self.bond), forward)
         return True
 
-    def submit(self, *payloads: bytes) -> Pending[Any]:
-        pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
-        self.pipeline.submit(
-            CommandRequest([*payloads], [*payloads], pending, many=False, feed=True)
-        )
-        self.pipeline.advance(LEADER_TERM, 0.0)
+    def submit(self, name: str) -> Pending[Any]:
+        pending = self.harness.submit(name, feed=True)
+        self.harness.batcher.advance(LEADER_TERM, 0.0)
         return pending
 
     def turn(self) -> None:
@@ -124,9 +119,11 @@ class Follower:
             self.appended += count
         for answer in self.bond.sent:
             if isinstance(answer, ForwardAccepted):
-                self.pipeline.on_accepted(b"leader", answer.token, answer.first, answer.term, 0)
+                self.harness.in_flight.on_accepted(
+                    b"leader", answer.token, answer.first, answer.term, 0
+                )
             else:
-                self.pipeline.on_refused(b"leader", answer.token, answer.reason)
+                self.harness.in_flight.on_refused(b"leader", answer.token, answer.reason)
         self.bond.sent.clear()
 
 
@@ -136,9 +133,9 @@ async def test_follower_recovers_when_refusal_overtakes_earlier_reply(
 ) -> None:
     monkeypatch.setattr(forwarding, "_MAX_QUEUED_COMMANDS", 1 if reason == "queue full" else 2)
     follower = Follower(ForwardQueue(check_payloads))
-    before, refused = follower.submit(b"right"), follower.submit(b"wrong")
+    before, refused = follower.submit("right"), follower.submit("wrong")
     follower.turn()
-    after = follower.submit(b"right")
+    after = follower.submit("right")
     follower.turn()
     assert (before.result(), after.result()) == (1, 2)
     assert isinstance(refused.exception(), Offline)

@@ -8,7 +8,7 @@ import pytest
 
 from mosaik.errors import GroupTerminated, Offline, OutcomeUnknown
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.requests import hold
+from mosaik.groups.runtime.requests import queue
 from mosaik.groups.runtime.requests.request import MAX_BATCH_COMMANDS
 from mosaik.primitives.position import Index, IndexRange
 from tests.groups.runtime.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
@@ -35,7 +35,7 @@ async def test_refused_batches_go_to_new_leader_in_order(reverse: bool) -> None:
     assert last_sent(harness) == [b"one", b"two", b"three", b"four"]
     harness.apply(5, 2, 2, 2, 2)
     assert [outcome(call) for call in (one, two, four)] == [5, IndexRange(6, 7), 8]
-    assert len(harness.pipeline) == 0
+    assert harness.pending == 0
 
 
 async def test_only_the_refused_slice_of_a_long_batch_is_sent_again() -> None:
@@ -69,7 +69,7 @@ async def test_same_leader_is_retried_after_pause_with_one_batch_at_a_time() -> 
     harness.refused(harness.send(), TRANSFER, retry=True)
     harness.send()
     assert len(harness.leader.batches) == 1
-    retry = harness.send(now=harness.pipeline.deadline)
+    retry = harness.send(now=harness.batcher.deadline)
     harness.submit("two")
     harness.send(now=1.0)
     assert last_sent(harness) == [b"one"]
@@ -86,7 +86,7 @@ async def test_repeated_refusals_end_in_offline_after_the_timeout() -> None:
         assert now <= 2.0
         harness.refused(token, TRANSFER, retry=True)
         harness.send(now=now)
-        now = harness.pipeline.deadline
+        now = harness.batcher.deadline
         token = harness.send(now=now)
     assert (outcome(one), now) == (Offline, 2.0)
     assert TRANSFER in str(one.exception())
@@ -122,11 +122,11 @@ async def test_unanswered_batch_is_resent_after_leader_goodbye() -> None:
     harness = PipelineHarness()
     one = harness.submit("one")
     harness.send()
-    harness.pipeline.on_goodbye(B2.peer)
+    harness.in_flight.on_goodbye(B2.peer)
     harness.send(B2)
     assert len(harness.leader.batches) == 1, "another peer's goodbye proves nothing"
-    harness.pipeline.on_goodbye(A1.peer)
-    harness.pipeline.on_disconnected(A1.peer)
+    harness.in_flight.on_goodbye(A1.peer)
+    harness.in_flight.on_disconnected(A1.peer)
     harness.accepted(harness.send(B2), first=5, term=2, applied=4)
     harness.apply(5, 2)
     assert outcome(one) == 5
@@ -146,7 +146,7 @@ async def test_cancelling_a_held_call_keeps_its_place() -> None:
 async def test_calls_beyond_the_limit_fail_at_once_and_held_ones_stay(
     monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:
-    monkeypatch.setattr(hold, limit, value)
+    monkeypatch.setattr(queue, limit, value)
     harness = PipelineHarness()
     harness.submit("first")
     harness.send(None)
@@ -161,11 +161,11 @@ async def test_held_commands_fail_at_once_when_the_disk_is_full_or_the_group_end
     harness = PipelineHarness()
     one = harness.submit("one")
     harness.refused(harness.send(), TRANSFER, retry=True)
-    harness.pipeline.advance(B2, 0.0, "disk full")
+    harness.batcher.advance(B2, 0.0, "disk full")
     two = harness.submit("two")
     harness.refused(harness.send(), TRANSFER, retry=True)
-    harness.pipeline.fail_all(lambda: GroupTerminated("over"))
-    assert (outcome(one), outcome(two), len(harness.pipeline)) == (Offline, GroupTerminated, 0)
+    harness.in_flight.fail_all(lambda: GroupTerminated("over"))
+    assert (outcome(one), outcome(two), harness.pending) == (Offline, GroupTerminated, 0)
 
 
 async def test_accepted_command_waits_while_a_lagging_node_applies_the_log() -> None:
@@ -182,7 +182,7 @@ async def test_applying_waits_briefly_for_reply_of_former_leader() -> None:
     harness = PipelineHarness()
     harness.submit("one")
     token = harness.send()
-    assert harness.pipeline.apply_from(A1, 1.0) == 1.0
-    assert harness.pipeline.apply_from(B2, 1.0) == harness.pipeline.apply_from(B2, 1.6) == 1.5
+    assert harness.in_flight.apply_from(A1, 1.0) == 1.0
+    assert harness.in_flight.apply_from(B2, 1.0) == harness.in_flight.apply_from(B2, 1.6) == 1.5
     harness.accepted(token, first=5, term=1, applied=4)
-    assert harness.pipeline.apply_from(B2, 1.1) == 1.1
+    assert harness.in_flight.apply_from(B2, 1.1) == 1.1

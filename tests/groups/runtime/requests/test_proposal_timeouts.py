@@ -22,7 +22,7 @@ async def test_silent_leader_makes_outcome_unknown_after_timeout() -> None:
     one = harness.submit("one")
     harness.send(A1, now=10.0)
     two = harness.submit("two")
-    assert harness.pipeline.deadline == 12.0
+    assert harness.batcher.deadline == 12.0
     harness.send(A1, now=11.9)
     assert outcome(one) is None
     harness.send(A1, now=12.0)
@@ -44,7 +44,7 @@ async def test_reply_timeout_restarts_at_each_reply() -> None:
     harness.send(now=3.6)
     harness.apply(5, 1, 1)
     assert [outcome(call) for call in calls] == [5, 6, None]
-    assert harness.pipeline.deadline == 5.6
+    assert harness.batcher.deadline == 5.6
     harness.send(now=5.6)
     assert outcome(calls[2]) is OutcomeUnknown
 
@@ -65,16 +65,16 @@ async def test_large_message_from_leader_extends_timeout() -> None:
     harness = PipelineHarness()
     for _ in range(1000):
         # With nothing in flight, this uses no extensions.
-        harness.pipeline.on_partial_message(A1.peer)
+        harness.in_flight.on_partial_message(A1.peer)
     accepted = harness.submit("accepted")
     harness.accepted(harness.send(now=0.0), first=5, term=1, applied=4)
     sent = harness.submit("sent")
     for now in range(20):
         harness.send(now=now)
         assert (outcome(accepted), outcome(sent)) == (None, None)
-        harness.pipeline.on_partial_message(A1.peer)
+        harness.in_flight.on_partial_message(A1.peer)
         harness.send(now=now)
-    harness.pipeline.on_partial_message(b"another peer")  # Not the leader.
+    harness.in_flight.on_partial_message(b"another peer")  # Not the leader.
     harness.send(now=21.0)
     assert (outcome(accepted), outcome(sent)) == (OutcomeUnknown, OutcomeUnknown)
 
@@ -85,7 +85,7 @@ async def test_timeout_extensions_are_limited() -> None:
     while outcome(one) is None:
         assert now < 1000
         harness.send(now=now)
-        harness.pipeline.on_partial_message(A1.peer)
+        harness.in_flight.on_partial_message(A1.peer)
         now += 0.5
     assert outcome(one) is OutcomeUnknown
 
@@ -96,13 +96,13 @@ async def test_unanswered_bytes_on_link_are_limited() -> None:
     for _ in range(40):
         harness.submit("x" * 64 * 1024)
     for answered in range(5):
-        while harness.pipeline.advance(A1, 0.0):
+        while harness.batcher.advance(A1, 0.0):
             pass
         unanswered = harness.leader.batches[answered:]
         assert sum(len(b"".join(payloads)) for _, _, payloads in unanswered) <= 2 * MAX_BATCH_BYTES
         harness.accepted(unanswered[0][1], first=5 + 8 * answered, term=1, applied=4)
     harness.apply(5, *[1] * 40)
-    assert len(harness.pipeline) == 0
+    assert harness.pending == 0
 
 
 async def test_accepted_command_times_out_only_after_leader_change() -> None:
@@ -126,7 +126,7 @@ async def test_accepted_command_times_out_when_nothing_commits() -> None:
     while outcome(stuck) is None:
         assert now < 100
         harness.send(now=now)
-        now = max(now + 0.1, min(now + 1, harness.pipeline.deadline))
+        now = max(now + 0.1, min(now + 1, harness.batcher.deadline))
     assert outcome(stuck) is OutcomeUnknown
     assert now >= 10, "the limit allows for a slow disk"
 
@@ -146,8 +146,8 @@ async def test_driver_reads_sockets_before_timeouts_after_loop_stall() -> None:
     world, loop, happened = World(), asyncio.get_running_loop(), list[str]()
     group = join(await world.node())
     await group.when().online()
-    driver, (ours, theirs) = group._driver, socket.socketpair()
-    real_step = driver._step
+    port, (ours, theirs) = group._running.port, socket.socketpair()
+    real_step = port.on_turn
 
     def step() -> None:
         happened.append("a turn")
@@ -157,11 +157,11 @@ async def test_driver_reads_sockets_before_timeouts_after_loop_stall() -> None:
         ours.recv(1)
         happened.append("a message")
 
-    driver._step = step  # type: ignore[method-assign]  # records each turn
+    port.on_turn = step  # records each turn
     loop.add_reader(ours, read)
     theirs.send(b"x")
-    time.sleep(max(0.0, driver._turns.timer_at - loop.time()) + 0.01)  # Stall the event loop.
-    driver.wake()
+    time.sleep(max(0.0, port.turns.timer_at - loop.time()) + 0.01)  # Stall the event loop.
+    port.wake()
     await until(lambda: len(happened) > 1)
     assert happened[0] == "a message"
     loop.remove_reader(ours)

@@ -11,17 +11,17 @@ import pytest
 
 from mosaik.errors import CodecError, GroupTerminated, Offline, OutcomeUnknown
 from mosaik.groups.results import AppliedRange, Pending
-from mosaik.groups.runtime.requests.proposals import (
-    MAX_DEFERRAL,
+from mosaik.groups.runtime.port import LeaderTerm
+from mosaik.groups.runtime.requests.batching import (
     MAX_FILL_DELAY,
-    LeaderTerm,
-    ProposalPipeline,
 )
+from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.groups.runtime.requests.request import (
     MAX_BATCH_BYTES,
     MAX_BATCH_COMMANDS,
     VALIDATED_PER_TURN,
-    CommandRequest,
+    Request,
+    resolve_whole,
 )
 from mosaik.primitives.position import Applied, Index, IndexRange
 from tests.groups.runtime.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
@@ -42,7 +42,7 @@ async def test_command_resolves_when_its_entry_is_applied() -> None:
     assert outcome(two) is None
     harness.apply(6, 1)
     assert outcome(two) == 6
-    assert len(harness.pipeline) == 0
+    assert harness.pending == 0
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ async def test_command_has_unknown_outcome_if_snapshot_skips_it(
     harness = PipelineHarness()
     pending = harness.submit("one")
     harness.accepted(harness.send(), first=50, term=1, applied=4)
-    harness.pipeline.on_restored(restored)
+    harness.in_flight.on_restored(restored)
     harness.apply(restored + 1, 1)
     assert outcome(pending) == expected
 
@@ -70,7 +70,7 @@ async def test_command_replaced_by_higher_term_is_offline() -> None:
 
 
 async def test_planted_bug_ignoring_term_reports_false_success() -> None:
-    class TrustsTheIndex(ProposalPipeline):
+    class TrustsTheIndex(InFlight):
         def on_applied(self, first: int, term: int, results: Sequence[Any]) -> None:
             super().on_applied(first, 1, results)
 
@@ -104,7 +104,7 @@ async def test_late_reply_makes_outcome_unknown(first: int, term: int) -> None:
 async def test_planted_bug_accepting_late_reply_rejects_applied_command() -> None:
     """The command may have been applied before the reply arrived, so `Offline` would be false."""
 
-    class Hasty(ProposalPipeline):
+    class Hasty(InFlight):
         def on_accepted(self, peer: bytes, token: int, first: int, term: int, applied: int) -> None:
             super().on_accepted(peer, token, first, term, applied=first - 1)
 
@@ -120,8 +120,8 @@ async def test_reply_from_peer_other_than_leader_is_ignored() -> None:
     harness = PipelineHarness()
     one = harness.submit("one")
     token = harness.send()
-    harness.pipeline.on_accepted(b"another peer", token, 3, 1, 2)
-    harness.pipeline.on_refused(b"another peer", token, "no")
+    harness.in_flight.on_accepted(b"another peer", token, 3, 1, 2)
+    harness.in_flight.on_refused(b"another peer", token, "no")
     harness.apply(3, 1)
     assert outcome(one) is None
     harness.accepted(token, first=4, term=1, applied=3)
@@ -203,7 +203,7 @@ async def test_command_submitted_behind_failing_batch_fails_too() -> None:
 
 
 async def test_planted_bug_not_failing_later_batches_breaks_order() -> None:
-    class FailsNothingLater(ProposalPipeline):
+    class FailsNothingLater(InFlight):
         def _fail_later(self, failed: object, reason: str) -> None:
             """Fail nothing."""
 
@@ -249,9 +249,9 @@ async def test_broken_link_fails_only_unanswered_and_queued_commands() -> None:
     two = harness.submit("two")
     harness.send()
     three = harness.submit("three")
-    harness.pipeline.on_disconnected(b"another peer")
+    harness.in_flight.on_disconnected(b"another peer")
     assert outcome(two) is None
-    harness.pipeline.on_disconnected(b"a")
+    harness.in_flight.on_disconnected(b"a")
     assert (outcome(one), outcome(two), outcome(three)) == (None, OutcomeUnknown, Offline)
     harness.apply(5, 1)
     assert outcome(one) == 5
@@ -265,13 +265,13 @@ async def test_command_without_a_reachable_leader_is_offline_after_the_timeout(
     harness.leader.reachable = False
     one, now = harness.submit("one"), 10.0
     while outcome(one) is None:
-        while harness.pipeline.advance(leadership, now):
+        while harness.batcher.advance(leadership, now):
             pass
-        last, now = now, harness.pipeline.deadline
+        last, now = now, harness.batcher.deadline
         assert last < now
         assert (outcome(one) is Offline) == (last == 12.0)
     assert harness.leader.batches == []
-    assert len(harness.pipeline) == 0
+    assert harness.pending == 0
 
 
 async def test_feed_resolves_when_leader_has_appended() -> None:
@@ -340,8 +340,15 @@ def submit_long(
         validated.extend(some)
 
     payloads = [each.encode() for each in commands]
-    harness.pipeline.submit(
-        CommandRequest(commands, payloads, pending, many=True, feed=False, validate=validate)
+    harness.queue.submit(
+        Request(
+            commands,
+            payloads,
+            [pending],
+            resolve_whole(many=True),
+            is_whole=True,
+            validate=validate,
+        )
     )
     return pending
 
@@ -353,7 +360,7 @@ async def test_long_request_is_validated_over_several_turns_and_keeps_order() ->
     submit_long(harness, commands, validated)
     harness.submit("after")
     progress = [0]
-    while harness.pipeline.advance(A1, 0.0):
+    while harness.batcher.advance(A1, 0.0):
         progress.append(len(validated))
         if len(validated) < 2 * VALIDATED_PER_TURN:
             assert len(harness.leader.batches) == 1, "nothing is sent before all are validated"
@@ -368,11 +375,11 @@ async def test_invalid_command_rejects_long_request_and_later_ones() -> None:
     before = harness.submit("before")
     batch = submit_long(harness, [f"c{n}" for n in range(2 * VALIDATED_PER_TURN)] + ["bad"], [])
     after = harness.submit("after")
-    while harness.pipeline.advance(A1, 0.0):
+    while harness.batcher.advance(A1, 0.0):
         pass
     assert (outcome(before), outcome(batch), outcome(after)) == (None, CodecError, Offline)
     assert [payloads for _, _, payloads in harness.leader.batches] == [[b"before"]]
-    assert len(harness.pipeline) == 1
+    assert harness.pending == 1
 
 
 @pytest.mark.parametrize(("count", "size"), [(MAX_BATCH_COMMANDS, 1), (6, MAX_BATCH_BYTES // 10)])
@@ -383,7 +390,7 @@ async def test_request_that_fits_one_batch_is_not_split(count: int, size: int) -
     batch = ["y" * size] * count
     harness.submit(*batch)
     harness.submit("after")
-    while harness.pipeline.advance(A1, 0.0):
+    while harness.batcher.advance(A1, 0.0):
         pass
     assert [len(payloads) for _, _, payloads in harness.leader.batches][:2] in (
         [5, count],
@@ -396,7 +403,7 @@ async def test_reject_all_makes_every_command_offline() -> None:
     one = harness.submit("one")
     harness.accepted(harness.send(), first=5, term=1, applied=4)
     two = harness.submit("two")
-    harness.pipeline.reject_all("abandoned")
+    harness.in_flight.reject_all("abandoned")
     assert (outcome(one), outcome(two)) == (Offline, Offline)
 
 
@@ -405,9 +412,9 @@ async def test_fail_all_raises_error_for_every_command() -> None:
     one = harness.submit("one")
     harness.send()
     two = harness.submit("two")
-    harness.pipeline.fail_all(lambda: GroupTerminated("over"))
+    harness.in_flight.fail_all(lambda: GroupTerminated("over"))
     assert (outcome(one), outcome(two)) == (GroupTerminated, GroupTerminated)
-    assert len(harness.pipeline) == 0
+    assert harness.pending == 0
 
 
 async def test_cancelled_request_does_not_affect_others() -> None:
@@ -433,35 +440,3 @@ async def test_pending_can_be_awaited_as_a_task_and_as_a_future() -> None:
     waiting.cancel()
     with pytest.raises(asyncio.CancelledError):
         await waiting
-
-
-async def test_deferred_command_leaves_ahead_of_the_next_one_in_its_batch() -> None:
-    harness = PipelineHarness()
-    harness.submit_deferrable("one")
-    assert not harness.send()
-    harness.submit("two")
-    token = harness.send()
-    assert harness.leader.batches == [(A1, token, [b"one", b"two"])]
-
-
-async def test_deferral_ends_a_fixed_time_after_the_earlier_commands_are_applied() -> None:
-    harness = PipelineHarness()
-    harness.submit("one")
-    first = harness.send()
-    harness.accepted(first, first=5, term=1, applied=4)
-    harness.submit_deferrable("two")
-    assert harness.send(now=0.0) == harness.send(now=1.0) == first
-    harness.apply(5, 1)
-    assert harness.send(now=1.0) == first
-    harness.submit_deferrable("three")
-    assert harness.send(now=1.0 + MAX_DEFERRAL / 2) == first
-    assert harness.pipeline.deadline == 1.0 + MAX_DEFERRAL
-    harness.send(now=harness.pipeline.deadline)
-    assert harness.leader.batches[-1][2] == [b"two", b"three"]
-
-
-async def test_deferred_command_is_sent_once_it_has_become_urgent() -> None:
-    harness, answers = PipelineHarness(), [True, False]
-    harness.submit_deferrable("one", lambda: answers.pop(0))
-    assert not harness.send()
-    assert harness.send()

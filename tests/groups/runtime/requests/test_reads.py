@@ -151,7 +151,7 @@ async def test_slow_queries_are_spread_over_turns() -> None:
     assert len(harness.scheduled) == 1, "the continuation is scheduled once"
     harness.scheduled.pop()()
     assert [each.done() for each in queries] == [True, True, False]
-    harness.reads.on_machine_reset()
+    harness.reads.on_applied(0)
     harness.scheduled.pop()()
     assert not queries[2].done()
     harness.reads.on_applied(5)

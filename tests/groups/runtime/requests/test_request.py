@@ -9,13 +9,17 @@ import pytest
 
 from mosaik.errors import Offline, OutcomeUnknown, Rejected
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.requests.proposals import BUSY_COMMANDS, FILLED_COMMANDS, MAX_FILL_DELAY
+from mosaik.groups.runtime.requests.batching import (
+    BUSY_COMMANDS,
+    FILLED_COMMANDS,
+    MAX_FILL_DELAY,
+)
 from mosaik.groups.runtime.requests.request import (
     MAX_BATCH_BYTES,
     MAX_BATCH_COMMANDS,
-    ExecuteCalls,
-    IndependentCommands,
     Outcomes,
+    Request,
+    resolve_each,
 )
 from mosaik.machines import Counter
 from tests.groups.fakes import World
@@ -25,13 +29,13 @@ from tests.groups.test_group import join
 
 def submit(harness: PipelineHarness, count: int) -> list[Outcomes]:
     reported: list[Outcomes] = []
-    harness.pipeline.submit(IndependentCommands([b"x"] * count, Pending(), reported.append))
+    harness.queue.submit(Request([], [b"x"] * count, [], lambda _, each: reported.append(each)))
     return reported
 
 
 def summary(reported: list[Outcomes]) -> list[tuple[int, int, Any]]:
     return [
-        (each.start, each.stop, type(each.error) if each.error else each.results)
+        (each.start, each.stop, type(each.error(())) if each.error else each.results)
         for each in reported
     ]
 
@@ -51,7 +55,7 @@ async def test_independent_commands_keep_applied_prefix_when_rest_is_unknown() -
     reported = submit(harness, 3)
     harness.accepted(harness.send(), first=5, term=1, applied=4)
     harness.apply(5, 1)
-    harness.pipeline.mark_all_unknown("silence")
+    harness.in_flight.mark_all_unknown("silence")
     assert summary(reported) == [(0, 1, ["r5"]), (1, 3, OutcomeUnknown)]
 
 
@@ -65,13 +69,13 @@ async def test_independent_commands_are_not_split_to_fill_a_batch() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 2 * MAX_BATCH_COMMANDS + 1])
-async def test_propose_each_reports_every_result_once(world: World, count: int) -> None:
+async def test_submit_each_reports_every_result_once(world: World, count: int) -> None:
     async with join(await world.node()) as group:
         await group.when().online()
-        driver = group._driver
+        requests = group._requests
         reported: list[Outcomes] = []
-        driver.propose_each(driver.codec.encode([Counter.Increment(1)] * count), reported.append)
-        await asyncio.gather(*driver.pending_results())
+        requests.submit_each(requests.codec.encode([Counter.Increment(1)] * count), reported.append)
+        await asyncio.gather(*requests.unfinished())
         positions = [pair for each in reported for pair in enumerate(each.results, each.start + 1)]
         assert positions == [(number, number) for number in range(1, count + 1)]
 
@@ -79,25 +83,25 @@ async def test_propose_each_reports_every_result_once(world: World, count: int) 
 def execute(harness: PipelineHarness, payload: bytes) -> Pending[Any]:
     """Submit a command as `Group.execute` does."""
     pending: Pending[Any] = Pending()
-    if not harness.pipeline.join_last(payload, payload, pending):
-        calls = ExecuteCalls(payload, payload, pending)
+    if not harness.queue.join_last(payload, payload, pending):
+        calls = Request([payload], [payload], [pending], resolve_each)
         calls.is_open = True
-        harness.pipeline.submit(calls)
+        harness.queue.submit(calls)
     return pending
 
 
 async def test_calls_that_share_a_request_have_their_own_outcomes() -> None:
     harness = PipelineHarness()
     cancelled, rejected, applied, *lost = [execute(harness, bytes([n])) for n in range(5)]
-    assert len(harness.pipeline.requests()) == 1
+    assert len(harness.in_flight.requests()) == 1
     harness.accepted(harness.send(), first=5, term=1, applied=4)
     cancelled.cancel()
-    harness.pipeline.on_applied(5, 1, [None, Rejected("no")])
+    harness.in_flight.on_applied(5, 1, [None, Rejected("no")])
     harness.apply(7, 1, 2)
     assert (outcome(rejected), outcome(applied), applied.result().result) == (Rejected, 7, "r7")
     errors = [each.exception() for each in lost]
     assert [each.commands for each in errors if isinstance(each, Offline)] == [[b"\3"], [b"\4"]]
-    assert len(harness.pipeline) == 0
+    assert harness.pending == 0
 
 
 @pytest.mark.parametrize(("size", "count"), [(1, MAX_BATCH_COMMANDS), (MAX_BATCH_BYTES // 2, 2)])
@@ -105,7 +109,7 @@ async def test_calls_share_a_request_only_up_to_one_batch(size: int, count: int)
     harness = PipelineHarness()
     for _ in range(count + 1):
         execute(harness, bytes(size))
-    assert [len(each.payloads) for each in harness.pipeline.requests()] == [count, 1]
+    assert [len(each.payloads) for each in harness.in_flight.requests()] == [count, 1]
 
 
 async def test_call_does_not_overtake_a_later_request() -> None:
@@ -126,10 +130,8 @@ def busy_harness(inflight: int = BUSY_COMMANDS) -> PipelineHarness:
     return harness
 
 
-def sizes_after_turn(
-    harness: PipelineHarness, now: float = 0.0, *, may_defer: bool = True
-) -> list[int]:
-    harness.send(now=now, may_defer=may_defer)
+def sizes_after_turn(harness: PipelineHarness, now: float = 0.0) -> list[int]:
+    harness.send(now=now)
     return [len(batch) for *_, batch in harness.leader.batches[1:]]
 
 
@@ -149,21 +151,14 @@ async def test_busy_pipeline_sends_when_as_many_are_queued_as_in_flight() -> Non
 async def test_busy_pipeline_sends_small_batch_at_its_deadline() -> None:
     harness = busy_harness()
     assert sizes_after_turn(harness, 1.0) == []
-    assert harness.pipeline.deadline == 1.0 + MAX_FILL_DELAY
-    assert sizes_after_turn(harness, harness.pipeline.deadline) == [1]
+    assert harness.batcher.deadline == 1.0 + MAX_FILL_DELAY
+    assert sizes_after_turn(harness, harness.batcher.deadline) == [1]
 
 
 async def test_busy_pipeline_does_not_delay_feed() -> None:
     harness = busy_harness()
     harness.submit("two", feed=True)
     assert sizes_after_turn(harness) == [2]
-
-
-async def test_busy_pipeline_sends_deferred_commands_ahead_of_a_forwarded_one() -> None:
-    harness = busy_harness()
-    harness.pipeline.requests()[-1].can_defer = lambda: True
-    assert sizes_after_turn(harness) == []
-    assert sizes_after_turn(harness, may_defer=False) == [1]
 
 
 async def test_batch_of_filled_size_does_not_wait_for_larger_one_in_flight() -> None:

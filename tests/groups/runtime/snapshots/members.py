@@ -81,7 +81,7 @@ class Member:
 
     @property
     def transfers(self) -> SnapshotTransfers:
-        return self.group._driver.transfers
+        return self.group._running.transfers
 
     @property
     def files(self) -> list[Path]:
@@ -89,7 +89,7 @@ class Member:
 
     @property
     def pruned_index(self) -> int:
-        view = self.group._driver.view
+        view = self.group._running.view
         return view.pruned_index if view is not None else 0
 
     def messages(self, kind: type[Any]) -> list[Any]:

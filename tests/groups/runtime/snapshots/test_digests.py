@@ -85,7 +85,7 @@ async def test_point_inside_batch_is_captured_exactly(
     groups = await form([Counter() for _ in range(3)])
     point = await groups[0].execute(ONE) + 5
     for group in groups:
-        group._driver.digests.point = point
+        group._running.snapshots.digests.point = point
     await groups[0].execute_many([ONE] * 50)
     await until(lambda: equal_at(caplog) == [point] * 6)
 

@@ -9,24 +9,18 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from mosaik import OutcomeUnknown, QueryOffline, SnapshotPolicy
+from mosaik import OutcomeUnknown, QueryOffline
 from mosaik.consensus import Accepted, Effects, Input, Persist, Submit, View
-from mosaik.errors import CorruptEntry, MosaikError
-from mosaik.groups import GroupConfig, Pending
-from mosaik.groups.bonds.bond import BondTable
-from mosaik.groups.bonds.peering import Peering
-from mosaik.groups.runtime.driver import Driver
-from mosaik.groups.runtime.requests.request import ExecuteCalls
+from mosaik.errors import CorruptEntry
+from mosaik.groups import Pending
+from mosaik.groups.runtime.requests.request import Request, resolve_each
 from mosaik.groups.runtime.snapshots.contents import Capture
-from mosaik.groups.runtime.state import GroupState
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef, WriteBatch
-from mosaik.primitives.ids import PeerId
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
-from tests.groups.fakes import KEY
 from tests.groups.runtime.snapshots.harness import ONE, QUICK, VALUE, Gate, Probe
-from tests.groups.runtime.test_driver import ME, ScriptedCore, increments
+from tests.groups.runtime.test_driver import Runtime, ScriptedCore, increments
 from tests.waiting import until
 
 
@@ -46,27 +40,15 @@ class PrunedCore(ScriptedCore):
         return []
 
 
-class Replica:
+class Replica(Runtime):
     """A driver whose core and log the test plays."""
 
     def __init__(self) -> None:
-        self.machine, self.core, self.state = Probe(), PrunedCore(), GroupState()
+        self.machine, self.core = Probe(), PrunedCore()
+        super().__init__(self.machine, QUICK)
         self.archive = SnapshotArchive(MemorySnapshotStore(), group=bytes(32), peer=bytes(32))
-        self.failed: list[MosaikError] = []
         self.reads: list[Callable[[list[Entry[Any]]], None]] = []
-        self.driver = Driver(
-            PeerId.from_bytes(ME.peer),
-            GroupConfig(KEY, QUICK, self.machine.signature()),
-            self.machine,
-            BondTable(),
-            self.state,
-            policy=SnapshotPolicy(),
-            on_storage_error=self.failed.append,
-            on_fatal=self.failed.append,
-            on_left=lambda: None,
-            peering=Peering(cast("Any", None), lambda link: None),
-        )
-        self.driver.snapshots.attach(self.archive, self._checksum_at)
+        self.snapshots.attach(self.archive, self._checksum_at)
         self.driver.attach(cast("Any", self.core), cast("Any", self))
 
     async def _checksum_at(self, index: int) -> int:
@@ -88,7 +70,7 @@ class Replica:
         """Let the core show a snapshot in which the counter equals the index."""
         source = Probe()
         source._value = index
-        async with self.driver.snapshots.require_inventory().writing():
+        async with self.snapshots.require_inventory().writing():
             self.core.snapshot = await self.archive.write(
                 LogId(1, index, 1), SnapshotMetadata(b"h"), Capture(source, []).chunks()
             )
@@ -98,7 +80,7 @@ class Replica:
     def query_weakly(self, waited: float = 0.0) -> Pending[int]:
         loop = asyncio.get_running_loop()
         pending: Pending[int] = Pending(loop=loop)
-        self.driver.reads.submit_weak(VALUE, pending, loop.time() - waited)
+        self.requests._reads.submit_weak(VALUE, pending, loop.time() - waited)
         self.driver.wake()
         return pending
 
@@ -106,8 +88,8 @@ class Replica:
 async def test_command_in_flight_across_install_has_unknown_outcome() -> None:
     replica = Replica()
     pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
-    request = ExecuteCalls(ONE, b"one", pending)
-    replica.driver.pipeline.submit(request)
+    request = Request([ONE], [b"one"], [pending], resolve_each)
+    replica.requests._submit(request)
 
     def accept(effects: Effects, inputs: Sequence[Input]) -> None:
         effects.results = [
@@ -173,10 +155,10 @@ async def test_machine_is_reset_after_restore_if_log_is_erased_meanwhile() -> No
     query = replica.query_weakly()
     assert replica.machine._value == -1
     gate.open()
-    await replica.driver.snapshots.wait_idle()
+    await replica.snapshots.wait_idle()
     await replica.step()  # The old snapshot is recorded until the erasure is durable.
-    await replica.driver.snapshots.wait_idle()
+    await replica.snapshots.wait_idle()
     assert not query.done()
     replica.core.snapshot = None
     await replica.step()
-    assert (await query, replica.driver.applier.applied, replica.failed) == (0, 0, [])
+    assert (await query, replica.host.applier.applied, replica.failed) == (0, 0, [])

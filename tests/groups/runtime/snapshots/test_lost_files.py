@@ -49,7 +49,7 @@ async def test_peer_takes_snapshot_for_member_that_lost_its_own(
     victim.start()
     assert await victim.value() == 10
     if not enabled:
-        assert [peer.group._driver._source._pruning_index for peer in peers] == [0, 0]
+        assert [peer.group._running._driver._source._pruning_index for peer in peers] == [0, 0]
 
 
 @pytest.mark.slow

@@ -35,7 +35,7 @@ async def test_refused_state_keeps_the_log_and_is_reported_until_it_is_gone(tmp_
         (problem,) = [each for each in report.problems if each.code == "snapshot_failed"]
         assert "Shares.parts[value]" in problem.message
         assert "secret" not in problem.message
-        assert group._driver.activity.counters.snapshot_failures >= 1
+        assert group._running.activity.counters.snapshot_failures >= 1
     async with Network("test", data_dir=tmp_path) as network, join(network, Shares()) as group:
         await group.when().online()
         assert await group.query(Shares.part("secret name")) == Fraction(1, 3)

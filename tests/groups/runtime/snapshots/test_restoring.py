@@ -57,7 +57,7 @@ async def test_snapshot_of_restored_replica_keeps_cluster_facts(tmp_path: Path) 
         async with running(tmp_path, keep=1) as group:
             assert (await group.execute(ONE)).result == start + 1
             assert (await group.snapshot()).index == await pruned_index(group)
-            snapshot = group._driver.snapshots.require_inventory().valid[-1]
+            snapshot = group._running.snapshots.require_inventory().valid[-1]
             seen.append(snapshot.metadata)
     assert seen[0].first_command > seen[0].bootstrapped > 0
     assert 0 < seen[0].time_ms <= seen[1].time_ms <= seen[2].time_ms
@@ -133,11 +133,11 @@ async def test_corrupt_snapshot_is_replaced_through_peer_hook(tmp_path: Path) ->
         yield data
 
     async def fetch(recorded: SnapshotRef) -> bool:
-        await group._driver.snapshots.receive(recorded, blocks())
+        await group._running.snapshots.receive(recorded, blocks())
         return True
 
     async with running(tmp_path, online=False) as group:
-        group._driver.snapshots.fetch_from_peer = fetch
+        group._running.snapshots.fetch_from_peer = fetch
         await group.when().online()
         assert await group.query(VALUE) == 15
         await until(lambda: [each.read_bytes() for each in files(tmp_path)] == [data])
@@ -194,7 +194,7 @@ async def test_close_waits_for_thread_that_runs_restore(tmp_path: Path, padding:
     async with running(tmp_path, machine, online=False) as group:
         await gate.reached.wait()
         closing = asyncio.create_task(group.close())
-        await until(lambda: group._driver.view is None)
+        await until(lambda: group._running.view is None)
         assert not (await asyncio.wait([closing], timeout=0.05))[0]
         gate.open()
         await closing

@@ -211,10 +211,10 @@ async def test_resumed_replica_has_the_sessions_and_metadata_of_one_that_replaye
         await group.session()
         assert await in_session(group, 1, 0) == 1  # A duplicate renews the session.
         await group.execute(ONE)
-        sessions = as_stored(group._driver.applier.sessions)
+        sessions = as_stored(group._running.host.applier.sessions)
     machine = machine.restarted()
     async with running(tmp_path, machine) as group:
-        assert as_stored(group._driver.applier.sessions) == sessions
+        assert as_stored(group._running.host.applier.sessions) == sessions
         assert await in_session(group, 1, 0) == 1
     assert machine.calls == []
 
@@ -226,7 +226,7 @@ async def test_resumed_replica_has_no_session_of_an_earlier_cluster(tmp_path: Pa
     force_new_cluster(tmp_path)
     machine = await count(tmp_path, machine.restarted(), 1)
     async with running(tmp_path, machine) as group:
-        assert not group._driver.applier.sessions
+        assert not group._running.host.applier.sessions
     assert machine.calls == []
 
 
@@ -242,9 +242,9 @@ async def test_resumed_replica_rebuilds_the_snapshot_metadata(tmp_path: Path) ->
     machine = Durable()
     async with running(tmp_path, machine) as group:
         await group.execute(ONE)
-        before = group._driver.applier.metadata(b"")
+        before = group._running.host.applier.metadata(b"")
     async with running(tmp_path, machine.restarted()) as group:
-        after = group._driver.applier.metadata(b"")
+        after = group._running.host.applier.metadata(b"")
         await asyncio.wait_for(group.snapshot(), 20)
     assert msgspec.structs.replace(after, time_ms=before.time_ms) == before
 

@@ -223,7 +223,7 @@ async def test_download_is_cancelled_when_replica_leaves_its_cluster(members: Me
     (leader,) = await members.form(1)
     await count_and_prune(leader)
     new = await stalled_newcomer(members)
-    view = new.group._driver.view
+    view = new.group._running.view
     assert view is not None
     new.transfers.after_step(replace(view, cluster_id=b""))
     assert new.transfers.download is None
@@ -247,7 +247,9 @@ async def test_transfer_survives_reopened_store(members: Members, side: str) -> 
     await count_and_prune(leader)
     new = await stalled_newcomer(members)
     new.drop = lambda _: False
-    (leader if side == "sender" else new).group._driver._on_storage_error(StoragePoisoned("failed"))
+    (leader if side == "sender" else new).group._running._driver._on_storage_error(
+        StoragePoisoned("failed")
+    )
     assert await new.value() == 10
     await until(lambda: len(new.files) == 1)
 
@@ -270,25 +272,25 @@ async def test_command_in_flight_across_install_is_applied_once(
     """The follower is cut off once the leader has accepted its command."""
     leader, other, follower = await members.form(3)
     sender = await follower.group.session() if has_session else follower.group
-    driver = follower.group._driver
-    on_accepted, push = driver._on_accepted, driver._push
+    requests, port = follower.group._requests, follower.group._running.port
+    on_accepted, push = requests._on_accepted, port.push
 
     def drop_messages(item: Input) -> None:
         if not isinstance(item, Received):
             push(item)
 
     def isolate(*args: Any) -> None:
-        driver._on_accepted = on_accepted  # type: ignore[method-assign]
+        requests._on_accepted = on_accepted  # type: ignore[method-assign]
         on_accepted(*args)
         # The entry and its commit may have arrived in the same read as the acceptance.
-        driver._push = drop_messages  # type: ignore[method-assign]
+        port.push = drop_messages  # type: ignore[method-assign]
         members.world.hub.isolate(follower.node.peer)
 
-    driver._on_accepted = isolate  # type: ignore[method-assign,assignment]
+    requests._on_accepted = isolate  # type: ignore[method-assign,assignment]
     pending = asyncio.ensure_future(sender.execute(ONE))
     await until(lambda: not leader.group.bonds().contains_peer(follower.node.peer))
     await count_and_prune(leader, other)
-    driver._push = push  # type: ignore[method-assign]
+    port.push = push  # type: ignore[method-assign]
     members.world.hub.heal()
     if has_session:
         assert (await pending).result == 1

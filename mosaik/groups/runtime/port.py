@@ -1,0 +1,143 @@
+"""The port through which the parts of the runtime see the consensus core and send it inputs."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from math import inf
+from typing import Final, NamedTuple
+
+from mosaik.consensus import (
+    Accepted,
+    Consensus,
+    Done,
+    Input,
+    ReadReady,
+    Refused,
+    TransferLeadership,
+    View,
+)
+from mosaik.errors import InternalError, MosaikError
+from mosaik.groups.bonds.bond import BondTable
+from mosaik.groups.config import GroupConfig
+from mosaik.groups.runtime.activity import Activity
+from mosaik.groups.runtime.log.io import LogIO
+from mosaik.groups.runtime.state import GroupState, StatePublisher
+from mosaik.groups.runtime.turns import Turns
+from mosaik.primitives.ids import PeerId
+
+log = logging.getLogger("mosaik.groups")
+
+Reply = Accepted | Refused | ReadReady | Done
+
+
+class LeaderTerm(NamedTuple):
+    """A leader and its term. The cluster id is needed because every cluster starts at term 1."""
+
+    peer: bytes
+    term: int
+    cluster_id: bytes
+
+
+class CorePort:
+    """The driver's inbox, and what the driver has last seen of the core.
+
+    Every part of the runtime holds the port, and none holds the driver. Only the driver takes inputs
+    out of the inbox, steps the core and sets the attributes that describe it.
+
+    Attributes:
+        core, log_io, view: The core, its log and its state after the last step. They are None while
+            the store is not open.
+        settings: The consensus parameters in force.
+        on_fatal: Ends the group.
+        has_requests: False only if no command or query is queued or in flight.
+        housekeeping_due: The loop time from which a turn includes housekeeping.
+    """
+
+    #: Runs one turn. The driver sets it.
+    on_turn: Callable[[], None]
+
+    def __init__(
+        self,
+        peer: PeerId,
+        config: GroupConfig,
+        state: GroupState,
+        on_fatal: Callable[[MosaikError], None],
+    ) -> None:
+        self.peer: Final = peer
+        self.config: Final = config
+        self.name: Final = str(config)
+        self.on_fatal: Final = on_fatal
+        self.bonds: Final = BondTable()
+        self.activity: Final = Activity(config.group_id)
+        self.publisher: Final = StatePublisher(self.activity, state)
+        self.turns: Final = Turns(asyncio.get_running_loop(), lambda: self.guarded(self.on_turn))
+        self.core: Consensus | None = None
+        self.log_io: LogIO | None = None
+        self.view: View | None = None
+        self.leadership: LeaderTerm | None = None
+        self.settings = config.consensus
+        self.inbox: list[Input] = []
+        self.has_requests = False
+        self.housekeeping_due = -inf
+        self._reply_handlers: dict[int, Callable[[Reply], None]] = {}
+        self._next_token = 1
+
+    def push(self, item: Input) -> None:
+        """Pass an input to the core in the next turn."""
+        self.inbox.append(item)
+        self.turns.request()
+
+    def resign(self) -> None:
+        """Hand leadership to another voter, if this node is the leader."""
+        if self.view is not None and self.view.is_leader:
+            self.push(TransferLeadership(self.expect(lambda reply: None)))
+
+    def on_request(self) -> None:
+        """Schedule a turn for a command or query that was just queued."""
+        self.has_requests = True
+        self.turns.request()
+
+    def wake(self) -> None:
+        """Schedule a turn that looks at everything, including housekeeping."""
+        self.housekeeping_due = -inf
+        self.on_request()
+
+    def expect(self, on_reply: Callable[[Reply], None]) -> int:
+        """Return a token for an input. ``on_reply`` gets the reply, or `Refused` if the core is dropped."""
+        token = self._next_token
+        self._next_token += 1
+        self._reply_handlers[token] = on_reply
+        return token
+
+    def deliver(self, reply: Reply) -> None:
+        on_reply = self._reply_handlers.pop(reply.token, None)
+        if on_reply is not None:
+            on_reply(reply)
+
+    def refuse_unanswered(self, reason: str) -> None:
+        handlers, self._reply_handlers = self._reply_handlers, {}
+        for token, on_reply in handlers.items():
+            on_reply(Refused(token, None, reason))
+
+    def guarded(self, work: Callable[[], None]) -> None:
+        """Run ``work``, and end the group if it raises."""
+        try:
+            work()
+        except MosaikError as error:
+            self.on_fatal(error)
+        except BaseException as error:  # KeyboardInterrupt can be raised anywhere too.
+            # A core or driver that was interrupted halfway is in an unknown state and must stop.
+            # Its proposals may have been sent, so they must not be reported as rejected.
+            self._reply_handlers = {}
+            self.on_bug(error)
+            if not isinstance(error, Exception):  # Pass KeyboardInterrupt on to the loop's owner.
+                raise
+            log.exception("%s: ended by a bug in mosaik; please report it", self.name)
+
+    def on_bug(self, error: BaseException) -> None:
+        """End the group because of an unexpected exception."""
+        end = InternalError(f"interrupted, or a bug in mosaik: {error!r}")
+        end.__cause__ = error
+        self.on_fatal(end)

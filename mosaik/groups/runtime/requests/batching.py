@@ -1,0 +1,152 @@
+"""When the next batch is sent. This affects speed only: `outcomes` decides what happens to a command.
+
+**Under load, batches are filled.** Each batch costs every member a fixed amount of work, as much as
+dozens of commands. Results arrive a few at a time, so callers that submit again at once would make the
+batches ever smaller. While at least `BUSY_COMMANDS` are in flight, the queue therefore waits until it
+holds as many commands or `FILLED_COMMANDS`, for `MAX_FILL_DELAY` at most. Batches still overlap.
+
+**Little is sent ahead of the replies.** The acknowledgements that keep the leader in office queue
+behind the batches on a link, so only about a megabyte is unanswered at any time.
+
+**Held commands are retried** at once with a new leader, and after a pause with the same one. They
+fail with `Offline` when they have been held for the timeout.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from math import inf
+from typing import Final
+
+from mosaik.groups.runtime.port import LeaderTerm
+from mosaik.groups.runtime.requests.outcomes import InFlight
+from mosaik.groups.runtime.requests.queue import CommandQueue
+from mosaik.groups.runtime.requests.request import MAX_BATCH_BYTES
+from mosaik.groups.runtime.requests.retry import RetrySchedule
+
+#: Limits on one node's commands in flight. The excess waits in this node's memory, not the leader's.
+MAX_INFLIGHT_COMMANDS: Final = 16 * 1024
+MAX_INFLIGHT_BYTES: Final = 16 * 1024 * 1024
+#: No batch is sent while this many bytes await the leader's reply.
+_MAX_BYTES_UNANSWERED: Final = MAX_BATCH_BYTES
+
+#: With fewer commands in flight, a batch is sent at once, however small it is.
+BUSY_COMMANDS: Final = 32
+#: With more, the seconds for which it may wait for further commands.
+MAX_FILL_DELAY: Final = 0.02
+#: A batch of this size never waits. Waiting for more would leave the members idle.
+FILLED_COMMANDS: Final = 128
+
+
+class Batcher:
+    """The component that moves commands from the queue into flight.
+
+    Args:
+        dispatch: Sends a batch with its token to the leader. It returns False if that is unreachable.
+    """
+
+    def __init__(
+        self,
+        queue: CommandQueue,
+        in_flight: InFlight,
+        dispatch: Callable[[LeaderTerm, int, Sequence[bytes]], bool],
+    ) -> None:
+        self._queue = queue
+        self._in_flight = in_flight
+        self._dispatch = dispatch
+        self._retries = RetrySchedule(in_flight.timeout)
+        #: When the queued commands are next considered.
+        self._retry_at = inf
+        #: When the wait for a fuller batch ends; None if it has not begun.
+        self._filling_until: float | None = None
+
+    @property
+    def deadline(self) -> float:
+        """The latest time at which `advance` must be called again."""
+        return min(self._in_flight.deadline, self._retry_at if self._queue.count else inf)
+
+    def advance(self, leadership: LeaderTerm | None, now: float, write_error: str = "") -> bool:
+        """Check the timeouts and send at most one batch. Return True if another turn could send more.
+
+        Args:
+            write_error: Why this node's store accepts no writes, if so. Queued commands then fail
+                at once.
+        """
+        queue, in_flight = self._queue, self._in_flight
+        self._retry_at = inf
+        reason = write_error or "no leader is known"
+        if write_error:
+            leadership = None
+        if in_flight.count:
+            in_flight.check_timeouts(leadership, now, reason)
+            if not in_flight.may_follow(leadership):
+                return False
+        if queue.returned:
+            queue.requeue()
+        if not queue.requests:
+            return False
+        if write_error:
+            in_flight.reject_queued(reason)
+            return False
+        if leadership is None:
+            queue.hold_reason = reason
+        if (queue.hold_reason and self._must_hold(leadership, now)) or leadership is None:
+            return False
+        first = queue.requests[0]
+        if first.is_paused or self._is_window_full():
+            return False
+        if in_flight.count >= BUSY_COMMANDS and self._must_fill(now):
+            return False
+        if not first.validate_more():
+            in_flight.reject_queued("an earlier command failed")
+        elif first.validate is None:
+            self._send(leadership, now)
+        return queue.count > 0
+
+    def _is_window_full(self) -> bool:
+        in_flight = self._in_flight
+        return (
+            in_flight.count >= MAX_INFLIGHT_COMMANDS
+            or in_flight.size >= MAX_INFLIGHT_BYTES
+            or in_flight.size_unanswered >= _MAX_BYTES_UNANSWERED
+        )
+
+    def _must_fill(self, now: float) -> bool:
+        """Return True if the queued commands should wait for more, because many are in flight."""
+        queue = self._queue
+        if (
+            queue.count >= min(self._in_flight.unapplied, FILLED_COMMANDS)
+            or queue.size >= MAX_BATCH_BYTES
+            # The caller of `feed` may submit the next command only when this one has been appended.
+            or any(each.is_feed or each.sent for each in queue.requests)
+        ):
+            return False
+        if self._filling_until is None:
+            self._filling_until = now + MAX_FILL_DELAY
+        if now >= self._filling_until:
+            return False
+        self._retry_at = self._filling_until
+        return True
+
+    def _must_hold(self, leadership: LeaderTerm | None, now: float) -> bool:
+        """Return True if the held commands cannot be sent now. Reject them if the hold has timed out."""
+        queue, timeout, due = self._queue, self._in_flight.timeout, self._retries.due(leadership)
+        queue.hold_deadline = min(queue.hold_deadline, now + timeout)
+        if due == -inf:
+            return False  # A new leader gets one attempt, even after the deadline.
+        if now >= queue.hold_deadline:
+            reason = f"no leader accepted it within {timeout:g} s ({queue.hold_reason})"
+            self._in_flight.reject_queued(reason)
+            return True
+        if now < due:
+            self._retry_at = min(due, queue.hold_deadline)
+        return now < due
+
+    def _send(self, leadership: LeaderTerm, now: float) -> None:
+        self._filling_until = None
+        batch, payloads = self._queue.take_batch()
+        self._retries.record_attempt(leadership, now)
+        if self._dispatch(leadership, batch.token, payloads):
+            self._in_flight.on_sent(batch, leadership, now)
+        else:
+            self._queue.take_back(batch, "the leader is unreachable from this node")

@@ -1,0 +1,319 @@
+"""`Requests`, the owner of everything that callers on this node wait for."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from math import inf
+from typing import Any, Final
+
+from mosaik.consensus import Accepted, Done, Input, ReadReady, ReadRequest, Refused, Submit
+from mosaik.errors import ClusterLost, GroupTerminated, MosaikError, Offline, OutcomeUnknown
+from mosaik.groups.bonds.bond import Bond, BondTermination
+from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
+from mosaik.groups.results import Pending
+from mosaik.groups.runtime.machine.host import MachineHost
+from mosaik.groups.runtime.port import CorePort, LeaderTerm, Reply
+from mosaik.groups.runtime.requests.batching import Batcher
+from mosaik.groups.runtime.requests.command_codec import CommandCodec
+from mosaik.groups.runtime.requests.forwarding import ForwardQueue, can_admit
+from mosaik.groups.runtime.requests.outcomes import InFlight
+from mosaik.groups.runtime.requests.queue import CommandQueue
+from mosaik.groups.runtime.requests.reads import ReadQueue
+from mosaik.groups.runtime.requests.request import (
+    VALIDATED_PER_TURN,
+    Outcomes,
+    Request,
+    count_fitting,
+    resolve_each,
+    resolve_whole,
+)
+
+
+class Requests:
+    """This node's unfinished commands, queries and changes, and the commands forwarded to it."""
+
+    def __init__(self, port: CorePort, host: MachineHost) -> None:
+        self._port = port
+        self._applier = host.applier
+        self._gate = host.versions.gate
+        self._loop = asyncio.get_running_loop()
+        self.codec: Final = CommandCodec(host.machine)
+        counters = port.activity.counters
+        self._queue = CommandQueue(counters)
+        self._in_flight = InFlight(self._queue, port.settings.forward_timeout, counters)
+        self._batcher = Batcher(self._queue, self._in_flight, self._dispatch)
+        self._reads = ReadQueue(host.query, port.settings.query_timeout, self._loop.call_soon)
+        self._forwarded = ForwardQueue(self.codec.check_all, host.versions.check_forwarded)
+        self._changes: set[Pending[Done | Refused]] = set()
+        host.requests = self
+
+    @property
+    def commands_pending(self) -> int:
+        return self._queue.count + self._in_flight.count
+
+    def unfinished(self) -> list[Pending[Any]]:
+        """Return the futures of this node's unfinished commands and strong queries."""
+        commands = (each for request in self._in_flight.requests() for each in request.futures)
+        return [each for each in (*commands, *self._reads.pending_results()) if not each.done()]
+
+    # -- the kinds of request -----------------------------------------------------------------------
+
+    def execute(self, command: Any, payload: bytes | None = None) -> Pending[Any]:
+        """Submit one command, with its payload if that is already encoded and validated."""
+        if payload is None:
+            payload = self.codec.encode_checked(command)
+        pending: Pending[Any] = Pending(loop=self._loop)
+        if self._queue.join_last(command, payload, pending):
+            self._port.on_request()
+        else:
+            request = Request([command], [payload], [pending], resolve_each)
+            request.is_open = self._gate.is_open
+            self._submit(request)
+        return pending
+
+    def submit_whole(self, commands: list[Any], *, many: bool, feed: bool) -> Pending[Any]:
+        """Submit commands that have one outcome: a range of indices if ``many``, or else one index."""
+        payloads = self.codec.encode(commands)
+        self.codec.validate(commands[:VALIDATED_PER_TURN], payloads[:VALIDATED_PER_TURN])
+        pending: Pending[Any] = Pending(loop=self._loop)
+        report = resolve_whole(many=many)
+        rest = self.codec.validate if len(commands) > VALIDATED_PER_TURN else None
+        self._submit(
+            Request(
+                commands, payloads, [pending], report, is_whole=True, is_feed=feed, validate=rest
+            )
+        )
+        return pending
+
+    def submit_each(self, payloads: list[bytes], report: Callable[[Outcomes], None]) -> None:
+        """Submit valid commands that each have their own outcome, without a future per command.
+
+        ``report`` receives every outcome once, possibly before this method returns. It is called
+        within a turn, so it must not raise or submit.
+        """
+
+        def report_from(offset: int, request: Request, outcomes: Outcomes) -> None:
+            start, stop, first, results, error = outcomes
+            report(Outcomes(offset + start, offset + stop, first, results, error))
+            if stop == len(request.payloads):
+                request.futures[0].set_result(None)
+
+        # A request is refused as a whole, so commands that may be too new get one each.
+        is_suspect = self._gate.refusal(payloads) is not None
+        start = 0
+        try:
+            while start < len(payloads):
+                stop = start + (1 if is_suspect else count_fitting(payloads, start, 0, 0))
+                done: Pending[Any] = Pending(loop=self._loop)
+                self._submit(Request([], payloads[start:stop], [done], partial(report_from, start)))
+                start = stop
+        except Offline as error:
+            full = error  # Python unbinds `error` after this block.
+            report(Outcomes(start, len(payloads), 0, (), lambda _: full))
+
+    def _submit(self, request: Request) -> None:
+        """Queue a request. If it seems too new, pause it until this node has caught up; see `VersionGate`."""
+        request.is_paused = self._gate.refusal(request.payloads) is not None
+        self._queue.submit(request)
+        if request.is_paused:
+            self.catch_up().add_done_callback(partial(self._judge_paused, request))
+        self._port.on_request()
+
+    def _judge_paused(self, request: Request, barrier: asyncio.Future[int]) -> None:
+        failure, refusal = barrier.exception(), self._gate.refusal(request.payloads)
+        if refusal is None:
+            request.is_paused = False
+        elif failure is None:
+            self._queue.withdraw(request)
+            request.fail(lambda: refusal)
+        elif request in self._queue.requests:
+            self._in_flight.reject_queued("no leader confirmed the machine version in force")
+        self._port.wake()
+
+    def query(self, query: Any, *, is_strong: bool) -> Pending[Any]:
+        pending: Pending[Any] = Pending(loop=self._loop)
+        if is_strong:
+            self._reads.submit(query, pending)
+        else:
+            self._reads.submit_weak(query, pending, self._loop.time())
+        if not pending.done():
+            self._port.on_request()  # The turn also starts the timer for the query's timeout.
+        return pending
+
+    def catch_up(self) -> Pending[int]:
+        """Return a future for the applied index, once that covers all earlier commits."""
+        pending: Pending[int] = Pending(loop=self._loop)
+        self._reads.catch_up(pending)
+        self._port.on_request()
+        return pending
+
+    def change(self, make_input: Callable[[int], Input]) -> Pending[Done | Refused]:
+        """Pass ``make_input(token)`` to the core, such as a removal, and return a future for its reply."""
+        pending: Pending[Done | Refused] = Pending(loop=self._loop)
+
+        def on_reply(reply: Reply) -> None:
+            if not pending.done() and isinstance(reply, Done | Refused):
+                pending.set_result(reply)
+
+        if self._port.core is None:
+            pending.set_result(Refused(0, None, "the store is being opened"))
+        else:
+            self._changes.add(pending)
+            pending.add_done_callback(self._changes.discard)
+            self._port.push(make_input(self._port.expect(on_reply)))
+        return pending
+
+    # -- one turn of the driver ---------------------------------------------------------------------
+
+    def before_step(self, now: float) -> None:
+        """Check the timeouts, and turn commands, forwarded commands and strong queries into inputs."""
+        port, reads = self._port, self._reads
+        leadership, has_reads = port.leadership, not reads.is_idle
+        write_error = port.log_io.write_error if port.log_io is not None else ""
+        if has_reads:
+            reads.expire(now)
+        if self.commands_pending and self._batcher.advance(leadership, now, write_error):
+            port.turns.request()
+        if self._forwarded.has_queued and can_admit(port):
+            accepts = port.view is not None and port.view.is_leader and not write_error
+            for bond, forward in self._forwarded.admit(leadership if accepts else None):
+                token = port.expect(partial(self._forwarded.reply, bond, forward.token))
+                port.inbox.append(Submit(token, forward.payloads, is_forwarded=True))
+        if has_reads and reads.due(leadership) <= now:
+            if port.core is None:
+                reads.reject_queued("the store is being opened")
+            else:
+                token = port.expect(self._on_read_reply)
+                reads.start_round(token, now, leadership)
+                port.inbox.append(ReadRequest(token))
+
+    def apply_from(self, now: float) -> float:
+        """Return the earliest time at which newly committed entries should be applied."""
+        return self._in_flight.apply_from(self._port.leadership, now)
+
+    def after_step(self, now: float) -> None:
+        """Schedule the next turn that the unfinished requests need."""
+        port, has_commands = self._port, self.commands_pending > 0
+        has_reads, has_forwarded = not self._reads.is_idle, self._forwarded.has_queued
+        port.has_requests = has_commands or has_reads or has_forwarded
+        if has_commands:
+            port.turns.request_by(self._batcher.deadline)
+        if has_forwarded and can_admit(port):
+            port.turns.request()
+        read_at = self._reads.due(port.leadership) if has_reads else inf
+        if read_at <= now:
+            port.turns.request()
+        elif has_reads:
+            port.turns.request_by(min(read_at, self._reads.deadline))
+
+    def retry_queued(self) -> None:
+        """Schedule a turn if commands are queued, because the next batch may now be sent."""
+        if self._queue.count:
+            self._port.turns.request()
+
+    def _dispatch(self, leadership: LeaderTerm, token: int, payloads: Sequence[bytes]) -> bool:
+        """Send a batch to the leader, which may be this node. Return False if it is unreachable."""
+        port = self._port
+        if leadership.peer == port.peer:
+            port.inbox.append(Submit(port.expect(partial(self._on_own_reply, token)), payloads))
+            return True
+        bond = port.bonds.get(leadership.peer)
+        if bond is None or bond.is_terminated:
+            return False
+        bond.send(Forward(token, leadership.cluster_id, leadership.term, tuple(payloads)))
+        return True
+
+    # -- replies from the core and the peers --------------------------------------------------------
+
+    def _on_own_reply(self, token: int, reply: Reply) -> None:
+        if isinstance(reply, Accepted):
+            self._on_accepted(self._port.peer, token, reply.first, reply.term)
+        elif isinstance(reply, Refused):
+            self._in_flight.on_refused(self._port.peer, token, reply.reason, retry=True)
+            self._port.turns.request()
+
+    def _on_accepted(self, leader: bytes, token: int, first: int, term: int) -> None:
+        self._in_flight.on_accepted(leader, token, first, term, self._applier.applied)
+        self.retry_queued()
+
+    def _on_read_reply(self, reply: Reply) -> None:
+        if isinstance(reply, ReadReady):
+            self._reads.on_confirmed(reply.token, reply.index, self._applier.applied)
+        elif isinstance(reply, Refused):
+            self._reads.on_refused(reply.token, reply.reason)
+
+    def on_message(self, bond: Bond, message: Forward | ForwardAccepted | ForwardRefused) -> None:
+        if isinstance(message, Forward):
+            self._forwarded.add(bond, message)
+            self._port.on_request()
+        elif isinstance(message, ForwardAccepted):
+            self._on_accepted(bond.remote, message.token, message.first, message.term)
+        else:
+            token, reason = message.token, message.reason
+            self._in_flight.on_refused(bond.remote, token, reason, retry=message.retry)
+            self._port.turns.request()
+
+    def on_partial_message(self, bond: Bond) -> None:
+        self._in_flight.on_partial_message(bond.remote)
+
+    def on_unbonded(self, bond: Bond, termination: BondTermination) -> None:
+        if termination.departed:
+            self._in_flight.on_goodbye(bond.remote)
+        self._in_flight.on_disconnected(bond.remote)
+
+    def on_settings(self) -> None:
+        self._in_flight.timeout = self._port.settings.forward_timeout
+        self._reads.timeout = self._port.settings.query_timeout
+
+    # -- events of the machine ----------------------------------------------------------------------
+
+    def on_applied(self, first: int, term: int, results: Sequence[Any]) -> None:
+        self._in_flight.on_applied(first, term, results)
+        self._reads.on_applied(first + len(results) - 1)
+
+    def on_restored(self, index: int) -> None:
+        self._in_flight.on_restored(index)
+
+    def on_state_replaced(self) -> None:
+        self._reads.is_suspended = self._applier.is_suspended
+        self._reads.on_applied(self._applier.applied)
+
+    # -- failing ------------------------------------------------------------------------------------
+
+    def on_detached(self) -> None:
+        """Give up on the changes. Commands and queries outlive the core."""
+        reason = "the store failed before the request completed; it may still happen"
+        self.fail_changes(lambda: OutcomeUnknown(reason))
+
+    def fail_changes(self, error: Callable[[], MosaikError]) -> None:
+        changes, self._changes = self._changes, set()
+        for pending in changes:
+            if not pending.done():
+                pending.set_exception(error())
+
+    def on_log_replaced(self) -> None:
+        """Give up on the commands and queries, because the store was reopened without their log."""
+        self._in_flight.mark_all_unknown(
+            "the store was reopened without the log that the command was proposed to"
+        )
+        self._reads.reject_all("the store was reopened without its log")
+
+    def on_cluster_ended(self, *, is_lost: bool) -> None:
+        """Fail the commands and queries, because the replica has discarded its log."""
+        self._reads.reject_all("the cluster ended")  # The next cluster reuses the indices.
+        if is_lost:
+            self._in_flight.fail_all(
+                lambda: ClusterLost("the cluster was lost while the command was in flight")
+            )
+        else:
+            # The cluster was abandoned, which happens only to a cluster that never held a command.
+            self._in_flight.reject_all(
+                "this node found no leader to join, or its newly bootstrapped cluster was abandoned; "
+                "it keeps looking for the group"
+            )
+
+    def stop(self, error: Callable[[], GroupTerminated]) -> None:
+        self._in_flight.fail_all(error)
+        self._reads.fail_all(error)

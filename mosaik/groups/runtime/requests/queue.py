@@ -1,0 +1,193 @@
+"""The queue of this node's commands that are in no log, in the order of submission.
+
+**Commands are held** while no leader has appended them: no leader is known, it is unreachable, it
+refused them temporarily, or it shut down gracefully without replying. Such a batch is *returned*.
+Once every sent batch has a reply, returned batches go back to the front of the queue and are sent
+again. Only a batch that is in no log is returned, so no command is applied twice.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import inf
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+from mosaik.errors import Offline
+from mosaik.groups.results import Pending
+from mosaik.groups.runtime.activity import Counters
+from mosaik.groups.runtime.requests.request import (
+    MAX_BATCH_BYTES,
+    MAX_BATCH_COMMANDS,
+    Request,
+    count_fitting,
+)
+
+#: Limits on the queue. Once one is reached, further calls are refused.
+MAX_QUEUED_COMMANDS: Final = 256 * 1024
+MAX_QUEUED_BYTES: Final = 256 * 1024 * 1024
+#: Limits on what may be submitted while earlier commands are held. Further requests fail at once.
+MAX_HELD: Final = 128 * 1024
+MAX_HELD_BYTES: Final = 128 * 1024 * 1024
+
+
+class Span(NamedTuple):
+    """Consecutive commands of one request."""
+
+    request: Request
+    commands: int
+
+
+class Batch:
+    """Commands that are sent to a leader in one message."""
+
+    def __init__(self, token: int, spans: deque[Span], count: int, size: int) -> None:
+        #: Tokens rise in the order of sending.
+        self.token = token
+        #: The commands that have not been applied, by request.
+        self.spans = spans
+        #: The number of commands that were sent, and their bytes.
+        self.count = count
+        self.size = size
+        #: When the reply timeout started: at sending, at the previous reply, or at the last extension.
+        self.awaited_since = inf
+        #: The index of the first command, or 0 until the batch is accepted.
+        self.first = 0
+        self.applied_count = 0
+        self.must_fail = False
+
+
+class CommandQueue:
+    """The requests that wait to be sent.
+
+    Attributes:
+        returned: The batches that were refused temporarily.
+        count, size: The number and bytes of the waiting commands, including the returned ones.
+        hold_reason: Why the last attempt to send failed. Empty while nothing is held.
+        hold_deadline: The loop time at which the held commands fail.
+    """
+
+    def __init__(self, counters: Counters) -> None:
+        self._counters = counters
+        self.requests: deque[Request] = deque()
+        self.returned: list[Batch] = []
+        self.count = self.size = 0
+        self.hold_reason = ""
+        self.hold_deadline = inf
+        #: The number and bytes of the commands that were submitted during this hold.
+        self._held = self._held_bytes = 0
+        self._next_token = 1
+
+    def submit(self, request: Request) -> None:
+        """Queue the commands of a request, or reject them if too many are held.
+
+        Raises:
+            Offline: The queue is full. A failed future would not stop a caller that never awaits.
+        """
+        count = len(request.payloads)
+        if self.count >= MAX_QUEUED_COMMANDS or self.size >= MAX_QUEUED_BYTES:
+            self._counters.proposals_rejected += count
+            raise Offline(
+                f"not applied: {self.count} commands of {self.size} bytes are already "
+                "waiting on this node. Await earlier calls before making more. Retrying is safe",
+                request.commands,
+            )
+        if self.hold_reason:
+            # The request's own size is not considered. Otherwise a small request could overtake a
+            # large one that was rejected.
+            if self._held >= MAX_HELD or self._held_bytes >= MAX_HELD_BYTES:
+                self._counters.proposals_rejected += count
+                request.reject(f"too many commands are waiting for a leader ({self.hold_reason})")
+                return
+            self._held += count
+            self._held_bytes += request.size
+        self.requests.append(request)
+        self.count += count
+        self.size += request.size
+
+    def join_last(self, command: Any, payload: bytes, pending: Pending[Any]) -> bool:
+        """Add a call of ``execute`` to the last queued request. Return False if it needs `submit`."""
+        if (
+            not self.requests
+            or self.hold_reason
+            or self.count >= MAX_QUEUED_COMMANDS
+            or self.size >= MAX_QUEUED_BYTES
+            or not self.requests[-1].add(command, payload, pending)
+        ):
+            return False
+        self.count += 1
+        self.size += len(payload)
+        return True
+
+    def withdraw(self, request: Request) -> None:
+        """Remove a paused request, if it is still queued. The commands behind it proceed."""
+        if request in self.requests:
+            self.requests.remove(request)
+            self.count -= len(request.payloads)
+            self.size -= request.size
+            if not self.count:
+                self.end_hold()
+
+    def take_batch(self) -> tuple[Batch, list[bytes]]:
+        """Dequeue one batch. A request that fits into one batch is never split across two."""
+        queue = self.requests
+        spans: deque[Span] = deque()
+        payloads: list[bytes] = []
+        size = 0
+        while queue and queue[0].validate is None and not queue[0].is_paused:
+            request = queue[0]
+            part, part_size = request.payloads, request.size
+            if request.sent or len(part) > MAX_BATCH_COMMANDS or part_size > MAX_BATCH_BYTES:
+                count = count_fitting(part, request.sent, len(payloads), size)
+                part = part[request.sent : request.sent + count]
+                part_size = sum(map(len, part))
+            elif (
+                len(payloads) + len(part) > MAX_BATCH_COMMANDS or size + part_size > MAX_BATCH_BYTES
+            ):
+                break
+            if part:
+                spans.append(Span(request, len(part)))
+                payloads += part
+                size += part_size
+                request.sent += len(part)
+            if request.sent < len(request.payloads):
+                break
+            queue.popleft()
+        batch = Batch(self._next_token, spans, len(payloads), size)
+        self._next_token += 1
+        self.count -= batch.count
+        self.size -= size
+        return batch, payloads
+
+    def take_back(self, batch: Batch, reason: str) -> None:
+        """Take back a batch that is in no log, and hold its commands."""
+        for request, count in batch.spans:
+            request.sent -= count
+        self.count += batch.count
+        self.size += batch.size
+        self.returned.append(batch)
+        self.hold_reason = reason
+
+    def has_returned_before(self, batch: Batch) -> bool:
+        return any(returned.token < batch.token for returned in self.returned)
+
+    def requeue(self) -> None:
+        """Put the requests of the returned batches back at the front of the queue, in order."""
+        for batch in sorted(self.returned, key=attrgetter("token"), reverse=True):
+            for request, _ in reversed(batch.spans):
+                if not self.requests or self.requests[0] is not request:
+                    self.requests.appendleft(request)
+        self.returned = []
+
+    def end_hold(self) -> None:
+        """End the hold, because a leader accepted commands or none are left."""
+        self.hold_reason, self.hold_deadline = "", inf
+        self._held = self._held_bytes = 0
+
+    def take_all(self) -> deque[Request]:
+        """Remove and return the requests, including the held ones."""
+        self.requeue()
+        requests, self.requests = self.requests, deque()
+        self.count = self.size = 0
+        self.end_hold()
+        return requests
