@@ -105,7 +105,17 @@ class LoggingSection(msgspec.Struct, frozen=True, kw_only=True):
     level: Literal["debug", "info", "warning", "error"] = "info"
 
 
-class SnapshotsSection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class _Overrides(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A section whose defaults belong to another class."""
+
+    def settings(self) -> dict[str, Any]:
+        """Return the settings that are set, by name."""
+        return {
+            name: value for name, value in msgspec.structs.asdict(self).items() if value is not None
+        }
+
+
+class SnapshotsSection(_Overrides, frozen=True, kw_only=True):
     """The `[snapshots]` section: the settings of `mosaik.SnapshotPolicy`, which documents them.
 
     Sizes are in bytes, and unset settings keep their defaults. They apply to this node only.
@@ -117,12 +127,6 @@ class SnapshotsSection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     keep: Annotated[int, msgspec.Meta(ge=1, le=100)] | None = None
     url: str | None = None
     rate: _Positive | None = None
-
-    def settings(self) -> dict[str, Any]:
-        """Return the settings that are set, by name."""
-        return {
-            name: value for name, value in msgspec.structs.asdict(self).items() if value is not None
-        }
 
 
 class GroupSection(msgspec.Struct, frozen=True, kw_only=True):
@@ -157,7 +161,7 @@ class GroupSection(msgspec.Struct, frozen=True, kw_only=True):
         return any((self.issuer_keys, self.issuer, self.audience, self.ticket_file))
 
 
-class ConsensusSection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class ConsensusSection(_Overrides, frozen=True, kw_only=True):
     """The `[consensus]` section: the parameters of `mosaik.ConsensusConfig`, which documents them.
 
     Durations are in seconds, and unset parameters keep their defaults. `leadership` applies to this
@@ -179,12 +183,6 @@ class ConsensusSection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     leadership: Literal["normal", "reluctant", "observer"] | None = None
     auto_upgrade: bool | None = None
     allow_unserved_logs: bool | None = None
-
-    def settings(self) -> dict[str, Any]:
-        """Return the parameters that are set, by name."""
-        return {
-            name: value for name, value in msgspec.structs.asdict(self).items() if value is not None
-        }
 
 
 class ClientsSection(msgspec.Struct, frozen=True, kw_only=True):
@@ -277,16 +275,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         return msgspec.convert(sections, cls)
 
 
-_SECTIONS: Final[Mapping[str, type[msgspec.Struct]]] = {
-    "network": NetworkSection,
-    "storage": StorageSection,
-    "snapshots": SnapshotsSection,
-    "logging": LoggingSection,
-    "group": GroupSection,
-    "consensus": ConsensusSection,
-    "clients": ClientsSection,
-    "monitoring": MonitoringSection,
-}
+_SECTIONS: Final = {field.name: field.type for field in msgspec.structs.fields(Config)}
 _TYPES: Final = {
     (section, field.name): field.type
     for section, struct in _SECTIONS.items()

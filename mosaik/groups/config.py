@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields
-from typing import Any, Final, Literal, Self
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, fields
+from functools import partial
+from typing import Any, Final, Generic, Literal, Self, TypedDict, TypeVar, Unpack
 
 import msgspec
 
@@ -18,20 +19,12 @@ from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.validator import TicketValidator, signature_of, valid_until
 
+T = TypeVar("T")
+
 _GROUP_ID: Final = b"mosaik group id 2"
 _FAMILY: Final = b"mosaik group family 1"
 #: The bytes at the end of a group id that are its family; see `GroupConfig`.
 FAMILY_SIZE: Final = 8
-_IN_GROUP_ID: Final = (
-    "heartbeat_interval",
-    "heartbeat_jitter",
-    "max_missed_heartbeats",
-    "election_timeout",
-    "election_timeout_jitter",
-    "bootstrap_delay",
-    "forward_timeout",
-    "query_timeout",
-)
 
 
 def _require_int(name: str, value: object, minimum: int, maximum: int) -> int:
@@ -89,12 +82,63 @@ _PREFERENCES: Final[Mapping[str, LeadershipPreference]] = {
 }
 
 
-def _preference(value: object) -> LeadershipPreference:
+def _preference(name: str, value: object) -> LeadershipPreference:
     if value is None:
         return Normal()
     if isinstance(value, Normal | Reluctant | Observer):
         return value
-    raise ConfigError(f"leadership must be Normal(), Reluctant(n) or Observer(), not {value!r}")
+    raise ConfigError(f"{name} must be Normal(), Reluctant(n) or Observer(), not {value!r}")
+
+
+def _flag(name: str, value: object) -> bool:
+    if type(value) is not bool:
+        raise ConfigError(f"{name} must be True or False, not {value!r}")
+    return value
+
+
+def _state_loss_policy(name: str, value: object) -> object:
+    if value not in ("block", "reset"):
+        raise ConfigError(f'{name} must be "block" or "reset", not {value!r}')
+    return value
+
+
+def _parameter(default: object, check: Callable[[str, Any], object]) -> Any:
+    """Declare a parameter. ``check`` takes its name and an argument, and returns the value."""
+    return field(default=default, metadata={"check": check})
+
+
+def _optional(check: Callable[[str, Any], object]) -> Callable[[str, Any], object]:
+    return lambda name, value: None if value is None else check(name, value)
+
+
+_timeout: Final = partial(seconds, least=0.001)
+_voters: Final = partial(_require_int, minimum=1, maximum=1000)
+
+
+class Changes(TypedDict, total=False):
+    """The parameters that `Group.reconfigure` can change, with the types of their arguments."""
+
+    heartbeat_interval: Seconds
+    heartbeat_jitter: Seconds | None
+    max_missed_heartbeats: int
+    election_timeout: Seconds
+    election_timeout_jitter: Seconds
+    forward_timeout: Seconds
+    query_timeout: Seconds
+    max_voters: int
+
+
+SETTINGS: Final = tuple(Changes.__annotations__)
+
+
+class _Arguments(Changes, total=False):
+    bootstrap_delay: Seconds
+    bootstrap_expect: int | None
+    dead_voter_timeout: Seconds
+    on_state_loss: Literal["block", "reset"]
+    leadership: LeadershipPreference | None
+    auto_upgrade: bool
+    allow_unserved_logs: bool
 
 
 @dataclass(frozen=True, init=False, slots=True)
@@ -106,7 +150,8 @@ class ConsensusConfig:
     follows the log. The others may differ between nodes. To change timeouts or ``max_voters`` in an
     existing group, keep the declared values and call `Group.reconfigure`.
 
-    Pass durations as seconds or as a ``timedelta``. The attributes hold seconds.
+    Pass parameters by keyword, and durations as seconds or as a ``timedelta``. The attributes hold
+    seconds.
 
     Attributes:
         heartbeat_interval: The interval between heartbeats of an idle leader, and of an idle bond.
@@ -142,68 +187,38 @@ class ConsensusConfig:
             Default: False.
 
     Raises:
-        ConfigError: A value is out of range, or two values contradict each other. The message names
-            the parameters.
+        ConfigError: A name is unknown, a value is out of range, or two values contradict each other.
+            The message names the parameters.
     """
 
-    heartbeat_interval: float
-    heartbeat_jitter: float
-    max_missed_heartbeats: int
-    election_timeout: float
-    election_timeout_jitter: float
-    bootstrap_delay: float
-    forward_timeout: float
-    query_timeout: float
-    bootstrap_expect: int | None
-    max_voters: int
-    dead_voter_timeout: float
-    on_state_loss: Literal["block", "reset"]
-    leadership: LeadershipPreference
-    auto_upgrade: bool
-    allow_unserved_logs: bool
+    heartbeat_interval: float = _parameter(0.5, _timeout)
+    heartbeat_jitter: float = _parameter(None, _optional(seconds))
+    max_missed_heartbeats: int = _parameter(10, partial(_require_int, minimum=1, maximum=10**6))
+    election_timeout: float = _parameter(2.0, _timeout)
+    election_timeout_jitter: float = _parameter(0.5, seconds)
+    bootstrap_delay: float = _parameter(3.0, seconds)
+    forward_timeout: float = _parameter(2.0, _timeout)
+    query_timeout: float = _parameter(2.0, _timeout)
+    bootstrap_expect: int | None = _parameter(None, _optional(_voters))
+    max_voters: int = _parameter(5, _voters)
+    dead_voter_timeout: float = _parameter(60.0, _timeout)
+    on_state_loss: Literal["block", "reset"] = _parameter("block", _state_loss_policy)
+    leadership: LeadershipPreference = _parameter(None, _preference)  # noqa: RUF009 - a field
+    auto_upgrade: bool = _parameter(True, _flag)
+    allow_unserved_logs: bool = _parameter(False, _flag)
 
-    def __init__(
-        self,
-        *,
-        heartbeat_interval: Seconds = 0.5,
-        heartbeat_jitter: Seconds | None = None,
-        max_missed_heartbeats: int = 10,
-        election_timeout: Seconds = 2.0,
-        election_timeout_jitter: Seconds = 0.5,
-        bootstrap_delay: Seconds = 3.0,
-        forward_timeout: Seconds = 2.0,
-        query_timeout: Seconds = 2.0,
-        bootstrap_expect: int | None = None,
-        max_voters: int = 5,
-        dead_voter_timeout: Seconds = 60.0,
-        on_state_loss: Literal["block", "reset"] = "block",
-        leadership: LeadershipPreference | None = None,
-        auto_upgrade: bool = True,
-        allow_unserved_logs: bool = False,
-    ) -> None:
-        interval = seconds("heartbeat_interval", heartbeat_interval, least=0.001)
-        jitter = _default_jitter(interval) if heartbeat_jitter is None else heartbeat_jitter
-        values: dict[str, Any] = {
-            "heartbeat_interval": interval,
-            "heartbeat_jitter": seconds("heartbeat_jitter", jitter),
-            "max_missed_heartbeats": _require_int(
-                "max_missed_heartbeats", max_missed_heartbeats, 1, 10**6
-            ),
-            "election_timeout": seconds("election_timeout", election_timeout, least=0.001),
-            "election_timeout_jitter": seconds("election_timeout_jitter", election_timeout_jitter),
-            "bootstrap_delay": seconds("bootstrap_delay", bootstrap_delay),
-            "forward_timeout": seconds("forward_timeout", forward_timeout, least=0.001),
-            "query_timeout": seconds("query_timeout", query_timeout, least=0.001),
-            "bootstrap_expect": bootstrap_expect,
-            "max_voters": _require_int("max_voters", max_voters, 1, 1000),
-            "dead_voter_timeout": seconds("dead_voter_timeout", dead_voter_timeout, least=0.001),
-            "on_state_loss": on_state_loss,
-            "leadership": _preference(leadership),
-            "auto_upgrade": auto_upgrade,
-            "allow_unserved_logs": allow_unserved_logs,
-        }
-        for name, value in values.items():
+    def __init__(self, **arguments: Unpack[_Arguments]) -> None:
+        known = {each.name: each for each in fields(self)}
+        for name in arguments:
+            if name not in known:
+                raise ConfigError(
+                    f"unknown consensus setting {name!r}; {did_you_mean(name, known)}"
+                )
+        for name, each in known.items():
+            value = each.metadata["check"](name, arguments.get(name, each.default))
             object.__setattr__(self, name, value)
+        if arguments.get("heartbeat_jitter") is None:
+            object.__setattr__(self, "heartbeat_jitter", _default_jitter(self.heartbeat_interval))
         self._validate()
 
     def _validate(self) -> None:
@@ -224,22 +239,11 @@ class ConsensusConfig:
                 f"dead_voter_timeout ({self.dead_voter_timeout} s) must be longer than "
                 f"election_timeout ({self.election_timeout} s)"
             )
-        expect = self.bootstrap_expect
-        if (
-            expect is not None
-            and _require_int("bootstrap_expect", expect, 1, 1000) > self.max_voters
-        ):
+        if (self.bootstrap_expect or 1) > self.max_voters:
             raise ConfigError(
                 f"bootstrap_expect ({self.bootstrap_expect}) must not exceed max_voters "
                 f"({self.max_voters}), because every node that bootstraps the group is a "
                 "voter"
-            )
-        for name in ("auto_upgrade", "allow_unserved_logs"):
-            if type(value := getattr(self, name)) is not bool:
-                raise ConfigError(f"{name} must be True or False, not {value!r}")
-        if self.on_state_loss not in ("block", "reset"):
-            raise ConfigError(
-                f'on_state_loss must be "block" or "reset", not {self.on_state_loss!r}'
             )
 
     @classmethod
@@ -263,11 +267,6 @@ class ConsensusConfig:
         Raises:
             ConfigError: A name is unknown, or a value is out of range.
         """
-        names = [field.name for field in fields(cls)]
-        for name in settings:
-            if name not in names:
-                hint = did_you_mean(name, names)
-                raise ConfigError(f"unknown consensus setting {name!r}; {hint}")
         leadership = settings.get("leadership")
         if isinstance(leadership, str):
             if leadership not in _PREFERENCES:
@@ -333,7 +332,7 @@ class ConsensusConfig:
     @property
     def components(self) -> dict[str, str]:
         """The eight parameters that are part of the group id, as text, in a fixed order."""
-        return {name: _format_component(getattr(self, name)) for name in _IN_GROUP_ID}
+        return {it.name: _format_component(getattr(self, it.name)) for it in fields(self)[:8]}
 
     def parameters(self, group: bytes, *, volatile: bool) -> Parameters:
         """Return these settings in the form that the consensus core takes.
@@ -363,74 +362,46 @@ class ConsensusConfig:
         )
 
 
+class _Setter(Generic[T]):
+    """A method of the builder that sets the parameter after which it is named."""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name.removeprefix("with_")
+
+    def __get__(self, builder: Any, owner: object = None) -> Callable[[T], ConsensusConfigBuilder]:
+        def setter(value: T) -> ConsensusConfigBuilder:
+            settings = {**dict(builder._settings), self._name: value}
+            return ConsensusConfigBuilder(tuple(sorted(settings.items())))
+
+        setter.__doc__ = f"Set ``{self._name}``; see `ConsensusConfig`."
+        return setter
+
+
 @dataclass(frozen=True, slots=True)
 class ConsensusConfigBuilder:
     """A builder for `ConsensusConfig`. Get one from `ConsensusConfig.builder`.
 
-    The builder is immutable: each setter returns a new builder. Durations are seconds or a
+    ``with_<name>(value)`` sets the parameter of that name, which `ConsensusConfig` documents. The
+    builder is immutable: each setter returns a new builder. Durations are seconds or a
     ``timedelta``. `build` checks the values, so the order of the setters does not matter.
     """
 
     _settings: tuple[tuple[str, object], ...] = ()
 
-    def _with(self, name: str, value: object) -> Self:
-        return type(self)(tuple(sorted({**dict(self._settings), name: value}.items())))
-
-    def with_heartbeat_interval(self, value: Seconds) -> Self:
-        """Set the interval between heartbeats. Default: 0.5 s."""
-        return self._with("heartbeat_interval", value)
-
-    def with_heartbeat_jitter(self, value: Seconds) -> Self:
-        """Set the largest random reduction of a bond's heartbeat interval. Default: 0.15 s."""
-        return self._with("heartbeat_jitter", value)
-
-    def with_max_missed_heartbeats(self, value: int) -> Self:
-        """Set the number of consecutive silent intervals that ends a bond. Default: 10."""
-        return self._with("max_missed_heartbeats", value)
-
-    def with_election_timeout(self, value: Seconds) -> Self:
-        """Set the minimum time without a leader before a voter campaigns. Default: 2 s."""
-        return self._with("election_timeout", value)
-
-    def with_election_timeout_jitter(self, value: Seconds) -> Self:
-        """Set the largest random addition to the election timeout. Default: 0.5 s."""
-        return self._with("election_timeout_jitter", value)
-
-    def with_bootstrap_delay(self, value: Seconds) -> Self:
-        """Set how long a node without a log looks for peers before it bootstraps. Default: 3 s."""
-        return self._with("bootstrap_delay", value)
-
-    def with_forward_timeout(self, value: Seconds) -> Self:
-        """Set how long a command waits for a leader to accept it. Default: 2 s."""
-        return self._with("forward_timeout", value)
-
-    def with_query_timeout(self, value: Seconds) -> Self:
-        """Set how long a strong query may take. Default: 2 s."""
-        return self._with("query_timeout", value)
-
-    def with_bootstrap_expect(self, value: int) -> Self:
-        """Set the number of nodes that must meet before the group bootstraps."""
-        return self._with("bootstrap_expect", value)
-
-    def with_max_voters(self, value: int) -> Self:
-        """Set the largest number of voters. Default: 5."""
-        return self._with("max_voters", value)
-
-    def with_dead_voter_timeout(self, value: Seconds) -> Self:
-        """Set how long a voter may be silent before a learner replaces it. Default: 60 s."""
-        return self._with("dead_voter_timeout", value)
-
-    def with_on_state_loss(self, value: Literal["block", "reset"]) -> Self:
-        """Set what a volatile group does when a majority has lost the log. Default: ``"block"``."""
-        return self._with("on_state_loss", value)
-
-    def with_auto_upgrade(self, value: bool) -> Self:
-        """Set whether a newer machine version comes into force without `Group.upgrade`. Default: True."""
-        return self._with("auto_upgrade", value)
-
-    def with_allow_unserved_logs(self, value: bool) -> Self:
-        """Set whether the group bootstraps beside logs that this node does not serve. Default: False."""
-        return self._with("allow_unserved_logs", value)
+    with_heartbeat_interval = _Setter[Seconds]()
+    with_heartbeat_jitter = _Setter[Seconds]()
+    with_max_missed_heartbeats = _Setter[int]()
+    with_election_timeout = _Setter[Seconds]()
+    with_election_timeout_jitter = _Setter[Seconds]()
+    with_bootstrap_delay = _Setter[Seconds]()
+    with_forward_timeout = _Setter[Seconds]()
+    with_query_timeout = _Setter[Seconds]()
+    with_bootstrap_expect = _Setter[int]()
+    with_max_voters = _Setter[int]()
+    with_dead_voter_timeout = _Setter[Seconds]()
+    with_on_state_loss = _Setter[Literal["block", "reset"]]()
+    with_auto_upgrade = _Setter[bool]()
+    with_allow_unserved_logs = _Setter[bool]()
 
     def build(self) -> ConsensusConfig:
         """Return the configuration with these settings, and defaults for the others.

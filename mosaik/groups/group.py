@@ -10,13 +10,12 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Generic, Self, TypeVar, overload
+from typing import Any, Final, Generic, Self, TypeVar, Unpack, overload
 
 from mosaik._util.loops import require_loop
-from mosaik._util.validation import Seconds
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated
 from mosaik.groups.bonds.bond import Bonds
-from mosaik.groups.config import ConsensusConfig, GroupConfig
+from mosaik.groups.config import Changes, ConsensusConfig, GroupConfig
 from mosaik.groups.reconfigure import reconfigure
 from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch
 from mosaik.groups.runtime import changes
@@ -492,21 +491,12 @@ class Group(Generic[C, Q, R]):
 
     # -- membership ---------------------------------------------------------------------------------
 
-    async def reconfigure(
-        self,
-        *,
-        heartbeat_interval: Seconds | None = None,
-        heartbeat_jitter: Seconds | None = None,
-        max_missed_heartbeats: int | None = None,
-        election_timeout: Seconds | None = None,
-        election_timeout_jitter: Seconds | None = None,
-        forward_timeout: Seconds | None = None,
-        query_timeout: Seconds | None = None,
-        max_voters: int | None = None,
-    ) -> ConsensusConfig:
+    async def reconfigure(self, **values: Unpack[Changes]) -> ConsensusConfig:
         """Change timeouts or ``max_voters`` on every member, through the log. Any member may call this.
 
-        The arguments are those of `ConsensusConfig`; one that is omitted keeps its value. The change
+        It takes ``heartbeat_interval``, ``heartbeat_jitter``, ``max_missed_heartbeats``,
+        ``election_timeout``, ``election_timeout_jitter``, ``forward_timeout``, ``query_timeout`` and
+        ``max_voters``, as `ConsensusConfig` does. One that is omitted keeps its value. The change
         survives restarts and reaches members that are offline or join later. The group id stays, so
         every node must keep declaring the original values.
 
@@ -520,18 +510,7 @@ class Group(Generic[C, Q, R]):
             OutcomeUnknown: No leader committed the change in time. Repeating the call is safe.
         """
         self._require_writable()
-        values = {
-            "heartbeat_interval": heartbeat_interval,
-            "heartbeat_jitter": heartbeat_jitter,
-            "max_missed_heartbeats": max_missed_heartbeats,
-            "election_timeout": election_timeout,
-            "election_timeout_jitter": election_timeout_jitter,
-            "forward_timeout": forward_timeout,
-            "query_timeout": query_timeout,
-            "max_voters": max_voters,
-        }
-        given = {name: value for name, value in values.items() if value is not None}
-        return await reconfigure(self._running, given)
+        return await reconfigure(self._running, values)
 
     async def transfer_leadership(self, peer: PeerId | None = None) -> None:
         """Transfer leadership to another voter (thesis §3.10). Call this on the leader.

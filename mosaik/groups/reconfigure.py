@@ -11,9 +11,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+from mosaik._util.validation import did_you_mean
 from mosaik.consensus import ChangeSettings
 from mosaik.errors import ConfigError, OutcomeUnknown
-from mosaik.groups.config import ConsensusConfig
+from mosaik.groups.config import SETTINGS, ConsensusConfig
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.primitives.membership import Configuration
 
@@ -24,6 +25,10 @@ _MIN_TIMEOUT: Final = 0.1
 
 async def reconfigure(running: RunningGroup, changes: Mapping[str, Any]) -> ConsensusConfig:
     """Change the settings, and return them once they are committed and applied on this node."""
+    for name in changes:
+        if name not in SETTINGS:
+            raise ConfigError(f"{name!r} cannot be reconfigured; {did_you_mean(name, SETTINGS)}")
+    changes = {name: value for name, value in changes.items() if value is not None}
     timeout = running.leader_timeout
     try:
         async with asyncio.timeout(timeout):

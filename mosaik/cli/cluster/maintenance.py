@@ -19,7 +19,7 @@ from mosaik.cli.output import (
 )
 from mosaik.client.operator import Operator
 from mosaik.errors import MosaikError
-from mosaik.groups.clients.operations import SETTINGS
+from mosaik.groups.config import SETTINGS
 from mosaik.groups.status import SnapshotReport
 
 

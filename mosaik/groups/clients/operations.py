@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncGenerator
-from typing import Annotated, ClassVar, Final
+from typing import Annotated, ClassVar
 
 import msgspec
 
-from mosaik._util.validation import did_you_mean
-from mosaik.errors import ConfigError, GroupError, Offline, UnknownMember
+from mosaik.errors import GroupError, Offline, UnknownMember
+from mosaik.groups.config import SETTINGS
 from mosaik.groups.reconfigure import reconfigure
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import remove, transfer, upgrade
@@ -25,12 +25,9 @@ from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, sna
 from mosaik.groups.status.build import is_connected
 from mosaik.groups.status.problems import is_disabled
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.membership import Configuration, Member, Role, Timeouts
+from mosaik.primitives.membership import Configuration, Member, Role
 
 log = logging.getLogger("mosaik.groups")
-
-#: The names that `Reconfigure` accepts.
-SETTINGS: Final = (*Timeouts.__struct_fields__, "max_voters")
 
 
 class _Operation(msgspec.Struct, frozen=True, array_like=True):
@@ -121,11 +118,6 @@ class Reconfigure(_Operation, frozen=True, tag=5):
     changes: Annotated[dict[str, int | float], msgspec.Meta(max_length=64)]
 
     async def run(self, running: RunningGroup) -> dict[str, int | float]:
-        for name in self.changes:
-            if name not in SETTINGS:
-                raise ConfigError(
-                    f"{name!r} cannot be reconfigured; {did_you_mean(name, SETTINGS)}"
-                )
         settings = await reconfigure(running, self.changes)
         return {name: getattr(settings, name) for name in SETTINGS}
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from mosaik._version import __version__
 from mosaik.consensus import View
 from mosaik.groups.bonds.wire import MAX_STATUS_MEMBERS, StatusReply
-from mosaik.groups.config import ConsensusConfig
+from mosaik.groups.config import SETTINGS, ConsensusConfig
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.status.problems import find_problems, is_disabled, own_problems
 from mosaik.groups.status.reports import (
@@ -24,7 +24,7 @@ from mosaik.groups.status.reports import (
 from mosaik.machines.key_value import KeyValue
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.membership import Configuration, Timeouts
+from mosaik.primitives.membership import Configuration
 
 #: The view of a node that has not opened its store yet.
 _NO_VIEW: Final = View(
@@ -201,7 +201,7 @@ def _addresses(running: RunningGroup, peer: bytes) -> tuple[str, ...]:
 
 
 def _settings_report(consensus: ConsensusConfig) -> dict[str, int | float]:
-    return {name: getattr(consensus, name) for name in (*Timeouts.__struct_fields__, "max_voters")}
+    return {name: getattr(consensus, name) for name in SETTINGS}
 
 
 def _transfer_reports(running: RunningGroup) -> tuple[TransferReport, ...]:
