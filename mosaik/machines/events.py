@@ -101,10 +101,6 @@ class EventPage(msgspec.Struct, frozen=True, array_like=True):
 _header_codec: Final[Codec[tuple[int, int, int]]] = Codec(tuple[int, int, int])
 
 
-def _size(event: StoredEvent) -> int:
-    return len(event.key) + len(event.value or b"")
-
-
 class EventHistory:
     """The most recent events of a state machine. See `Internals.event_history`.
 
@@ -151,7 +147,6 @@ class EventHistory:
         events = self._events
         revision = self.revision = self.revision + 1
         events[revision] = Event(revision, key, value)
-        # `_size` is written out here, because this method runs for every change on every replica.
         size = self._bytes + len(key) + len(value or b"")
         count = len(events)
         while count > self.max_events or (size > self.max_bytes and count > 1):
@@ -204,7 +199,7 @@ class EventHistory:
             position = event.revision
             if self.matches(request, event.key):
                 found.append(event)
-                size += _size(event)
+                size += len(event.key) + len(event.value or b"")
                 if len(found) == request.limit or size >= MAX_PAGE_BYTES:
                     break
             if position - since == MAX_SCANNED:
@@ -218,7 +213,7 @@ class EventHistory:
     def snapshot(self) -> Iterator[bytes]:
         """Copy the history now, and return an iterator that encodes the copy in chunks."""
         header = _header_codec.encode((self.revision, len(self._events), self._beginning))
-        return chain([header], encode_records(drain(list(self._events.values())), _size))
+        return chain([header], encode_records(drain(list(self._events.values()))))
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Replace the history. Take only the chunks that `snapshot` produced from the iterator.
@@ -229,6 +224,6 @@ class EventHistory:
         revision, count, beginning = _header_codec.decode(next(chunks, b""))
         self.clear()
         self.revision, self._beginning = revision - count, beginning
-        for event in decode_records(chunks, StoredEvent, count):
+        for event in chain.from_iterable(decode_records(chunks, StoredEvent, count)):
             if self.append(event.key, event.value) != event.revision:
                 raise CodecError(f"the snapshot's events lack revision {self.revision}")

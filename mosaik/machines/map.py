@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
+from itertools import chain
 from typing import Any, Final, Generic, TypeAlias, TypeVar, overload
 
 import msgspec
@@ -11,11 +12,11 @@ from blake3 import blake3
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.calls import Command, Query
-from mosaik.machines.map_snapshot import decode_items, encode_items
 from mosaik.machines.segmented_dict import SegmentedDict
 from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.machines.subclasses import has_complete_snapshots
 from mosaik.primitives.encoding.canonical import may_hold_set
+from mosaik.primitives.encoding.chunks import decode_records, encode_records, require_end
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.declared_types import require_round_trip
 from mosaik.primitives.encoding.fingerprint import describe_shape
@@ -30,9 +31,10 @@ K_co = TypeVar("K_co", covariant=True)
 V_co = TypeVar("V_co", covariant=True)
 
 _SIGNATURE: Final = Digest("mosaik.machines.Map")
+_count_codec: Final[Codec[int]] = Codec(int)
 #: The attributes that `Map.__init__` sets.
 _ATTRIBUTES: Final = (
-    *("_key", "_value", "_items", "_signature"),
+    *("_key", "_value", "_pair_type", "_items", "_signature"),
     *("_copy_results", "_key_codec", "_value_codec", "_dict_codec"),
 )
 
@@ -158,6 +160,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
     def __init__(self, key: Any, value: Any) -> None:
         self._key: Any = key
         self._value: Any = value
+        self._pair_type = _subscript(tuple, key, value)
         self._items: SegmentedDict[K, V] = SegmentedDict()
         try:
             both = _subscript(dict, key, value)
@@ -252,11 +255,18 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
 
     def snapshot(self) -> Iterable[bytes]:
         # A shallow view is enough: stored values are replaced, never modified or handed out.
-        return encode_items(self._items, self._key, self._value)
+        pairs = encode_records(self._items.frozen_items(), self._pair_type)
+        return chain([_count_codec.encode(len(self._items))], pairs)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         self._items.clear()  # first, so that memory never holds both states
-        self._items = decode_items(chunks, self._key, self._value)
+        remaining = iter(chunks)
+        count = _count_codec.decode(next(remaining, b""))
+        for pairs in decode_records(remaining, self._pair_type, count, strict=True):
+            self._items.append_new(pairs)
+        require_end(remaining)
+        if len(self._items) != count:
+            raise CodecError(f"the snapshot of a Map with {count} keys holds {len(self._items)}")
 
     def state_digest(self) -> Hasher | None:
         """Return a hasher, or None if keys or values can hold a set or `snapshot` is overridden."""

@@ -423,7 +423,7 @@ TARGETS: Final = {
     "snapshot": Target(
         snapshot_files,
         (snapshots.decode, snapshot_resealed, snapshot_contents),
-        ("mosaik.storage.snapshots.format", "mosaik.machines.map_snapshot"),
+        ("mosaik.storage.snapshots.format", "mosaik.primitives.encoding.chunks"),
     ),
     "settings": Target(
         lambda: [SETTINGS],

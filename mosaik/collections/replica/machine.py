@@ -24,8 +24,8 @@ from typing import Any, ClassVar, Final, Generic, TypeVar
 import msgspec
 
 from mosaik.errors import CodecError
-from mosaik.machines.map_snapshot import decode_rows, encode_rows
 from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
+from mosaik.primitives.encoding.chunks import decode_records, encode_records, require_end
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
 
@@ -35,8 +35,8 @@ Result = bool | int | bytes | tuple[bytes, bytes, bytes] | None
 S = TypeVar("S", bound="Contents")
 R_co = TypeVar("R_co", covariant=True)
 
-#: The header of a snapshot: `Contents.version`, `Contents.origin` and `Contents.arrivals`.
-_header_codec: Final[Codec[tuple[int, int, int]]] = Codec(tuple[int, int, int])
+#: The header of a snapshot: `Contents.version`, `Contents.origin`, `Contents.arrivals` and the length.
+_header_codec: Final[Codec[tuple[int, int, int, int]]] = Codec(tuple[int, int, int, int])
 
 
 class Contents(ABC):
@@ -139,8 +139,9 @@ class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
 
     def snapshot(self) -> Iterator[bytes]:
         contents = self._contents
-        chunks = encode_rows(len(contents), contents.frozen_rows())
-        yield _header_codec.encode((contents.version, contents.origin, contents.arrivals))
+        chunks = encode_records(contents.frozen_rows())
+        header = (contents.version, contents.origin, contents.arrivals, len(contents))
+        yield _header_codec.encode(header)
         yield from chunks
 
     def state_digest(self) -> Hasher:
@@ -149,10 +150,10 @@ class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
     def restore(self, chunks: Iterable[bytes]) -> None:
         contents, remaining = self._create(), iter(chunks)
         header = _header_codec.decode(next(remaining, b""))
-        contents.version, contents.origin, contents.arrivals = header
-        count, batches = decode_rows(remaining, contents.row_type)
-        for rows in batches:
+        contents.version, contents.origin, contents.arrivals, count = header
+        for rows in decode_records(remaining, contents.row_type, count):
             contents.load(rows)
+        require_end(remaining)
         if len(contents) != count:
             raise CodecError(
                 f"the snapshot of a collection with {count} items holds {len(contents)}"

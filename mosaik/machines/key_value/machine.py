@@ -31,7 +31,6 @@ from mosaik.machines.key_value.requests import (
     Transaction,
 )
 from mosaik.machines.key_value.results import Claim, Item, LockState, Page
-from mosaik.machines.key_value.snapshot import decode_store, encode_store
 from mosaik.machines.key_value.store import Store
 from mosaik.machines.state_machine import ApplyContext, Hasher, Internals, StateMachine
 from mosaik.machines.subclasses import has_complete_snapshots
@@ -173,10 +172,10 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         self._store.clear()
 
     def snapshot(self) -> Iterable[bytes]:
-        return encode_store(self._store)
+        return self._store.snapshot()
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        decode_store(self._store, chunks)
+        self._store.restore(iter(chunks))
 
     def state_digest(self) -> Hasher | None:
         return hashlib.sha256() if type(self).snapshot is KeyValue.snapshot else None

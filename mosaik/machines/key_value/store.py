@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice, takewhile
+from itertools import chain, islice, takewhile
 from typing import Final
 
 from mosaik.machines.events import MAX_PAGE_BYTES, EventHistory
 from mosaik.machines.key_value.items import SortedItems
-from mosaik.machines.key_value.leases import LeaseTable
+from mosaik.machines.key_value.leases import LeaseRecord, LeaseTable
 from mosaik.machines.key_value.results import Item, Page
+from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records, require_end
+from mosaik.primitives.encoding.codec import Codec
+
+#: A snapshot starts with the last lease id, the last inherited one, and the numbers of leases and items.
+_header_codec: Final[Codec[tuple[int, int, int, int]]] = Codec(tuple[int, int, int, int])
 
 
 class Store:
@@ -98,6 +103,29 @@ class Store:
             self.delete(key)
         if lease in self.leases.records:  # A private lease has ended with its key.
             self.leases.remove(lease)
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Copy the state now, and return an iterator that encodes the copy."""
+        leases = list(self.leases.records.values())
+        header = (self.leases.last_id, self.leases.inherited, len(leases), len(self.items))
+        return chain(
+            [_header_codec.encode(header)],
+            encode_records(drain(leases)),
+            encode_records(self.items.snapshot()),
+            self.history.snapshot(),
+        )
+
+    def restore(self, chunks: Iterator[bytes]) -> None:
+        """Replace the state. Raise `CodecError` if a chunk is invalid, missing or surplus."""
+        last_id, inherited, leases, items = _header_codec.decode(next(chunks, b""))
+        self.clear()
+        self.leases.last_id, self.leases.inherited = last_id, inherited
+        for lease in chain.from_iterable(decode_records(chunks, LeaseRecord, leases)):
+            self.leases.add(lease)
+        for item in chain.from_iterable(decode_records(chunks, Item, items)):
+            self.add(item)
+        self.history.restore(chunks)
+        require_end(chunks)
 
     def __getstate__(self) -> dict[str, object]:
         """Limit comparisons of replicas to the replicated state, without its layout in memory."""

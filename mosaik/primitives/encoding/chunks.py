@@ -1,10 +1,15 @@
-"""Encode a long list of records as snapshot chunks, each small enough not to stall the event loop."""
+"""Encode a long list of records as snapshot chunks, each a MessagePack array.
+
+A worker thread holds the interpreter lock for the whole of one call into C. So every step handles a
+bounded number of records, and does not stall the event loop.
+"""
 
 from __future__ import annotations
 
+import struct
 import sys
-from collections.abc import Callable, Iterable, Iterator
-from functools import cache
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Any, Final, TypeVar
 
 from mosaik.errors import CodecError
@@ -15,6 +20,9 @@ T = TypeVar("T")
 #: A chunk ends at this many records, or with the record that takes it to this many bytes.
 _CHUNK_RECORDS: Final = 2000
 _CHUNK_BYTES: Final = 256 << 10
+#: The start of a MessagePack array with a 16-bit length.
+_ARRAY: Final = struct.Struct(">BH")
+_ARRAY_TAG: Final = 0xDC
 
 
 def drain(records: list[T]) -> Iterator[T]:
@@ -24,34 +32,40 @@ def drain(records: list[T]) -> Iterator[T]:
         yield records.pop()
 
 
-def encode_records(records: Iterable[T], size: Callable[[T], int]) -> Iterator[bytes]:
-    """Yield the records in chunks. ``size`` returns the approximate size of a record in bytes."""
-    chunk: list[T] = []
-    total = 0
-    for record in records:
-        chunk.append(record)
-        total += size(record)
-        if len(chunk) == _CHUNK_RECORDS or total >= _CHUNK_BYTES:
-            yield _codec(Any).encode(chunk)
-            chunk, total = [], 0
-    if chunk:
-        yield _codec(Any).encode(chunk)
+def encode_records(records: Iterable[Any], of: Any = Any) -> Iterator[bytes]:
+    """Yield the records in chunks. Records with models or `Since` need their type ``of``."""
+    append, remaining = Codec[Any](of).appender(), iter(records)
+    while True:
+        chunk, length = bytearray(_ARRAY.size), 0
+        for record in islice(remaining, _CHUNK_RECORDS):
+            append(record, chunk, -1)
+            length += 1
+            if len(chunk) >= _CHUNK_BYTES:
+                break
+        if not length:
+            return
+        _ARRAY.pack_into(chunk, 0, _ARRAY_TAG, length)
+        yield bytes(chunk)
 
 
-@cache
-def _codec(of: Any) -> Codec[list[Any]]:
-    return Codec(list[of], limit=sys.maxsize)
-
-
-def decode_records(chunks: Iterator[bytes], of: Any, count: int) -> Iterator[Any]:
-    """Yield ``count`` records of the type ``of``, and take only their chunks from the iterator.
+def decode_records(
+    chunks: Iterator[bytes], of: Any, count: int, *, strict: bool = False
+) -> Iterator[list[Any]]:
+    """Yield ``count`` records, one list per chunk, and take only those chunks from the iterator.
 
     Raises:
         CodecError: A chunk is invalid or missing.
     """
+    codec: Codec[list[Any]] = Codec(list[of], limit=sys.maxsize, strict=strict)
     while count > 0:
-        records = _codec(of).decode(next(chunks, b""))
+        records = codec.decode(next(chunks, b""))
         count -= len(records)
-        yield from records
+        yield records
     if count:
         raise CodecError(f"a snapshot chunk has {-count} surplus records")
+
+
+def require_end(chunks: Iterator[bytes]) -> None:
+    """Raise `CodecError` if a snapshot has further chunks."""
+    if next(chunks, None) is not None:
+        raise CodecError("the snapshot has surplus chunks")
