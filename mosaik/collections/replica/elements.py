@@ -15,7 +15,7 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.declared_types import require_round_trip
 from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.primitives.encoding.fingerprint import describe_shape
-from mosaik.primitives.encoding.type_info import find_unhashable, walk_type
+from mosaik.primitives.encoding.type_info import find_unhashable, type_info, walk
 
 T = TypeVar("T")
 
@@ -106,7 +106,7 @@ class Priorities(Elements[T]):
 
     def __init__(self, of: TypeOf[T]) -> None:
         super().__init__(of)
-        if not all(map(_is_ordered, walk_type(of))):
+        if not all(map(_is_ordered, walk(type_info(of)))):
             raise ConfigError(
                 f"{of!r} cannot be a priority; use int, float, str, bytes, date, datetime, "
                 "timedelta, an IntEnum, or a tuple of these"

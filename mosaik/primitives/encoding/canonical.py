@@ -16,7 +16,7 @@ import msgspec
 from msgspec import inspect
 
 from mosaik.primitives.encoding.records import is_model
-from mosaik.primitives.encoding.type_info import walk_type
+from mosaik.primitives.encoding.type_info import type_info, walk
 
 #: Scalar types, which have only one encoding.
 _PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
@@ -33,7 +33,7 @@ _UNORDERED: Final = (
 
 def has_fixed_order(of: Any) -> bool:
     """Return True if no value of the type can contain a set or a dict."""
-    return not any(isinstance(part, _UNORDERED) for part in walk_type(of))
+    return not any(isinstance(part, _UNORDERED) for part in walk(type_info(of)))
 
 
 def may_hold_set(of: Any) -> bool:
@@ -41,17 +41,12 @@ def may_hold_set(of: Any) -> bool:
     return any(
         isinstance(part, inspect.SetType | inspect.FrozenSetType)
         or (isinstance(part, inspect.CustomType) and not issubclass(part.cls, bytes))
-        for part in walk_type(of)
+        for part in walk(type_info(of))
     )
 
 
 def encode_canonical(value: Any, encode: Callable[[Any], bytes]) -> bytes:
-    """Encode a value with its sets and dicts sorted.
-
-    Args:
-        value: A value that `encode` accepts.
-        encode: A MessagePack encoder, which may write sets and dicts in any order.
-    """
+    """Encode a value with its sets and dicts sorted. `encode` may write them in any order."""
     return encode(_sorted_copy(value, encode))
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Generic, NamedTuple, TypeVar
@@ -16,7 +16,7 @@ from mosaik.primitives.encoding.canonical import encode_canonical, has_fixed_ord
 from mosaik.primitives.encoding.conversion import Convert, from_wire, to_wire
 from mosaik.primitives.encoding.records import is_model, is_record
 from mosaik.primitives.encoding.round_trip import describe_loss, equal
-from mosaik.primitives.encoding.type_info import cached_by_type
+from mosaik.primitives.encoding.type_info import cached_by_type, type_info, walk
 from mosaik.primitives.encoding.unknown_fields import UnknownFields
 from mosaik.primitives.encoding.wire_type import union_member, wire_type
 from mosaik.primitives.ids import Digest
@@ -54,16 +54,13 @@ def to_json(value: Any) -> Any:
 
 @lru_cache(maxsize=256)
 def _json_converter(cls: Any) -> Convert | None:
-    return to_wire(inspect.type_info(wire_type(cls))) if is_record(cls) else None
+    return to_wire(type_info(cls)) if is_record(cls) else None
 
 
 def decode_json(encoded: bytes | msgspec.Raw, of: Any, class_name: str = "") -> Any:
     """Decode JSON as a value of any type that `Codec` supports.
 
-    Args:
-        encoded: The JSON text.
-        of: The type.
-        class_name: The name of the value's class, which stands in for a missing tag.
+    ``class_name`` names the value's class, and stands in for a missing tag.
 
     Raises:
         ValueError: The text is not a value of the type, or has a field that the type lacks.
@@ -84,23 +81,6 @@ def convert_json(plain: Any, of: Any, class_name: str = "") -> Any:
     return convert(value) if convert else value
 
 
-def _unsupported_classes(of: inspect.Type) -> Iterator[type[Any]]:
-    """Yield the classes within a type that neither msgspec nor the hooks above support."""
-    todo: list[Any] = [of]
-    seen: set[int] = set()  # types can be recursive
-    while todo:
-        node = todo.pop()
-        if isinstance(node, tuple):
-            todo += node
-        elif isinstance(node, inspect.CustomType):
-            cls: type[Any] = node.cls
-            if cls is not object and not issubclass(cls, Digest):
-                yield cls
-        elif isinstance(node, inspect.Type | inspect.Field) and id(node) not in seen:
-            seen.add(id(node))
-            todo += (getattr(node, name) for name in node.__struct_fields__)
-
-
 def _chained(first: Convert | None, second: Convert | None) -> Convert:
     """Return a function that applies both functions. With only one, it adds no call."""
     if first is not None and second is not None:
@@ -115,7 +95,6 @@ class _Analysis(NamedTuple):
     decode: Convert
     to_wire: Convert | None
     to_canonical: Convert | None
-    unknown: type[Any] | None
 
 
 @cached_by_type
@@ -124,11 +103,17 @@ def _analyse(of: Any) -> _Analysis:
     decode: Convert = msgspec.msgpack.Decoder(wire, dec_hook=_from_plain).decode
     # msgspec accepts any class here and fails only on the first value, so check the classes now.
     info = inspect.type_info(wire)
-    unknown = next(_unsupported_classes(info), None)
+    for part in walk(info):
+        cls: type[Any] = part.cls if isinstance(part, inspect.CustomType) else object
+        if cls is not object and not issubclass(cls, Digest):
+            raise CodecError(
+                f"{cls.__module__}.{cls.__qualname__} cannot be encoded; make it a msgspec.Struct "
+                "or a dataclass, or carry it as the text, number or bytes that it can be made from"
+            )
     check_since(of)
     convert = to_wire(info)
     decode = _chained(decode, from_wire(info))
-    return _Analysis(info, decode, convert, convert and to_wire(info, canonical=True), unknown)
+    return _Analysis(info, decode, convert, convert and to_wire(info, canonical=True))
 
 
 class Codec(Generic[T]):
@@ -145,26 +130,11 @@ class Codec(Generic[T]):
         CodecError: The type, or a type within it, cannot be encoded.
     """
 
-    __slots__ = (
-        "_decode",
-        "_encode",
-        "_encoder",
-        "_info",
-        "_later",
-        "_ordered",
-        "_sorting",
-        "_to_canonical",
-        "_to_wire",
-        "_unknown",
-        "limit",
-        "of",
-    )
-
     def __init__(self, of: Any, *, limit: int = 16 * 1024 * 1024, strict: bool = False) -> None:
         self.of = of
         self.limit = limit
         try:
-            self._info, decode, self._to_wire, self._to_canonical, unknown = _analyse(of)
+            self._info, decode, self._to_wire, self._to_canonical = _analyse(of)
         except (TypeError, NameError) as error:
             raise CodecError(f"{of!r} cannot be encoded: {error}") from error
         except KeyError as error:  # msgspec 0.22, for an attrs field without an annotation
@@ -174,11 +144,6 @@ class Codec(Generic[T]):
                 f"{of!r} cannot be encoded: it contains a recursive type alias; let the recursion pass "
                 "through a msgspec.Struct or a dataclass"
             ) from error
-        if unknown is not None:
-            raise CodecError(
-                f"{unknown.__module__}.{unknown.__qualname__} cannot be encoded; make it a msgspec.Struct "
-                "or a dataclass, or carry it as the text, number or bytes that it can be made from"
-            )
         self._encoder = msgspec.msgpack.Encoder(enc_hook=to_plain)
         self._sorting = msgspec.msgpack.Encoder(enc_hook=to_plain, order="deterministic")
         self._encode: Callable[[Any], bytes] = _chained(self._to_wire, self._encoder.encode)
@@ -226,11 +191,8 @@ class Codec(Generic[T]):
         """Encode a value so that equal values give equal bytes in every process.
 
         The order of a set depends on the hash seed, and that of a dict on insertion. Both are
-        sorted by their encoded items.
-
-        Args:
-            value: The value.
-            keep_unset: Record which fields of a model are unset, although equality ignores that.
+        sorted by their encoded items. ``keep_unset`` records which fields of a model are unset,
+        although equality ignores that.
         """
         if (convert := self._to_wire if keep_unset else self._to_canonical) is not None:
             value = convert(value)

@@ -38,6 +38,7 @@ from mosaik.primitives.encoding.type_info import (
     is_positional,
     members_of,
     parts_leading_to,
+    value_class,
 )
 from mosaik.primitives.encoding.wire_type import UNSET_FIELDS
 
@@ -48,9 +49,7 @@ _ARRAYS: Final = (list, tuple, set, frozenset)
 def to_wire(root: inspect.Type, *, canonical: bool = False) -> Convert | None:
     """Return the function that prepares a value for the encoder, or None if values need none.
 
-    Args:
-        root: The type.
-        canonical: Leave out which fields of a model are unset, because equality ignores that.
+    ``canonical`` leaves out which fields of a model are unset, because equality ignores that.
 
     Raises:
         TypeError: A field with `Since` cannot be left out. The message names the remedy.
@@ -70,11 +69,6 @@ def from_wire(root: inspect.Type) -> Convert | None:
 
 def _same(value: Any) -> Any:
     return value
-
-
-def _declared_class(part: Record) -> Any:
-    """Return the class of a record type's values, which is `dict` for a typed dict."""
-    return dict if issubclass(class_of(part), dict) else class_of(part)
 
 
 class _Converter(ABC):
@@ -162,7 +156,7 @@ class _ToWire(_Converter):
         self._canonical = canonical
 
     def _input_class(self, part: Record) -> Any:
-        return _declared_class(part)
+        return value_class(part)
 
     def _record(self, part: Record, inner: dict[str, Convert]) -> Convert:
         if self._input_class(part) is dict:
@@ -240,7 +234,7 @@ def _object_to_wire(
 
 class _FromWire(_Converter):
     def _input_class(self, part: Record) -> Any:
-        return part.cls if has_stand_in(part) else _declared_class(part)
+        return part.cls if has_stand_in(part) else value_class(part)
 
     def _record(self, part: Record, inner: dict[str, Convert]) -> Convert:
         cls = class_of(part)

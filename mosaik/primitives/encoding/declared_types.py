@@ -2,6 +2,7 @@
 
 msgspec accepts some annotations that it cannot decode, or that it decodes into another value.
 What only a value can reveal is checked by `mosaik.primitives.encoding.round_trip`.
+Each check raises a `CodecError` that names the path to the offending field and the remedy.
 """
 
 from __future__ import annotations
@@ -38,11 +39,7 @@ _REMEDIES: Final[dict[type[Any], str]] = {
 
 
 def require_encodable(of: Any) -> None:
-    """Check that a type and every type within it can be encoded and decoded.
-
-    Raises:
-        CodecError: The message names the path to the offending field and the remedy.
-    """
+    """Check that a type and every type within it can be encoded and decoded."""
     try:
         Codec[Any](of)
     except CodecError as error:
@@ -58,11 +55,7 @@ def require_encodable(of: Any) -> None:
 
 @cached_by_type
 def require_round_trip(of: Any) -> None:
-    """Check that a type is encodable and that its values decode to equal values.
-
-    Raises:
-        CodecError: The message names the path to the offending field and the remedy.
-    """
+    """Check that a type is encodable and that its values decode to equal values."""
     require_encodable(of)
     for path, part in annotations_within(of):
         if problem := _lossy(part):

@@ -28,7 +28,7 @@ from msgspec import inspect
 
 from mosaik.errors import CodecError
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.type_info import Record, class_of, members_of, type_info
+from mosaik.primitives.encoding.type_info import Record, class_of, is_any, members_of, type_info
 from mosaik.primitives.ids import Digest
 
 _KINDS: Final[dict[type[inspect.Type], str]] = {
@@ -147,7 +147,7 @@ def _choice(part: inspect.Type) -> _Node:
     constants: set[str] = set()
     others: list[inspect.Type] = []
     for member in members_of(part):
-        if isinstance(member, inspect.AnyType) or getattr(member, "cls", None) is object:
+        if is_any(member):
             return "any", ()
         if isinstance(member, inspect.NoneType):
             constants.add("null")

@@ -18,7 +18,7 @@ import msgspec
 from msgspec import inspect
 
 from mosaik.primitives.encoding.records import is_object_class
-from mosaik.primitives.encoding.type_info import class_of
+from mosaik.primitives.encoding.type_info import class_of, is_any, members_of
 
 _ANY: Final = inspect.AnyType()
 _ARRAYS: Final = (list, tuple, set, frozenset)
@@ -85,15 +85,11 @@ def _same_content(sent: Any, received: Any) -> bool:
 
 def _member(declared: inspect.Type, received: Any) -> inspect.Type:
     """Return the member of a union that a value was decoded as."""
-    if isinstance(declared, inspect.Metadata):
-        return _member(declared.type, received)
-    if isinstance(declared, inspect.AnyType) or getattr(declared, "cls", None) is object:
+    members = list(members_of(declared))
+    if any(map(is_any, members)):
         return _ANY
-    if not isinstance(declared, inspect.UnionType):
-        return declared
-    members = [_member(each, received) for each in declared.types]
-    if any(each is _ANY for each in members):
-        return _ANY
+    if len(members) == 1:
+        return members[0]
     return next((each for each in members if _matches(each, received)), declared)
 
 

@@ -25,6 +25,7 @@ from mosaik.primitives.encoding.type_info import (
     members_of,
     parts_leading_to,
     type_info,
+    value_class,
 )
 from mosaik.primitives.encoding.wire_type import UNSET_FIELDS
 
@@ -39,11 +40,7 @@ def describe_schema(of: Any, version: int) -> dict[str, str]:
 
     Two types have equal descriptions if each version of the code reads the other's values alike. The
     order of union members and of named fields, docstrings, and class names that are not tags do not
-    matter.
-
-    Args:
-        of: The type.
-        version: Fields and union members that are marked with a later `Since` are left out.
+    matter. Fields and union members with a `Since` after ``version`` are left out.
 
     Returns:
         The shape of each part by its path, sorted by path. A path consists of tags and field names,
@@ -175,11 +172,9 @@ class _Measurer:
         for member in members:
             if id(member) not in self._relevant:
                 continue
-            if isinstance(member, Record) and issubclass(class_of(member), dict):
-                by_class[dict] = self._typed_dict(member)
-            elif isinstance(member, Record):
+            if isinstance(member, Record):
                 floor = self._classes.get(class_of(member), 1) if len(members) > 1 else 1
-                by_class[class_of(member)] = self._record(member, floor)
+                by_class[value_class(member)] = self._record(member, floor)
             else:
                 by_class.update(self._container(member))
 
@@ -208,15 +203,6 @@ class _Measurer:
         measure = of_tuple if isinstance(part, inspect.TupleType) else of_items
         return dict.fromkeys((list, tuple, set, frozenset), measure)
 
-    def _typed_dict(self, part: Record) -> _Measure:
-        if id(part) not in self._records:
-            inner: dict[str, _Measure] = {}
-            self._records[id(part)] = lambda value: max(
-                [1, *(each(value.get(name)) for name, each in inner.items())]
-            )
-            inner.update({field.name: self.of(field.type) for field in part.fields})
-        return self._records[id(part)]
-
     def _record(self, part: Record, floor: int) -> _Measure:
         key = (id(part), floor)
         if key in self._records:  # types can be recursive
@@ -224,6 +210,7 @@ class _Measurer:
         added = added_fields(part)
         own = [(name, since, default) for name, (since, default) in added.items()]
         inner: list[tuple[str, _Measure, Any]] = []
+        get: Any = dict[str, Any].get if value_class(part) is dict else getattr
 
         def measure(value: Any) -> int:
             version = floor
@@ -231,7 +218,7 @@ class _Measurer:
                 if since > version and not is_default(getattr(value, name), default):
                     version = since
             for name, each, omitted in inner:
-                item = getattr(value, name)
+                item = get(value, name)
                 if omitted is None or not is_default(item, omitted[1]):
                     version = max(version, each(item))
             return version

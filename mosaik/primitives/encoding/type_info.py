@@ -1,4 +1,7 @@
-"""Queries about the structure of a type, based on `msgspec.inspect`."""
+"""Queries about the structure of a type, based on `msgspec.inspect`.
+
+Those that take an annotation raise `TypeError` if msgspec does not support it.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +22,7 @@ Record = inspect.StructType | inspect.DataclassType | inspect.NamedTupleType | i
 _UNTYPED: Final = (inspect.AnyType, inspect.RawType, inspect.CustomType, inspect.ExtType)
 #: Types whose values are unhashable, or hashable only in some cases.
 _UNHASHABLE: Final = (
-    inspect.AnyType,
-    inspect.RawType,
-    inspect.CustomType,
-    inspect.ExtType,
+    *_UNTYPED,
     inspect.ByteArrayType,
     inspect.MemoryViewType,
     inspect.ListType,
@@ -52,24 +52,12 @@ def cached_by_type(analyse: Callable[[Any], T]) -> Callable[[Any], T]:
 
 @cached_by_type
 def type_info(of: Any) -> inspect.Type:
-    """Describe how a type is encoded. A class that has a stand-in appears as a struct; see `class_of`.
-
-    Raises:
-        TypeError: The type is not supported.
-    """
+    """Describe how a type is encoded. A class that has a stand-in appears as a struct; see `class_of`."""
     return inspect.type_info(wire_type(of))
 
 
-def walk_type(of: Any) -> Iterator[inspect.Type]:
-    """Yield a type and every type within it, each once.
-
-    Raises:
-        TypeError: msgspec does not support the type.
-    """
-    return _walk(type_info(of))
-
-
-def _walk(root: inspect.Type) -> Iterator[inspect.Type]:
+def walk(root: inspect.Type) -> Iterator[inspect.Type]:
+    """Yield a type and every type within it, each once."""
     seen: set[int] = set()
     waiting = [root]
     while waiting:
@@ -82,7 +70,7 @@ def _walk(root: inspect.Type) -> Iterator[inspect.Type]:
 
 def parts_leading_to(root: inspect.Type, wanted: Callable[[inspect.Type], bool]) -> set[int]:
     """Return the `id` of each part of a type that is wanted, or contains a part that is."""
-    parts = list(_walk(root))
+    parts = list(walk(root))
     found = latest = {id(part) for part in parts if wanted(part)}
     while latest:
         latest = {id(it) for it in parts if not latest.isdisjoint(map(id, children_of(it)))} - found
@@ -97,6 +85,11 @@ def members_of(part: inspect.Type) -> Iterator[inspect.Type]:
             yield from members_of(member)
     else:
         yield part
+
+
+def is_any(part: inspect.Type) -> bool:
+    """Return True for `Any` and `object`."""
+    return isinstance(part, inspect.AnyType) or getattr(part, "cls", None) is object
 
 
 def has_stand_in(part: inspect.Type) -> bool:
@@ -129,12 +122,7 @@ def added_fields(part: Record) -> dict[str, tuple[int, Any]]:
 
 
 def has_bounded_depth(of: Any) -> bool:
-    """Return True if the type bounds the nesting depth of its values: it is not recursive and has no
-    `Any`.
-
-    Raises:
-        TypeError: msgspec does not support the type.
-    """
+    """Return True if a type bounds the depth of its values: it is not recursive and has no `Any`."""
     return _is_bounded(type_info(of), ())
 
 
@@ -160,12 +148,8 @@ def children_of(part: inspect.Type) -> list[inspect.Type]:
 
 
 def find_unhashable(of: Any) -> str:
-    """Return the name of a part of the type that is not hashable by value, or "" if there is none.
-
-    Raises:
-        TypeError: msgspec does not support the type.
-    """
-    for part in walk_type(of):
+    """Return the name of a part of the type that is not hashable by value, or "" if there is none."""
+    for part in walk(type_info(of)):
         cls: type[Any] | None = original_of(getattr(part, "cls", None))
         if isinstance(part, inspect.CustomType) and issubclass(cls or object, Digest):
             continue
@@ -177,6 +161,11 @@ def find_unhashable(of: Any) -> str:
 def class_of(part: Record) -> Any:
     """Return the declared class of a record type, without its type arguments."""
     return original_of(get_origin(part.cls) or part.cls)
+
+
+def value_class(part: Record) -> Any:
+    """Return the class of a record type's values, which is `dict` for a typed dict."""
+    return dict if issubclass(class_of(part), dict) else class_of(part)
 
 
 def _is_hashed_by_value(part: inspect.Type) -> bool:

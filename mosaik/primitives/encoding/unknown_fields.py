@@ -39,9 +39,7 @@ def _drops_fields(part: inspect.Type) -> bool:
 class UnknownFields:
     """The search for unknown fields in the values of one type.
 
-    Args:
-        root: The type.
-        version: Fields that are marked with a later `Since` count as unknown.
+    Fields with a `Since` after ``version`` count as unknown.
 
     Attributes:
         are_possible: False if the decoder itself refuses every unknown field.
@@ -97,7 +95,7 @@ class UnknownFields:
             if (value := values.pop(field.encode_name, None)) is not None:
                 self._check(field.type, value, f"{path}.{field.encode_name}")
         for name in values:
-            raise ValueError(f"{_name(part)} has no field {reprlib.repr(name)} - at `{path}`")
+            raise ValueError(f"{part.cls.__name__} has no field {reprlib.repr(name)} - at `{path}`")
 
     def _positional(self, part: Record, items: list[Raw], path: str) -> None:
         if isinstance(part, inspect.StructType) and part.tag is not None:
@@ -106,13 +104,11 @@ class UnknownFields:
             items = items[1:]
         fields = self._known(part)
         if len(items) > len(fields):
-            raise ValueError(f"{_name(part)} has no field at position {len(fields)} - at `{path}`")
+            raise ValueError(
+                f"{part.cls.__name__} has no field at position {len(fields)} - at `{path}`"
+            )
         for field, item in zip(fields, items, strict=False):
             self._check(field.type, item, f"{path}.{field.name}")
-
-
-def _name(part: Record) -> str:
-    return part.cls.__name__
 
 
 def _map_items(view: memoryview) -> list[Raw]:
