@@ -136,14 +136,9 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     """The observable state of a replica after a step.
 
     Attributes:
-        term: The current term.
-        leader: The leader, if known.
-        is_leader: This replica is the leader.
         commit_index: The highest index known to be committed.
         applicable_index: The highest index that is committed and durable here, and so may be
             applied.
-        last_index: The index of the last entry in the log.
-        last_term: The term of that entry.
         cluster_id: The cluster that the replica is bound to; empty while it is uninitialized.
         bootstrapped: The cluster's bootstrap is committed, so it may accept commands.
         online: This replica is the leader, or follows a leader whose log matches its own.
@@ -190,13 +185,11 @@ class Effects(msgspec.Struct, kw_only=True):
     """What the driver must do after a step.
 
     Attributes:
-        write: A batch to write, if any.
         send: Messages to send now, in order. Messages that depend on a write are returned by a
             later step.
         fetch: Entries to read from the store.
         download: A snapshot to copy from a peer, if any.
         results: The results of local callers' requests.
-        events: Events to report.
         deadline: The latest monotonic time, in seconds, for the next step, even without inputs.
         reset_machine: The replica has erased its log. The state machine must start again from
             empty.

@@ -21,7 +21,6 @@ class RecoveredState(msgspec.Struct, frozen=True, kw_only=True):
     """The contents of a replica's store when it was opened.
 
     Attributes:
-        peer: This node's peer id.
         hard_state: The hard state as last written. Its `store` must be set.
         last_pruned: The entry just before the first one in the log.
         last_id: The last readable entry.
@@ -146,7 +145,6 @@ class InTransit(msgspec.Struct, frozen=True):
     leader would send the same message again.
 
     Attributes:
-        peer: The other end of the bond.
         inbound: True if the peer is sending the message, False if it is receiving it.
     """
 

@@ -332,8 +332,6 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     Attributes:
         cluster_id: The sender's cluster; empty if the sender is uninitialized.
         sender: The sending replica. `sender.peer` must be the bond's authenticated peer.
-        target: The receiving replica.
-        body: The message.
     """
 
     cluster_id: bytes

@@ -18,7 +18,6 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """The settings that a replica starts with. Times are in seconds.
 
     Attributes:
-        group: The group id.
         heartbeat_interval: The time between the leader's heartbeats.
         election_timeout: The minimum time without a leader after which a voter campaigns.
         election_timeout_jitter: The maximum of the uniformly random time that is added to each
@@ -88,5 +87,4 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def own_bootstrap_delay(self) -> float:
-        """This replica's bootstrap delay, scaled by its reluctance."""
         return self.bootstrap_delay * self.reluctance

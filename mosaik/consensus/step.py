@@ -107,8 +107,6 @@ class Consensus:
     """One replica of one group, as a deterministic function of its inputs.
 
     Args:
-        parameters: The replica's timeouts and limits.
-        recovered: The contents of its store.
         rng: The only source of randomness.
         now: The monotonic time in seconds. Later calls must not pass an earlier time.
 
@@ -180,9 +178,6 @@ class Consensus:
             inputs: What has happened since the last step, in order.
             now: The monotonic time in seconds.
             wall_ms: The wall clock in milliseconds since 1970. It is used only for the timestamps of entries.
-
-        Returns:
-            What the driver must do.
 
         Raises:
             InternalError: An invariant is broken. The replica must not be stepped again.
@@ -578,7 +573,6 @@ def _conclude(core: Core) -> None:
 
 
 def _next_deadline(core: Core) -> float:
-    """Return the latest time for the next step if no input arrives."""
     poll = core.now + core.parameters.heartbeat_interval / 2
     deadline = min(core.election_deadline, core.leader.next_deadline, core.transfer.deadline)
     if _needs_polling(core):

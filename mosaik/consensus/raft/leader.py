@@ -411,7 +411,6 @@ def _next_index_after_rejection(core: Core, hint: Cursor) -> int:
 
 
 def _update_confirmed_round(core: Core) -> None:
-    """Find the newest round that a majority has acknowledged."""
     state = core.leader
     rounds = {replica: progress.acked_round for replica, progress in state.progress.items()}
     rounds[core.me] = state.round
@@ -452,7 +451,6 @@ def advance_commit(core: Core) -> bool:
 
 
 def _quorum_index(core: Core) -> int:
-    """Return the highest index that a quorum has stored."""
     voters, indices = core.configuration.voters, match_indices(core)
     index = committed_index(voters, indices)
     if index < core.config_index:

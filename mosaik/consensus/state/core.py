@@ -100,9 +100,6 @@ class Core:
     Attributes:
         parameters: The replica's settings, with the timeouts in force.
         timeouts: The timeouts that replace the declared ones, if any; see `membership.settings`.
-        me: This replica's id.
-        term: The current term.
-        voted_for: The candidate that received this replica's vote in the current term.
         cluster_id: The cluster that this incarnation is bound to; empty while it is uninitialized.
         bootstrap_proposal: The proposal that this incarnation accepted; None if it joined later.
         abandoned: The successor of each abandoned cluster that this store belonged to; empty for none.
@@ -111,9 +108,7 @@ class Core:
         suspect: The last index of a suspect tail, or 0. A suspect tail is a run of unreadable entries after
             the end of the log that this replica may have acknowledged; see `faults.corrupt_tail`.
         configuration: The newest configuration in the log, committed or not (thesis §4.1).
-        config_index: Its index.
         is_steady: Steps may skip housekeeping until the next deadline; see `mosaik.consensus.steady`.
-        leader_id: The leader of the current term, if known.
         election_deadline: When the election timer expires; infinite while it is stopped.
         leaderless_since: When this replica last stopped knowing a leader.
         peers: The bonded peers, by peer id.
@@ -261,7 +256,6 @@ class Core:
         return CommandStatus.COMMITTED if first <= self.commit_index else CommandStatus.UNCOMMITTED
 
     def is_bonded(self, replica: Replica) -> bool:
-        """Return True if there is a bond with the replica's peer."""
         return replica.peer in self.peers
 
     def is_reachable(self, replica: Replica) -> bool:
@@ -272,7 +266,6 @@ class Core:
         return not peer.supersedes(replica)
 
     def as_member(self, role: Role) -> Member:
-        """Return this replica as a configuration would list it."""
         own = self.parameters
         return Member(
             replica=self.me,
@@ -331,11 +324,9 @@ class Core:
         self.peers[peer] = PeerState(status_at=self.now)
 
     def remove_peer(self, peer: bytes) -> None:
-        """Forget a peer whose bond has ended."""
         self.peers.pop(peer, None)
 
     def record_status(self, sender: Replica, cluster_id: bytes, status: Status) -> None:
-        """Store the status of a bonded peer."""
         peer = self.peers[sender.peer]
         peer.status, peer.status_at = status, self.now
         peer.replica, peer.cluster_id = sender, cluster_id
@@ -380,15 +371,12 @@ class Core:
         self.effects.fetch.append(Fetch(first, last, self.parameters.message_bytes))
 
     def download(self, peer: bytes, snapshot: SnapshotRef) -> None:
-        """Ask the driver to copy a peer's snapshot."""
         self.effects.download = DownloadSnapshot(peer, snapshot)
 
     def respond(self, result: Accepted | Refused | ReadReady | Done) -> None:
-        """Return the result of a local caller's request."""
         self.effects.results.append(result)
 
     def report(self, kind: EventKind, detail: str = "") -> None:
-        """Emit an event for the operator or the application."""
         self.effects.events.append(Event(kind, detail))
 
     def report_quorum_lost(self, detail: str) -> None:
@@ -417,7 +405,6 @@ class Core:
         self._forget_leader_match()
 
     def vote_for(self, candidate: Replica) -> None:
-        """Record this replica's vote in the current term."""
         if self.voted_for != candidate:
             self.voted_for = candidate
             self.mark_dirty()
@@ -455,13 +442,11 @@ class Core:
         self.clock.report_lifetime = 2 * self.parameters.election_timeout
 
     def reset_election_timer(self) -> None:
-        """Restart the election timer with a new random timeout."""
         own = self.parameters
         jitter = own.election_timeout_jitter * self.rng.random()
         self.election_deadline = self.now + (own.election_timeout + jitter) * own.reluctance
 
     def set_election_timer(self, deadline: float) -> None:
-        """Make the election timer expire at ``deadline``."""
         self.election_deadline = deadline
         self.require_housekeeping()
 
@@ -510,7 +495,6 @@ class Core:
         self.report(EventKind.CONFIGURATION, str(self.configuration))
 
     def commit_to(self, index: int) -> None:
-        """Advance the commit index."""
         previous, self.commit_index = self.commit_index, index
         if previous < self.summary.bootstrapped <= index:
             # Peers are told only now, because an uncommitted bootstrap may still be abandoned.
@@ -646,17 +630,14 @@ class Core:
     # -- steps and writes ---------------------------------------------------------------------------
 
     def begin_step(self, now: float, wall_ms: int) -> None:
-        """Set the clocks for a step."""
         self.now = now
         self.wall_ms = max(0, wall_ms)
         self.clock.tick(now, self.wall_ms)
 
     def mark_steady(self) -> None:
-        """Let the next steps skip housekeeping."""
         self.is_steady = True
 
     def require_housekeeping(self) -> None:
-        """Make this step run housekeeping."""
         self.is_steady = False
 
     def mark_dirty(self) -> None:
@@ -666,7 +647,6 @@ class Core:
         self.outbox.hold_for_next_write()
 
     def on_persisted(self, sequence: int) -> None:
-        """Handle the completion of the write in flight."""
         if self._ahead is not None:
             self.log.mark_compacted(self._ahead)
             # The refused batch's snapshot may be older, and would no longer cover the pruned entries.

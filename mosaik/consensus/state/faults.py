@@ -53,7 +53,6 @@ class StateLossState:
     """Whether a majority of volatile voters has lost the log. Owned by `faults.volatile`.
 
     Attributes:
-        check: The check in progress, if a loss is suspected.
         cluster_lost: The loss is confirmed, and this replica refuses writes.
     """
 
@@ -61,6 +60,5 @@ class StateLossState:
     cluster_lost: bool = False
 
     def on_reset(self) -> None:
-        """Forget the previous cluster's loss."""
         self.check = None
         self.cluster_lost = False

@@ -190,7 +190,6 @@ class Log:
         self._truncate_from = min(at, self._truncate_from or at)
 
     def record_snapshot(self, snapshot: SnapshotRef) -> None:
-        """Record a snapshot that ends at an entry of this log."""
         if snapshot != self.snapshot:
             self.snapshot = snapshot
             self._is_compaction_pending = True
@@ -214,7 +213,6 @@ class Log:
         self._is_compaction_pending = True
 
     def reset(self) -> None:
-        """Remove all entries and the snapshot."""
         self._remove_all(LogId(), 0)
         self.last_time_ms = 0
         self.snapshot = None
@@ -277,7 +275,6 @@ class Log:
         return WriteBatch(None, reset_to, truncate_from, entries, prune_to, self.snapshot)
 
     def mark_stable(self) -> None:
-        """Record that the write in flight is durable."""
         if self._in_flight_last is not None:
             self.stable = max(self.stable, self._in_flight_last)
             self._in_flight_last = None

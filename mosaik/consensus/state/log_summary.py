@@ -101,7 +101,6 @@ class LogSummary:
         return True
 
     def truncate(self, at: int) -> None:
-        """Forget the entries from index ``at`` on."""
         while len(self.configs) > 1 and self.configs[-1][0] >= at:
             self.configs.pop()
         self.bootstrapped = _up_to(at - 1, self.bootstrapped)

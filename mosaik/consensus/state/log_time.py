@@ -66,7 +66,6 @@ class LogClock:
         return self._ahead_since + STEP_AFTER
 
     def tick(self, now: float, wall_ms: int) -> None:
-        """Advance log time to the start of a step."""
         elapsed_ms = (now - self._now) * 1000
         self._now, self._wall_ms = now, wall_ms
         if self._ms is None:

@@ -22,7 +22,6 @@ class BootstrapState:
         accepted_at: When it accepted its current proposal, or restarted with it.
         resend_at: When it next sends that proposal to the other initial voters.
         acceptors: The initial voters that are known to have accepted the proposal.
-        gate: The driver's restrictions on bootstrapping.
         peer_expects: The ``bootstrap_expect`` of each peer that was seen without a log. An item outlives
             the peer's bond.
         eligible_since: Since when all conditions for making a proposal have held.
@@ -64,7 +63,6 @@ class JoinState:
     failed_since: dict[bytes, float] = field(default_factory=dict[bytes, float])
 
     def on_reset(self) -> None:
-        """Forget the previous incarnation's contact with a leader."""
         self.replication_started = False
 
 
@@ -109,7 +107,6 @@ class ReconfigureState:
 
     Attributes:
         joiners: The replicas to add as learners, by peer id.
-        removals: The replicas to remove.
         heartbeat_index: The last log index at the previous heartbeat. A caught-up member has reached it.
     """
 
@@ -118,7 +115,6 @@ class ReconfigureState:
     heartbeat_index: int = 0
 
     def on_reset(self) -> None:
-        """Forget the replicas that wanted to join the previous cluster."""
         self.joiners = {}
 
 
@@ -133,7 +129,6 @@ class DepartureState:
         self.departed &= members
 
     def on_reset(self) -> None:
-        """Forget the members of the previous cluster."""
         self.departed = set()
 
 
@@ -150,7 +145,6 @@ class MergeState:
     fetch_index: int = 0
 
     def on_reset(self) -> None:
-        """Forget the previous cluster's conflicts."""
         self.divergent = frozenset()
         self.fetch_index = 0
 
@@ -162,5 +156,4 @@ class DurabilityState:
     checked: bool = False
 
     def on_reset(self) -> None:
-        """Compare again in the next cluster."""
         self.checked = False

@@ -51,7 +51,6 @@ class Outbox:
 
     @property
     def is_writing(self) -> bool:
-        """Whether a write is in flight."""
         return self._in_flight is not None
 
     def hold_for_next_write(self) -> None:

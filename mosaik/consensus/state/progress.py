@@ -32,12 +32,10 @@ class Progress:
     """The replication progress of one member. Owned by `raft.leader`.
 
     Attributes:
-        next_index: The index of the next entry to send.
         last_heard: When the member last replied in this term; at first, when tracking began.
         match_index: The highest index known to be durable on the member and equal to the leader's.
         replicating: True in the replicate state, False in the probe state.
         inflights: The last index and the entry bytes of each unacknowledged message, oldest first.
-        inflight_bytes: The sum of those bytes.
         probe_sent: A probe with entries is in flight.
         last_probe: The last index and the entry bytes of that probe; zeros if there is none.
         fetch_index: The first index being fetched from the leader's store for this member; 0 if none.
@@ -50,7 +48,6 @@ class Progress:
         needs_snapshot: The member lacks the last pruned entry, so it is sent offers instead of entries.
         offered_index: The last index of the first snapshot offered to it; 0 once it has caught up with the
             pruned entries.
-        offered_at: When the last offer was sent.
     """
 
     next_index: int

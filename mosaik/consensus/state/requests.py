@@ -67,8 +67,6 @@ class TransferState:
         target: The transfer target; None unless a transfer is in progress.
         token: The caller's token; None if the leader started the transfer in order to leave.
         requested_peer: The peer that the caller asked for, if any.
-        deadline: When the transfer times out.
-        timeout_now_sent: TimeoutNow was sent to the target.
         failed_at: When a transfer to each replica last failed during this leadership.
     """
 
@@ -102,5 +100,4 @@ class CompactionState:
     fetch_index: int = 0
 
     def on_reset(self) -> None:
-        """Forget the previous cluster's log."""
         self.fetch_index = 0

@@ -60,11 +60,9 @@ class FollowerState:
         self.online = False
 
     def on_step_down(self, now: float) -> None:
-        """Count the end of this replica's own leadership as contact with a leader."""
         self.last_contact = now
 
     def on_truncate(self, at: int) -> None:
-        """Lower the match index below the truncated entries."""
         self.match_index = min(self.match_index, at - 1)
 
 
@@ -81,7 +79,6 @@ class CandidateState:
     fast_retry_until: float = -inf
 
     def on_step_down(self) -> None:
-        """Discard the votes."""
         self.votes = {}
 
 
@@ -91,10 +88,8 @@ class LeaderState:
 
     Attributes:
         progress: The replication progress of every other member. Empty unless this replica is the leader.
-        heartbeat_deadline: When the next heartbeat is due.
         needs_broadcast: Followers may lack entries or the commit index.
         has_new_copies: Entries have become durable on some member since the commit rule was last applied.
-        committed_at: When the commit index last advanced.
         forwarded_at: When commands from another member were last appended.
         is_busy: The last commands followed a commit closely, and no member has forwarded any lately.
         announce_deadline: When the members that lack only the commit index must be sent it.
@@ -106,7 +101,6 @@ class LeaderState:
         quorum_confirmed_at: The start time of that round.
         round_trip: The seconds that a quorum took to acknowledge that round.
         resumed_round: The round at the end of the last quiescent period.
-        elected_at: When this replica last became leader.
         last_led_term: The last term that this replica has led since it opened its store; 0 if none.
     """
 
@@ -142,11 +136,9 @@ class LeaderState:
         self.has_new_copies = True
 
     def on_step_down(self) -> None:
-        """Stop replicating."""
         self.progress = {}
         self.heartbeat_deadline = self.announce_deadline = self.confirm_deadline = inf
         self.needs_broadcast = self.is_busy = False
 
     def on_reset(self) -> None:
-        """Forget the terms of the previous cluster."""
         self.last_led_term = 0

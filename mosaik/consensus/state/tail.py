@@ -38,7 +38,6 @@ class Tail:
         self._offsets = [0]
 
     def find(self, index: int) -> Run | None:
-        """Return the run that contains an index, if there is one."""
         at = bisect_right(self._firsts, index)
         return self.runs[at - 1] if at and index <= self.runs[at - 1].last else None
 
@@ -81,13 +80,11 @@ class Tail:
         return self._offsets[-1] - self._offsets[start]
 
     def append(self, run: Run) -> None:
-        """Append the run that follows the last one."""
         self.runs.append(run)
         self._firsts.append(run.first)
         self._offsets.append(self._offsets[-1] + run.size)
 
     def truncate(self, at: int) -> None:
-        """Remove all entries from index ``at`` on."""
         divided = self.find(at)
         keep = bisect_left(self._firsts, at if divided is None else divided.first)
         del self.runs[keep:], self._firsts[keep:], self._offsets[keep + 1 :]

@@ -38,7 +38,6 @@ class PartSnapshot(msgspec.Struct, frozen=True, array_like=True):
     """One part of a state machine's state, usually an attribute, at one moment.
 
     Attributes:
-        digest: The digest of the value.
         text: The value's truncated `repr`.
         opaque: The classes of objects in the value that the digest does not cover.
     """
@@ -52,13 +51,11 @@ class TraceRecord(msgspec.Struct, frozen=True, array_like=True):
     """The record of one applied command.
 
     Attributes:
-        index: The command's log index.
         result_digest: The digest of the result, or of the exception's class.
         state: The parts of the state after the command, by name. None for all but the last command
             of an `apply_batch` call.
         command: The command's truncated `repr`.
         result: The truncated `repr` of the result or exception.
-        raised: Whether the machine raised an exception.
         version: The version of the machine's code.
         precedes_migration: Whether the state was migrated before the next command.
     """
@@ -93,12 +90,7 @@ _decode_mutation: Final = msgspec.json.Decoder(QueryMutation).decode
 
 
 class TracingMachine(StateMachine[Any, Any, Any]):
-    """A state machine wrapper that traces every applied command. Create it with `trace_machine`.
-
-    Args:
-        machine: The state machine to wrap.
-        data_dir: The directory for the trace files.
-    """
+    """A state machine wrapper that traces every applied command. Create it with `trace_machine`."""
 
     def __init__(
         self, machine: StateMachine[Any, Any, Any], data_dir: str | os.PathLike[str]

@@ -101,7 +101,6 @@ class _Digester:
         _depths: The stack depth of each object being visited, by `id`.
         _keep_alive: Every visited object, so that no `id` is reused.
         _sets: The sets with several members that are being visited.
-        opaque: The class names of objects that could not be decomposed.
         ambiguous: Whether the digest depends on the iteration order of a set.
     """
 
@@ -114,7 +113,6 @@ class _Digester:
         self.ambiguous = False
 
     def digest(self, value: Any) -> bytes:
-        """Return the digest of a value."""
         visits: list[tuple[int, _Visit]] = []
         part, known = value, self._known(value)
         while True:

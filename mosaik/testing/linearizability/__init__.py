@@ -15,26 +15,12 @@ from mosaik.testing.linearizability.checker import (
     check_linearizable,
 )
 from mosaik.testing.linearizability.history import UNKNOWN, History, Operation
-from mosaik.testing.linearizability.key_value_model import KeyValueModel
-from mosaik.testing.linearizability.map_model import MapModel
-from mosaik.testing.linearizability.model import (
-    ABSENT,
-    ILLEGAL,
-    Append,
-    CompareExchange,
-    Model,
-    Read,
-    Register,
-    Write,
-)
-from mosaik.testing.linearizability.vacuity import Vacuous, assert_not_vacuous, with_stale_read
+from mosaik.testing.linearizability.model import ILLEGAL, KeyValueModel, MapModel, Model
+from mosaik.testing.linearizability.vacuity import Vacuous, assert_not_vacuous
 
 __all__ = [
-    "ABSENT",
     "ILLEGAL",
     "UNKNOWN",
-    "Append",
-    "CompareExchange",
     "Failure",
     "History",
     "KeyValueModel",
@@ -42,13 +28,9 @@ __all__ = [
     "Model",
     "NotLinearizable",
     "Operation",
-    "Read",
-    "Register",
     "Undecided",
     "Vacuous",
-    "Write",
     "assert_linearizable",
     "assert_not_vacuous",
     "check_linearizable",
-    "with_stale_read",
 ]

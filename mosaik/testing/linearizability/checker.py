@@ -45,8 +45,7 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from mosaik.testing.linearizability.history import UNKNOWN, Operation
-from mosaik.testing.linearizability.map_model import MapModel
-from mosaik.testing.linearizability.model import ILLEGAL, Model
+from mosaik.testing.linearizability.model import ILLEGAL, MapModel, Model
 from mosaik.testing.linearizability.vacuity import Vacuous
 
 #: The maximum number of operations in each list of a failure message.
@@ -186,7 +185,6 @@ def check_linearizable(
 
 
 def _budgets() -> Iterator[int]:
-    """Yield the step budget of each round."""
     budget = _FIRST_STEPS
     while budget < _MAX_STEPS:
         yield budget
@@ -274,9 +272,6 @@ class _Memo:
 
     The key is the set of linearized completed operations and the model state. The value lists the
     minimal sets of open operations with which it was reached. Sets are bit masks.
-
-    Attributes:
-        compared: Number of set comparisons so far.
     """
 
     def __init__(self) -> None:

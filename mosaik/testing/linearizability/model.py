@@ -1,10 +1,12 @@
-"""Sequential specifications: the `Model` protocol and a register that implements it."""
+"""Sequential specifications: the `Model` protocol, and the models of the built-in machines."""
 
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
+from mosaik.machines import Map
+from mosaik.machines.key_value import Delete, Get, Item, Put, Transaction, ValueIs
 from mosaik.testing.linearizability.history import UNKNOWN
 
 S = TypeVar("S", bound=Hashable)
@@ -48,72 +50,80 @@ class Model(Protocol[S]):
         ...
 
 
-class _Absent:
-    """The type of `ABSENT`. It is a singleton, even after copying or pickling."""
+class MapModel:
+    """A `Model` of one key of a `Map`. The state is the value, or None if the key is absent.
 
-    def __repr__(self) -> str:
-        return "absent"
-
-    def __reduce__(self) -> str:
-        return "ABSENT"
-
-
-#: The value of a register that was never written.
-ABSENT: Final[Any] = _Absent()
-
-
-class Read(NamedTuple):
-    """A `Register` operation whose output is the current value."""
-
-
-class Write(NamedTuple):
-    """A `Register` operation that sets the value. Its output is ignored."""
-
-    value: Hashable
-
-
-class CompareExchange(NamedTuple):
-    """A `Register` operation that writes `new` if the value is `expected`. Its output is whether it did."""
-
-    expected: Hashable
-    new: Hashable
-
-
-class Append(NamedTuple):
-    """A `Register` operation that appends to a string value. Its output is ignored."""
-
-    text: str
-
-
-class Register:
-    """A `Model` of a single value, with the operations `Read`, `Write`, `CompareExchange` and
-    `Append`.
-
-    Args:
-        initial: The initial value of every key.
+    The inputs are `Map.Get`, `Map.Insert`, `Map.Remove` and `Map.Exchange`, and the outputs are
+    their results. Commands and queries that span all keys are not supported.
     """
 
-    def __init__(self, initial: Hashable = ABSENT) -> None:
-        self._initial = initial
-
-    def initial(self, key: Hashable) -> Hashable:
-        """Return the initial value."""
+    def initial(self, key: Hashable) -> Any:
+        """Return None, because every key starts absent."""
         del key
-        return self._initial
 
-    def step(self, state: Hashable, input: Any, output: Any) -> Any:
+    def step(self, state: Any, input: Any, output: Any) -> Any:
         """Return the next state, or `ILLEGAL`. See `Model.step`."""
         match input:
-            case Read():
-                return state if output is UNKNOWN or output == state else ILLEGAL
-            case Write(value):
-                return value
-            case Append(text):
-                return f"{'' if state is ABSENT else state}{text}"
-            case CompareExchange(expected, new):
-                done = state == expected
-                if output is not UNKNOWN and output is not done:
-                    return ILLEGAL
-                return new if done else state
+            case Map.Get():
+                result, after = state, state
+            case Map.Insert():
+                result, after = state, input.value
+            case Map.Remove():
+                result, after = state, None
+            case Map.Exchange():
+                result = state == input.expected
+                after = input.new if result else state
             case _:
-                raise TypeError(f"{input!r} is not a register operation")
+                raise TypeError(f"{input!r} is not an operation on one key of a Map")
+        return after if output is UNKNOWN or _is_equal(output, result) else ILLEGAL
+
+
+def _is_equal(output: Any, result: Any) -> bool:
+    # NaN does not equal itself, but it is a valid value to read.
+    return bool(output == result or (output != output and result != result))
+
+
+class KeyValueModel:
+    """A `Model` of one key of a `KeyValue` store. The state is the value, or None if it is absent.
+
+    The inputs are `Get`, `Put`, `Delete` and the transactions that `compare_and_swap` returns. The
+    outputs are the results of the machine, or of the methods of `mosaik.coordination.KV`. The output
+    of a `Get` may also be the bare value. Revisions are not checked, and keys that expire are not
+    supported.
+    """
+
+    @staticmethod
+    def compare_and_swap(key: str, expected: bytes | None, value: bytes | None) -> Transaction:
+        """Return the input that stands for `KV.compare_and_swap` with these arguments."""
+        change = Delete(key) if value is None else Put(key, value)
+        return Transaction((ValueIs(key, expected),), (change,))
+
+    @staticmethod
+    def key_of(input: Get | Put | Delete | Transaction) -> str:
+        """Return the key of an input. Pass this function to a `Recorder`."""
+        return input.then[0].key if isinstance(input, Transaction) else input.key
+
+    def initial(self, key: Hashable) -> Any:
+        """Return None, because every key starts absent."""
+        del key
+
+    def step(self, state: bytes | None, input: Any, output: Any) -> Any:
+        """Return the next state, or `ILLEGAL`. See `Model.step`."""
+        match input:
+            case Get():
+                after = state
+                is_legal = state == (output.value if isinstance(output, Item) else output)
+            case Put(ttl=None, lease=0):
+                after, is_legal = input.value, True
+            case Delete():
+                after, is_legal = None, output is (state is not None)
+            case Transaction(when=[ValueIs() as condition], then=[change]) if (
+                change.key == condition.key
+            ):
+                matches = state == condition.value
+                after = self.step(state, change, UNKNOWN) if matches else state
+                # A revision of 0 also means success, and it equals False.
+                is_legal = matches == (output is not None and output is not False)
+            case _:
+                raise TypeError(f"{input!r} is not an operation on one key without a TTL or lease")
+        return after if is_legal or output is UNKNOWN else ILLEGAL

@@ -22,9 +22,6 @@ class NodeDisk:
 
     A fault takes effect at the node's next commit and persists across restarts. Several faults can
     be active at once.
-
-    Args:
-        data_dir: The node's data directory.
     """
 
     def __init__(self, data_dir: Path) -> None:

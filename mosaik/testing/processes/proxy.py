@@ -43,7 +43,6 @@ class Proxy:
 
     @property
     def is_running(self) -> bool:
-        """Whether the proxy is listening."""
         return bool(self._servers)
 
     async def start(self) -> None:
@@ -63,7 +62,6 @@ class Proxy:
             raise
 
     async def close(self) -> None:
-        """Close all listeners and connections."""
         for server in self._servers:
             server.close()
         relays = list(self._relays)
@@ -170,7 +168,6 @@ class ProxyThread:
 
     @property
     def is_running(self) -> bool:
-        """Whether the proxy is listening."""
         return self._loop is not None
 
     async def start(self) -> None:
@@ -193,7 +190,6 @@ class ProxyThread:
         loop.close()
 
     def close(self) -> None:
-        """Close all connections and stop the thread."""
         loop, self._loop = self._loop, None
         if loop is not None:
             asyncio.run_coroutine_threadsafe(self._proxy.close(), loop).result()

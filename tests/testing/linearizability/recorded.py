@@ -6,15 +6,8 @@ import os
 import re
 from pathlib import Path
 
-from mosaik.testing.linearizability import (
-    ABSENT,
-    Append,
-    CompareExchange,
-    History,
-    Operation,
-    Read,
-    Write,
-)
+from mosaik.testing.linearizability import History, Operation
+from tests.testing.linearizability.register import ABSENT, Append, CompareExchange, Read, Write
 
 __all__ = ["data", "read_jepsen", "read_kv", "verdicts"]
 

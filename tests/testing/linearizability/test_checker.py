@@ -10,22 +10,18 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mosaik.testing.linearizability import (
-    ABSENT,
     ILLEGAL,
     UNKNOWN,
-    CompareExchange,
     History,
     NotLinearizable,
     Operation,
-    Read,
-    Register,
     Undecided,
     Vacuous,
-    Write,
     assert_linearizable,
     check_linearizable,
     checker,
 )
+from tests.testing.linearizability.register import ABSENT, CompareExchange, Read, Register, Write
 
 K = "k"
 

@@ -6,8 +6,9 @@ import os
 
 import pytest
 
-from mosaik.testing.linearizability import Operation, Register, check_linearizable
+from mosaik.testing.linearizability import Operation, check_linearizable
 from tests.testing.linearizability.recorded import data, read_jepsen, read_kv, verdicts
+from tests.testing.linearizability.register import Register
 
 VERDICTS = verdicts()
 

@@ -9,20 +9,16 @@ from typing import Any
 import pytest
 
 from mosaik.testing.linearizability import (
-    ABSENT,
     ILLEGAL,
     UNKNOWN,
-    CompareExchange,
     Operation,
-    Read,
-    Register,
     Vacuous,
-    Write,
     assert_linearizable,
     assert_not_vacuous,
     check_linearizable,
-    with_stale_read,
 )
+from tests.testing.linearizability.register import ABSENT, CompareExchange, Read, Register, Write
+from tests.testing.linearizability.stale import with_stale_read
 
 
 def is_read(each: Operation) -> bool:
