@@ -63,42 +63,7 @@ class SavedCopy(ABC):
         """Rename the copy so that it is never restored. Call this before the store is written."""
         if self.exists:
             names = (self.path.with_name(f"{self.path.name}-{number}") for number in count(1))
-            _rename(self.path, next(name for name in names if not name.exists()))
-
-
-class SavedFile(SavedCopy):
-    """A saved copy of one file, such as SQLite's write-ahead log.
-
-    Args:
-        original: The file to save.
-    """
-
-    def __init__(self, original: Path, path: Path, staging: Path) -> None:
-        super().__init__(path, staging)
-        self.original = original
-
-    def create(self) -> None:
-        if self.exists or not file_size(self.original):
-            return
-        try:
-            os.link(self.original, self.path)
-        except OSError:  # the file system has no hard links
-            self.detach()
-        sync_directory(self.path.parent)
-
-    def detach(self) -> None:
-        """Replace the hard link with a real copy, so that the engine may overwrite the original."""
-        copy_synced(self.original, self._staging, mode=0o600)
-        _rename(self._staging, self.path)
-
-    def restore(self) -> None:
-        if self.exists and not file_size(self.original):
-            _rename(self.path, self.original)
-
-    def discard(self) -> None:
-        if self.exists:
-            self.path.unlink()
-            sync_directory(self.path.parent)
+            rename_synced(self.path, next(name for name in names if not name.exists()))
 
 
 class SavedDirectory(SavedCopy):
@@ -120,7 +85,7 @@ class SavedDirectory(SavedCopy):
         shutil.rmtree(self._staging, ignore_errors=True)
         self._staging.mkdir(mode=0o700)
         _link_all(self._originals(), self._staging)
-        _rename(self._staging, self.path)
+        rename_synced(self._staging, self.path)
 
     def restore(self) -> None:
         if not self.exists:
@@ -133,19 +98,11 @@ class SavedDirectory(SavedCopy):
 
     def discard(self) -> None:
         if self.exists:
-            _rename(self.path, self._staging)  # a half-deleted copy must not look complete
+            rename_synced(self.path, self._staging)  # a half-deleted copy must not look complete
             shutil.rmtree(self._staging)
 
     def _originals(self) -> list[Path]:
         return [file for pattern in self._patterns for file in self.path.parent.glob(pattern)]
-
-
-def file_size(path: Path) -> int:
-    """Return the size of a file in bytes, or 0 if it does not exist."""
-    try:
-        return path.stat().st_size
-    except FileNotFoundError:
-        return 0
 
 
 def copy_synced(source: Path, target: Path, *, mode: int | None = None) -> None:
@@ -166,6 +123,7 @@ def _link_all(files: Sequence[Path], directory: Path) -> None:
     sync_directory(directory)
 
 
-def _rename(source: Path, target: Path) -> None:
+def rename_synced(source: Path, target: Path) -> None:
+    """Rename a file or a directory durably."""
     source.rename(target)
     sync_directory(target.parent)

@@ -210,9 +210,8 @@ class LmdbEngine:
             if not positioned or cursor.key() != key:
                 # `first` may be inside the previous segment, if this log has one.
                 has_previous = cursor.prev() if positioned else cursor.last()
-                positioned = (has_previous and cursor.key().startswith(log)) or cursor.set_range(
-                    key
-                )
+                is_inside = has_previous and cursor.key().startswith(log)
+                positioned = is_inside or cursor.set_range(key)
             while positioned and cursor.key().startswith(log):
                 start = _index(cursor.key())
                 if found and (start > last or size >= limit):
@@ -398,8 +397,7 @@ def _index(key: bytes) -> int:
 
 
 def _connect(location: Location, options: LmdbOptions) -> LmdbEngine:
-    if location.path is None:
-        raise ConfigError("an LMDB store needs a directory")
+    assert location.path is not None
     return LmdbEngine(location.path, options, location.url.text())
 
 

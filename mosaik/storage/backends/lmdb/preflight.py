@@ -54,11 +54,7 @@ def check_meta_pages(data: Path, url: str) -> None:
         return
     problem = _find_inconsistency(content, data.stat().st_size)
     if problem:
-        raise CorruptEntry(
-            0,
-            f"LMDB's meta pages are corrupt: {problem}; {LMDB_REMEDY}",
-            url=url,
-        )
+        raise CorruptEntry(0, f"LMDB's meta pages are corrupt: {problem}; {LMDB_REMEDY}", url=url)
 
 
 def _find_inconsistency(content: bytes, size: int) -> str:

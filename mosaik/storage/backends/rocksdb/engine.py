@@ -31,7 +31,7 @@ import os
 import re
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -119,40 +119,17 @@ class RocksdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     write_buffer: Size = Size(4 << 20)
 
 
-def _corrupt(message: str, url: str) -> StorageError:
-    return CorruptEntry(0, f"RocksDB reports corruption: {message}; {ROCKSDB_REMEDY}", url=url)
-
-
-def _full(message: str, url: str) -> StorageError:
-    return StorageFull(f"RocksDB: {message}", url=url)
-
-
-def _locked(message: str, url: str) -> StorageError:
-    return StorageLocked(f"another program has the database open: {message}", url=url)
-
-
-def _unavailable(message: str, url: str) -> StorageError:
-    return StorageUnavailable(f"RocksDB: {message}", url=url)
-
-
-#: rocksdict raises plain ``Exception``, so errors are classified by message. The first match wins.
-_PREFIXES: Final[Sequence[tuple[str, Callable[[str, str], StorageError]]]] = (
-    (_CORRUPTION, _corrupt),
-    ("IO error: No space left on device", _full),
-    ("IO error: lock ", _locked),
-    ("IO error: While lock file", _locked),
-    ("IO error: ", _unavailable),
-    ("Invalid argument: ", _unavailable),
-    ("Not implemented: ", _unavailable),
-)
-
-
 def classify(error: Exception, url: str) -> StorageError | None:
     """Return the `StorageError` for an error of RocksDB, or None if it is not recognized."""
-    message = str(error)
-    for prefix, make in _PREFIXES:
-        if message.startswith(prefix):
-            return make(message, url)
+    message = str(error)  # rocksdict raises plain `Exception`, so only the message tells.
+    if message.startswith(_CORRUPTION):
+        return CorruptEntry(0, f"RocksDB reports corruption: {message}; {ROCKSDB_REMEDY}", url=url)
+    if message.startswith("IO error: No space left on device"):
+        return StorageFull(f"RocksDB: {message}", url=url)
+    if message.startswith(("IO error: lock ", "IO error: While lock file")):
+        return StorageLocked(f"another program has the database open: {message}", url=url)
+    if message.startswith(("IO error: ", "Invalid argument: ", "Not implemented: ")):
+        return StorageUnavailable(f"RocksDB: {message}", url=url)
     return None
 
 
@@ -179,18 +156,13 @@ class RocksdbEngine:
         # A stalled write would block while holding the GIL. Have it fail instead, and retry it.
         self._write_options.no_slowdown = True
         self._saved_copy = saved_files(path)
-        try:
-            with self._translate_errors():
-                self._db = self._open(options)
-                try:
-                    self._check_format()
-                    self._settings = self._read_settings()
-                except BaseException:  # release RocksDB's lock on any failure
-                    self._db.close()
-                    raise
-        except BaseException:  # a failed open leaves the files as they were
-            self._saved_copy.restore()
-            raise
+        with self._translate_errors(), ExitStack() as undo:
+            undo.callback(self._saved_copy.restore)  # A failed open leaves the files as they were.
+            self._db = self._open(options)
+            undo.callback(self._db.close)
+            self._check_format()
+            self._settings = self._read_settings()
+            undo.pop_all()
         self._reclaimer = Reclaimer(self._db, options.write_buffer // 2, url)
 
     def _open(self, options: RocksdbOptions) -> Any:
@@ -467,8 +439,7 @@ def _index(key: bytes) -> int:
 
 
 def _connect(location: Location, options: RocksdbOptions) -> RocksdbEngine:
-    if location.path is None:
-        raise ConfigError("a RocksDB store needs a directory")
+    assert location.path is not None
     if _opener_pids and os.getpid() not in _opener_pids:
         # RocksDB's process-wide background threads do not survive a fork, and an open would wait
         # for them.

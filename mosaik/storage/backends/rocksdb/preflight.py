@@ -35,11 +35,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from mosaik._util.fs import sync_directory
 from mosaik._util.shortage import is_shortage
 from mosaik.errors import CorruptEntry
 from mosaik.storage.backends.rocksdb import wal
-from mosaik.storage.backends.saved_copy import SavedDirectory
+from mosaik.storage.backends.saved_copy import SavedDirectory, rename_synced
 
 _logger = logging.getLogger(__name__)
 
@@ -168,7 +167,6 @@ def truncate_torn_batch(directory: Path) -> bool:
         file.write(content[:end])
         file.flush()
         os.fsync(file.fileno())
-    truncated.rename(newest)
-    sync_directory(directory)
+    rename_synced(truncated, newest)
     _logger.warning("%s: removed a torn last write, which was never acknowledged", newest)
     return True

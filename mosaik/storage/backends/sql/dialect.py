@@ -101,3 +101,24 @@ class Dialect(Protocol):
     def is_full(self, error: BaseException) -> bool:
         """Return whether a driver error means that the server's disk is full."""
         ...
+
+
+def create_engine(driver: str, url: StorageURL, arguments: dict[str, Any]) -> Engine:
+    """Return an SQLAlchemy engine with one connection in autocommit mode, which is not open yet."""
+    import sqlalchemy
+
+    address = sqlalchemy.URL.create(
+        driver,
+        username=url.user or None,
+        password=url.password or None,
+        host=url.host or None,
+        port=url.port or None,
+        database=url.path.strip("/"),
+    )
+    return sqlalchemy.create_engine(
+        address,
+        connect_args=arguments,
+        poolclass=sqlalchemy.StaticPool,
+        isolation_level="AUTOCOMMIT",
+        hide_parameters=True,  # errors are logged, and must not include application data
+    )

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from mosaik.errors import StorageUnavailable
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
-from mosaik.storage.backends.sql.dialect import ServerOptions, ServerSettings
+from mosaik.storage.backends.sql.dialect import ServerOptions, ServerSettings, create_engine
 from mosaik.storage.backends.sql.server import ServerPlugin
 from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.url import StorageURL
@@ -63,19 +63,7 @@ class MariaDBDialect:
     """The `Dialect` of MariaDB."""
 
     def connect(self, url: StorageURL, options: MariaDBOptions, store: str) -> Engine:
-        from sqlalchemy import create_engine
-        from sqlalchemy.engine import URL
-        from sqlalchemy.pool import StaticPool
-
         del store
-        address = URL.create(
-            "mariadb+pymysql",
-            username=url.user or None,
-            password=url.password or None,
-            host=url.host or None,
-            port=url.port or None,
-            database=url.path.strip("/"),
-        )
         arguments: dict[str, Any] = {
             "connect_timeout": max(2, round(options.timeout)),
             "read_timeout": options.timeout,
@@ -92,13 +80,7 @@ class MariaDBDialect:
             arguments["read_default_file"] = options.defaults_file
         if options.ssl_ca:
             arguments["ssl"] = {"ca": options.ssl_ca}
-        return create_engine(
-            address,
-            connect_args=arguments,
-            poolclass=StaticPool,
-            isolation_level="AUTOCOMMIT",
-            hide_parameters=True,  # errors are logged, and must not include application data
-        )
+        return create_engine("mariadb+pymysql", url, arguments)
 
     def socket_descriptor(self, driver: Any) -> int:
         return int(driver._sock.fileno())

@@ -14,7 +14,7 @@ from hashlib import blake2s
 from typing import TYPE_CHECKING, Any, Final
 
 from mosaik.errors import StorageUnavailable
-from mosaik.storage.backends.sql.dialect import ServerOptions, ServerSettings
+from mosaik.storage.backends.sql.dialect import ServerOptions, ServerSettings, create_engine
 from mosaik.storage.backends.sql.server import ServerPlugin
 from mosaik.storage.url import StorageURL
 
@@ -66,18 +66,8 @@ class PostgresDialect:
         self._pooled_backend: int | None = None
 
     def connect(self, url: StorageURL, options: PostgresOptions, store: str) -> Engine:
-        from sqlalchemy import create_engine, event
-        from sqlalchemy.engine import URL
-        from sqlalchemy.pool import StaticPool
+        from sqlalchemy import event
 
-        address = URL.create(
-            "postgresql+psycopg",
-            username=url.user or None,
-            password=url.password or None,
-            host=url.host or None,
-            port=url.port or None,
-            database=url.path.strip("/"),
-        )
         milliseconds = round(options.timeout * 1000)
         settings = {
             "synchronous_commit": "on",
@@ -103,13 +93,7 @@ class PostgresDialect:
         }
         if options.sslmode:
             arguments["sslmode"] = options.sslmode
-        engine = create_engine(
-            address,
-            connect_args=arguments,
-            poolclass=StaticPool,
-            isolation_level="AUTOCOMMIT",
-            hide_parameters=True,  # errors are logged, and must not include application data
-        )
+        engine = create_engine("postgresql+psycopg", url, arguments)
         connection_class = _connection_class(options.timeout)
 
         def connect(
@@ -244,10 +228,8 @@ def _pooled_backend(
     # A pool without a free session does not answer; `PostgresDialect.check_session` covers that case.
     with suppress(psycopg.OperationalError), closing(connect()) as second:
         for _ in range(_PROBE_ROUNDS):
-            second_backends |= {
-                _backend(second),
-                _backend(second),
-            }  # twice, in case sessions rotate
+            # Twice, in case sessions rotate.
+            second_backends |= {_backend(second), _backend(second)}
             first_backends.add(_backend(driver))
     if len(first_backends) > 1 or len(second_backends) > 1 or own in second_backends:
         raise StorageUnavailable(_SHARED_SESSIONS, url=url)

@@ -1,4 +1,4 @@
-"""The tables of the SQL backends, and their creation and migration.
+"""The tables of the SQL backends, the statements on them, and their creation and migration.
 
 A new database gets the current tables directly and is stamped with the current revision. Alembic
 takes longer to import than a node takes to start, so it is loaded only to migrate an older
@@ -13,6 +13,7 @@ from typing import Final
 
 from sqlalchemy import (
     BigInteger,
+    BindParameter,
     Column,
     Connection,
     Integer,
@@ -20,6 +21,9 @@ from sqlalchemy import (
     MetaData,
     String,
     Table,
+    bindparam,
+    delete,
+    func,
     inspect,
     select,
 )
@@ -78,6 +82,32 @@ stores: Final = Table(
 )
 
 
+# The statements that all SQL backends share. Their parameters are ``log_``, ``first_`` and ``last_``.
+_log: Final[BindParameter[bytes]] = bindparam("log_")
+_first: Final[BindParameter[int]] = bindparam("first_")
+_last: Final[BindParameter[int]] = bindparam("last_")
+_of_log: Final = rows.c.log == _log
+_start_of_segment: Final = (
+    select(func.coalesce(func.max(rows.c.first), _first))
+    .where(_of_log, rows.c.first <= _first)
+    .scalar_subquery()
+)
+_segments: Final = select(rows.c.first, rows.c.entries).where(_of_log)
+
+select_meta: Final = select(meta.c.record).where(meta.c.log == _log)
+select_logs_between: Final = select(meta.c.log).where(meta.c.log.between(_first, _last))
+#: The segment that may hold the index ``first_``, and all later ones.
+select_segments_from: Final = _segments.where(rows.c.first >= _start_of_segment).order_by(
+    rows.c.first
+)
+select_segments_between: Final = _segments.where(rows.c.first.between(_first, _last)).order_by(
+    rows.c.first
+)
+select_last_segment: Final = _segments.order_by(rows.c.first.desc()).limit(1)
+delete_meta: Final = delete(meta).where(meta.c.log == _log)
+delete_segments: Final = delete(rows).where(_of_log, rows.c.first.between(_first, _last))
+
+
 def version_table(connection: Connection) -> Table:
     """Return Alembic's version table, whose one row holds the schema revision.
 
@@ -105,15 +135,10 @@ def ensure(connection: Connection, url: str) -> None:
         _create_tables(connection, url)
     elif found in REVISIONS:
         _migrate(connection)
-    elif found < REVISIONS[0]:
-        raise StorageMismatch(
-            f"the database has schema {found}, which no release of mosaik reads; use a new database",
-            url=url,
-        )
     else:
+        remedy = "upgrade mosaik" if found > REVISIONS[-1] else "use a new database"
         raise StorageMismatch(
-            f"the database has schema {found}; this mosaik knows {REVISIONS[-1]}: upgrade mosaik",
-            url=url,
+            f"the database has schema {found}; this mosaik knows {REVISIONS[-1]}: {remedy}", url=url
         )
 
 
@@ -135,11 +160,6 @@ def _create_tables(connection: Connection, url: str) -> None:
     metadata.create_all(connection)
     version.create(connection, checkfirst=True)
     connection.execute(version.insert().values(version_num=REVISIONS[-1]))
-
-
-def is_current(connection: Connection) -> bool:
-    """Return whether the database has the newest revision."""
-    return revision(connection) == REVISIONS[-1]
 
 
 def revision(connection: Connection) -> str | None:

@@ -28,7 +28,7 @@ import os
 import re
 import time
 from collections.abc import Callable, Generator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from hashlib import blake2s
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -38,7 +38,6 @@ import msgspec
 from mosaik._util.descriptors import fork_count, track_socket
 from mosaik.errors import (
     ConfigError,
-    StorageError,
     StorageFull,
     StorageLocked,
     StorageLost,
@@ -49,11 +48,13 @@ from mosaik.storage.backends.sql.dialect import Dialect, ServerOptions
 from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import SEGMENT_SIZE, Change, Layout, Location, Probe
 from mosaik.storage.plugin import EnginePlugin
-from mosaik.storage.store.pool import Store
+from mosaik.storage.store.open import require_driver
+from mosaik.storage.store.ownership import read_owner
+from mosaik.storage.store.pool import Store, is_open
 from mosaik.storage.url import StorageURL
 
 if TYPE_CHECKING:
-    from sqlalchemy import BindParameter, Connection
+    from sqlalchemy import Connection
     from sqlalchemy.exc import SQLAlchemyError
 
 
@@ -82,46 +83,26 @@ class _Statements:
     """The statements that the engine runs on the store with the given number."""
 
     def __init__(self, dialect: Dialect, number: int) -> None:
-        from sqlalchemy import bindparam, delete, func, select, update
+        from sqlalchemy import bindparam, func, select, update
 
-        from mosaik.storage.backends.sql.schema import meta, rows, stores
+        from mosaik.storage.backends.sql import schema
 
-        log: BindParameter[bytes] = bindparam("log_")
-        first: BindParameter[int] = bindparam("first_")
-        last: BindParameter[int] = bindparam("last_")
-        of_log = rows.c.log == log
-        start_of_segment = (
-            select(func.coalesce(func.max(rows.c.first), first))
-            .where(of_log, rows.c.first <= first)
-            .scalar_subquery()
-        )
+        rows, stores = schema.rows, schema.stores
         own = stores.c.number == number, stores.c.epoch == bindparam("epoch_")
         unchanged = *own, stores.c.written == bindparam("written_")
         self.fence = update(stores).where(*unchanged).values(written=bindparam("next_"))
         self.check = select(stores.c.number).where(*unchanged)
         self.put_segments = dialect.upsert(rows)
-        self.put_meta = dialect.upsert(meta)
-        self.delete_meta = delete(meta).where(meta.c.log == log)
-        self.delete_segments = delete(rows).where(of_log, rows.c.first.between(first, last))
-        self.logs = select(meta.c.log).where(meta.c.log.between(first, last))
-        self.meta = select(meta.c.record).where(meta.c.log == log)
-        self.lengths = (
-            select(rows.c.first, func.octet_length(rows.c.entries))
-            .where(of_log, rows.c.first >= start_of_segment)
-            .order_by(rows.c.first)
-            .limit(_MAX_SEGMENTS_PER_READ)
-        )
-        self.rows = (
-            select(rows.c.first, rows.c.entries)
-            .where(of_log, rows.c.first.between(first, last))
-            .order_by(rows.c.first)
-        )
-        self.last_segment = (
-            select(rows.c.first, rows.c.entries)
-            .where(of_log)
-            .order_by(rows.c.first.desc())
-            .limit(1)
-        )
+        self.put_meta = dialect.upsert(schema.meta)
+        self.delete_meta = schema.delete_meta
+        self.delete_segments = schema.delete_segments
+        self.logs = schema.select_logs_between
+        self.meta = schema.select_meta
+        self.lengths = schema.select_segments_from.with_only_columns(
+            rows.c.first, func.octet_length(rows.c.entries)
+        ).limit(_MAX_SEGMENTS_PER_READ)
+        self.rows = schema.select_segments_between
+        self.last_segment = schema.select_last_segment
 
 
 class ServerEngine:
@@ -191,11 +172,13 @@ class ServerEngine:
 
     def _prepare_tables(self, create: bool, timeout: float) -> None:
         """Create or migrate the tables, under a lock so that only one session does it."""
+        from sqlalchemy import inspect
+
         from mosaik.storage.backends.sql import schema
 
-        if not create and not self._has_tables():
+        if not create and not inspect(self._connection).has_table(schema.stores.name):
             raise StorageUnavailable("there is no store", url=self._url)
-        if schema.is_current(self._connection):
+        if schema.revision(self._connection) == schema.REVISIONS[-1]:
             return
         name = f"mosaik\0{self._namespace}"
         if not self._wait_for_lock(name, timeout):
@@ -207,11 +190,6 @@ class ServerEngine:
         with self._transaction():
             schema.ensure(self._connection, self._url)
         self._dialect.unlock(self._connection, name)
-
-    def _has_tables(self) -> bool:
-        from sqlalchemy import inspect
-
-        return inspect(self._connection).has_table("mosaik_stores")
 
     def _lock(self, timeout: float) -> None:
         """Take the store's lock, which is released when the session ends."""
@@ -421,8 +399,6 @@ class ServerEngine:
             raise self._lost("")
         try:
             yield
-        except StorageError:
-            raise
         except SQLAlchemyError as error:
             if self._is_lost:
                 raise self._lost(f": {_driver_message(error)}") from error
@@ -526,9 +502,6 @@ class ServerPlugin(EnginePlugin[Any]):
 
     def probe(self, url: StorageURL, options: Any, *, data_dir: Path | None, peer: bytes) -> Probe:
         """See `EnginePlugin.probe`."""
-        from mosaik.storage.store.open import require_driver
-        from mosaik.storage.store.pool import is_open
-
         with require_driver(self, url.text()):
             url, options = self._with_store_name(url, options, short(peer))
             # A store that is already open needs no second connection, and a pooler may have none to
@@ -542,9 +515,6 @@ class ServerPlugin(EnginePlugin[Any]):
 
     def owner(self, url: StorageURL, options: Any, *, data_dir: Path | None) -> bytes:
         """Return the peer id of the store's owner. The URL must name the store."""
-        from mosaik.storage.store.open import require_driver
-        from mosaik.storage.store.ownership import read_owner
-
         del data_dir
         if not options.store:
             raise ConfigError(
@@ -554,10 +524,8 @@ class ServerPlugin(EnginePlugin[Any]):
         url, options = self._with_store_name(url, options, "")
         with require_driver(self, url.text()):
             engine = ServerEngine(self._dialect(), url, options, create=False)
-        try:
+        with closing(engine):
             return read_owner(engine, url.text())
-        finally:
-            engine.close()
 
     def watermark_path(self, url: StorageURL, data_dir: Path | None) -> Path | None:
         """Return the watermark's path: in the node's data directory, named after the store's address."""

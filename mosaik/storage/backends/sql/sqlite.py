@@ -31,7 +31,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Generator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -39,7 +39,6 @@ import msgspec
 
 from mosaik._util.fs import rewrite_and_sync, sync_directory
 from mosaik.errors import (
-    ConfigError,
     CorruptEntry,
     StorageError,
     StorageFull,
@@ -54,7 +53,7 @@ from mosaik.storage.plugin import EnginePlugin
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection
-    from sqlalchemy.sql.expression import BindParameter, ClauseElement
+    from sqlalchemy.sql.expression import ClauseElement
 
 
 _CAPABILITIES: Final = frozenset(Capability)
@@ -119,44 +118,19 @@ class _Statement:
 
 
 class _Statements:
-    """All statements that the engine runs."""
-
     def __init__(self, connection: Connection) -> None:
-        from sqlalchemy import bindparam, delete, func, insert, select
+        from sqlalchemy import insert, select
 
-        from mosaik.storage.backends.sql.schema import meta, rows
+        from mosaik.storage.backends.sql import schema
 
-        def compiled(statement: ClauseElement) -> _Statement:
-            return _Statement(statement, connection)
-
-        log: BindParameter[bytes] = bindparam("log_")
-        first: BindParameter[int] = bindparam("first_")
-        last: BindParameter[int] = bindparam("last_")
-        of_log = rows.c.log == log
-        start_of_segment = (
-            select(func.coalesce(func.max(rows.c.first), first))
-            .where(of_log, rows.c.first <= first)
-            .scalar_subquery()
-        )
-        self.put_segment = compiled(insert(rows).prefix_with("OR REPLACE"))
-        self.put_meta = compiled(insert(meta).prefix_with("OR REPLACE"))
-        self.delete_meta = compiled(delete(meta).where(meta.c.log == log))
-        self.delete_segments = compiled(
-            delete(rows).where(of_log, rows.c.first.between(first, last))
-        )
-        self.logs = compiled(select(meta.c.log))
-        self.meta = compiled(select(meta.c.record).where(meta.c.log == log))
-        self.rows = compiled(
-            select(rows.c.first, rows.c.entries)
-            .where(of_log, rows.c.first >= start_of_segment)
-            .order_by(rows.c.first)
-        )
-        self.last_segment = compiled(
-            select(rows.c.first, rows.c.entries)
-            .where(of_log)
-            .order_by(rows.c.first.desc())
-            .limit(1)
-        )
+        self.put_segment = _Statement(insert(schema.rows).prefix_with("OR REPLACE"), connection)
+        self.put_meta = _Statement(insert(schema.meta).prefix_with("OR REPLACE"), connection)
+        self.delete_meta = _Statement(schema.delete_meta, connection)
+        self.delete_segments = _Statement(schema.delete_segments, connection)
+        self.logs = _Statement(select(schema.meta.c.log), connection)
+        self.meta = _Statement(schema.select_meta, connection)
+        self.rows = _Statement(schema.select_segments_from, connection)
+        self.last_segment = _Statement(schema.select_last_segment, connection)
 
 
 class SqliteEngine:
@@ -283,16 +257,12 @@ class SqliteEngine:
         found: list[tuple[int, bytes]] = []
         size = 0
         values = {"log_": log, "first_": min(first, _MAX_INDEX)}
-        with self._translate_errors():
-            cursor = self._statements.rows.run(self._driver.cursor(), values)
-            try:
-                for start, blob in cursor:
-                    if found and (start > last or size >= limit):
-                        break
-                    found.append((start, blob))
-                    size += len(blob)
-            finally:
-                cursor.close()
+        with self._translate_errors(), closing(self._driver.cursor()) as cursor:
+            for start, blob in self._statements.rows.run(cursor, values):
+                if found and (start > last or size >= limit):
+                    break
+                found.append((start, blob))
+                size += len(blob)
         return found
 
     def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
@@ -403,11 +373,7 @@ class SqliteEngine:
             url=self._url,
             engine=f"SQLite {sqlite3.sqlite_version}",
             capabilities=_CAPABILITIES if full else _CAPABILITIES - {Capability.POWER_SAFE},
-            settings={
-                "journal_mode": str(mode),
-                "synchronous": level,
-                **reported,
-            },
+            settings={"journal_mode": str(mode), "synchronous": level, **reported},
         )
 
     def _pragma(self, name: str) -> Any:
@@ -472,8 +438,7 @@ def _create_file(path: Path, url: str) -> None:
 
 
 def _connect(location: Location, _options: SqliteOptions) -> SqliteEngine:
-    if location.path is None:
-        raise ConfigError("an SQLite store needs a file")
+    assert location.path is not None
     return SqliteEngine(location.path, location.url.text())
 
 

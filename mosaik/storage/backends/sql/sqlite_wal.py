@@ -33,8 +33,9 @@ from itertools import product
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from mosaik._util.fs import sync_directory
 from mosaik.errors import CorruptEntry
-from mosaik.storage.backends.saved_copy import SavedFile, file_size
+from mosaik.storage.backends.saved_copy import SavedCopy, copy_synced, rename_synced
 
 #: Magic, format, page size, checkpoint, two salts, two checksums.
 _HEADER: Final = struct.Struct(">8I")
@@ -45,18 +46,36 @@ _MAGIC: Final = 0x377F0682
 _PAGE_SIZES: Final = tuple(512 << power for power in range(8))
 
 
-class SavedWal(SavedFile):
+class SavedWal(SavedCopy):
     """The saved copy of the WAL of the database file ``database``."""
 
     def __init__(self, database: Path) -> None:
-        wal = database.with_name(f"{database.name}-wal")
-        super().__init__(
-            wal, wal.with_name(f"{wal.name}.damaged"), wal.with_name(f"{wal.name}.copying")
-        )
+        self.original = wal = database.with_name(f"{database.name}-wal")
+        super().__init__(wal.with_name(f"{wal.name}.damaged"), wal.with_name(f"{wal.name}.copying"))
 
     def create(self) -> None:
         self.archive_if_stale()  # an old copy can reappear if its deletion was not synced
-        super().create()
+        if self.exists or not _file_size(self.original):
+            return
+        try:
+            os.link(self.original, self.path)
+        except OSError:  # the file system has no hard links
+            self.detach()
+        sync_directory(self.path.parent)
+
+    def detach(self) -> None:
+        """Replace the hard link with a real copy, so that SQLite may overwrite the original."""
+        copy_synced(self.original, self._staging, mode=0o600)
+        rename_synced(self._staging, self.path)
+
+    def restore(self) -> None:
+        if self.exists and not _file_size(self.original):
+            rename_synced(self.path, self.original)
+
+    def discard(self) -> None:
+        if self.exists:
+            self.path.unlink()
+            sync_directory(self.path.parent)
 
     def archive_if_stale(self) -> None:
         """Archive the copy if the WAL has been written since the copy was made."""
@@ -87,7 +106,7 @@ def require_database(database: Path, url: str) -> None:
     wal = database.with_name(f"{database.name}-wal")
     # A new store, which has no watermark yet, may find the leftover WAL of a deleted one.
     was_used = database.with_name(f"{database.name}.watermark").exists()
-    if file_size(wal) and not file_size(database) and was_used:
+    if _file_size(wal) and not _file_size(database) and was_used:
         raise CorruptEntry(
             0,
             f"the database {database} is missing or empty, but its write-ahead log {wal.name} exists; "
@@ -99,7 +118,7 @@ def require_database(database: Path, url: str) -> None:
 
 def _has_dropped_frames(wal: Path, valid_frames: int) -> bool:
     """Return whether the header is corrupt, or a frame after the valid ones has its salts."""
-    size = file_size(wal)
+    size = _file_size(wal)
     if size <= _HEADER.size + _FRAME.size:
         return False
     with wal.open("rb") as file:
@@ -159,3 +178,11 @@ def _checksum(data: bytes, big_endian: int, previous: tuple[int, int] = (0, 0)) 
         first = (first + even + second) & 0xFFFFFFFF
         second = (second + odd + first) & 0xFFFFFFFF
     return first, second
+
+
+def _file_size(path: Path) -> int:
+    """Return the size of a file in bytes, or 0 if it does not exist."""
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
