@@ -21,28 +21,40 @@ install it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
+from contextlib import ExitStack, contextmanager
+from itertools import count
 from pathlib import Path
 from typing import Any, Final, Generic, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 
+from mosaik._util.descriptors import track_files
+from mosaik.errors import (
+    ConfigError,
+    StorageUnavailable,
+)
 from mosaik.storage.contract import Capability
 from mosaik.storage.engine import Engine, Layout, Location, Probe
+from mosaik.storage.store.fork_safety import close_engine, register_engine, store_file_matcher
 from mosaik.storage.store.open import (
-    examine_store,
-    measure_store,
-    open_store,
-    probe_store,
-    read_store_owner,
+    StoreFiles,
+    make_store_directory,
+    open_engine_store,
+    translate_open_errors,
 )
-from mosaik.storage.store.pool import Store
+from mosaik.storage.store.ownership import (
+    read_owner,
+)
+from mosaik.storage.store.pool import Store, share
+from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
 #: The version of the plugin interface. A plugin states the version that it was written for.
 API_VERSION: Final = 1
 #: The entry-point group in which backends are registered.
 ENTRY_POINTS: Final = "mosaik.storage"
+_memory_store_numbers: Final = count(1)
 
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 
@@ -148,7 +160,34 @@ class EnginePlugin(Generic[O]):
             StorageUnavailable: Permission is denied, or the engine cannot be opened.
             StorageMismatch: The store belongs to another node.
         """
-        return open_store(self, url, options, data_dir=data_dir, peer=peer)
+        files, remote_watermark = self._files(url, data_dir), self.watermark_path(url, data_dir)
+        if files is not None:
+            located = StorageURL.from_path(self.scheme, files.path, url.query)
+            location, display_url = Location(url=located, path=files.path), files.url
+            key = f"{self.scheme}:{files.path}"
+        else:
+            location, display_url = Location(url=url), url.text()
+            # Each unnamed in-memory store is distinct. A store on a server is identified by its address.
+            is_named = url.host or url.path
+            key = self.address(url) if is_named else f"{self.scheme}#{next(_memory_store_numbers)}"
+
+        def open_() -> EngineStore:
+            with translate_open_errors(display_url):
+                if files is not None:
+                    files.prepare()
+                if remote_watermark is not None:
+                    make_store_directory(remote_watermark.parent)
+                return open_engine_store(
+                    lambda: self._connect(location, options, display_url),
+                    key=key,
+                    url=display_url,
+                    peer=peer,
+                    sidecars=files.sidecars if files is not None else None,
+                    remote_watermark=remote_watermark,
+                    is_engine_file=store_file_matcher(location.path, self.files),
+                )
+
+        return share(key, options, open_, peer=peer)
 
     def probe(
         self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes
@@ -162,7 +201,8 @@ class EnginePlugin(Generic[O]):
             StorageUnavailable: The store's location cannot be read.
         """
         del options, peer
-        return probe_store(self, url, data_dir=data_dir)
+        files = self._files(url, data_dir)
+        return files.probe(url) if files is not None else None
 
     def examine(self, url: StorageURL, *, data_dir: Path | None) -> None:
         """Run the ``inspect`` check on a closed store. Does nothing if there is no check or no store.
@@ -171,7 +211,12 @@ class EnginePlugin(Generic[O]):
             CorruptEntry: The engine's own structures are corrupt.
             StorageLocked: The store is open.
         """
-        examine_store(self, url, data_dir=data_dir)
+        if self.inspect is None or (files := self._files(url, data_dir)) is None:
+            return
+        if files.path.exists() and files.sidecars.exists:
+            with ExitStack() as stack, translate_open_errors(files.url):
+                stack.callback(files.lock_existing().release)
+                self.inspect(Location(url=url, path=files.path))
 
     def owner(self, url: StorageURL, options: O, *, data_dir: Path | None) -> bytes:
         """Return the id of the node that a closed store belongs to. Does not create the store.
@@ -181,11 +226,21 @@ class EnginePlugin(Generic[O]):
             StorageLocked: The store is open.
             CorruptEntry: The store's own record is missing or corrupt.
         """
-        return read_store_owner(self, url, options, data_dir=data_dir)
+        files = self._files(url, data_dir)
+        location = Location(url=url, path=files.path if files is not None else None)
+        display_url = files.url if files is not None else url.text()
+        with translate_open_errors(display_url), ExitStack() as stack:
+            if files is not None:
+                stack.callback(files.lock_existing().release)
+                stack.callback(track_files(store_file_matcher(files.path, self.files)))
+            engine = register_engine(self._connect(location, options, display_url))
+            stack.callback(close_engine, engine)
+            return read_owner(engine, display_url)
 
     def size(self, url: StorageURL, *, data_dir: Path | None) -> int:
         """Return the disk space that the store's files use, in bytes. It is 0 if there are none."""
-        return measure_store(self, url, data_dir=data_dir)
+        files = self._files(url, data_dir)
+        return files.size() if files is not None else 0
 
     def watermark_path(self, url: StorageURL, data_dir: Path | None) -> Path | None:
         """Return the local path of a remote store's watermark, or None to keep no watermark.
@@ -202,9 +257,39 @@ class EnginePlugin(Generic[O]):
         """
         return url.text()
 
+    def _files(self, url: StorageURL, data_dir: Path | None) -> StoreFiles | None:
+        if self.layout is Layout.NO_FILES:
+            return None
+        if (path := url.file_path()) is None:
+            if data_dir is None:
+                raise ConfigError(
+                    f"{self.scheme!r} names a store without saying where; name the node's data directory "
+                    f"(data_dir, or --data-dir), or a URL such as {self.scheme}:///var/lib/app/raft{self.suffix}"
+                )
+            path = data_dir / (self.scheme + self.suffix)
+        return StoreFiles(self.scheme, path, self.layout, self.files)
+
+    def _connect(self, location: Location, options: O, display_url: str) -> Engine:
+        with require_driver(self, display_url):
+            return self.connect(location, options)
+
     def __repr__(self) -> str:
         return f"EnginePlugin({self.scheme!r})"
 
 
 #: A plugin with any type of options.
 AnyPlugin = Plugin[Any]
+
+
+@contextmanager
+def require_driver(plugin: AnyPlugin, display_url: str) -> Generator[None]:
+    """Convert an ``ImportError`` in the block into a `StorageUnavailable` with an installation hint."""
+    try:
+        yield
+    except ImportError as error:
+        hint = f"; to add it: {plugin.install}" if plugin.install else ""
+        raise StorageUnavailable(
+            f"the {plugin.scheme} backend needs the module {error.name!r}, which cannot be imported"
+            f"{hint}",
+            url=display_url,
+        ) from error

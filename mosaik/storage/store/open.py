@@ -1,8 +1,7 @@
-"""Opening, probing and measuring the store of an engine. `EnginePlugin` delegates to this module.
+"""Opening the store of an engine, and the files that the framework keeps beside it.
 
 Theory of operation
 -------------------
-`open_store` locates the store and shares it if this process has it open. Otherwise
 `open_engine_store` takes these steps, in this order:
 
 1. Take the lock, so that only one process at a time lets an engine touch the files.
@@ -20,64 +19,33 @@ import os
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from glob import escape
-from itertools import count
 from pathlib import Path
-from typing import Final, NamedTuple, Protocol, TypeVar
-
-import msgspec
+from typing import Final, NamedTuple
 
 from mosaik._util.descriptors import track_files
 from mosaik._util.file_lock import FileLock, LockHeld
 from mosaik._util.fs import make_directory, sync_directory
 from mosaik.errors import (
-    ConfigError,
     MosaikError,
     StorageFull,
     StorageLocked,
     StorageUnavailable,
 )
-from mosaik.storage.engine import Engine, Fenced, Layout, Location, Probe, SavesCopy
+from mosaik.storage.engine import Engine, Fenced, Layout, Probe, SavesCopy
 from mosaik.storage.store.crash_recovery import is_complete
-from mosaik.storage.store.fork_safety import close_engine, register_engine, store_file_matcher
+from mosaik.storage.store.fork_safety import close_engine, register_engine
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.ownership import (
     claim,
-    read_owner,
 )
-from mosaik.storage.store.pool import Store, share
 from mosaik.storage.store.rollback import claim_remote_store
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
-
-O_contra = TypeVar("O_contra", bound=msgspec.Struct, contravariant=True)
-
-_memory_store_numbers: Final = count(1)
 
 #: The lock files of the stores that were open when this process was forked. Engines keep
 #: per-process tables of open files, as SQLite does for its locks. The fork copied those tables, so
 #: this process can never use these stores.
 _inherited_locks: Final[set[Path]] = set()
-
-
-class EngineSpec(Protocol[O_contra]):
-    """What this module needs to know about a backend. `EnginePlugin` implements and documents it."""
-
-    @property
-    def scheme(self) -> str: ...
-    @property
-    def layout(self) -> Layout: ...
-    @property
-    def suffix(self) -> str: ...
-    @property
-    def files(self) -> Sequence[str]: ...
-    @property
-    def install(self) -> str: ...
-    @property
-    def connect(self) -> Callable[[Location, O_contra], Engine]: ...
-    @property
-    def inspect(self) -> Callable[[Location], None] | None: ...
-    def watermark_path(self, url: StorageURL, data_dir: Path | None) -> Path | None: ...
-    def address(self, url: StorageURL) -> str: ...
 
 
 class StoreLock(FileLock):
@@ -141,77 +109,95 @@ class SidecarFiles(NamedTuple):
         return self.lock.exists() or self.watermark.exists()
 
 
-def open_store(
-    spec: EngineSpec[O_contra],
-    url: StorageURL,
-    options: O_contra,
-    *,
-    data_dir: Path | None,
-    peer: bytes,
-) -> Store:
-    """See `EnginePlugin.open`."""
-    remote_watermark = spec.watermark_path(url, data_dir)
-    if spec.layout is Layout.NO_FILES:
-        location = Location(url=url)
-        # Each unnamed in-memory store is distinct. A store on a server is identified by its
-        # address.
-        key = (
-            spec.address(url)
-            if url.host or url.path
-            else f"{spec.scheme}#{next(_memory_store_numbers)}"
-        )
-        sidecars = None
-    else:
-        path = _locate(spec, url, data_dir)
-        location = Location(url=StorageURL.from_path(spec.scheme, path, url.query), path=path)
-        key = f"{spec.scheme}:{path}"
-        sidecars = _locate_sidecars(spec, url, data_dir)
-    display_url = url.text() if location.path is None else f"{spec.scheme}://{location.path}"
+class StoreFiles:
+    """The files of a local store, which need not exist. ``patterns`` match those of the engine.
 
-    def open_() -> EngineStore:
-        if sidecars is not None:
-            _make_directory(sidecars.lock.parent)
-            _refuse_foreign_database(location, sidecars, spec.files, display_url)
-        if remote_watermark is not None:
-            _make_directory(remote_watermark.parent)
+    If only the store's file was moved and replaced with a symbolic link, the lock and the watermark
+    remain next to the link.
+
+    Raises:
+        StorageUnavailable: Files of the engine, such as a write-ahead log, also remain next to the
+            link, or the path cannot be resolved.
+    """
+
+    def __init__(self, scheme: str, named: Path, layout: Layout, patterns: Sequence[str]) -> None:
         try:
-            return open_engine_store(
-                lambda: _connect(spec, location, options, display_url),
-                key=key,
-                url=display_url,
-                peer=peer,
-                sidecars=sidecars,
-                remote_watermark=remote_watermark,
-                is_engine_file=store_file_matcher(location.path, spec.files),
+            self.path: Final = named.resolve()
+        except (OSError, RuntimeError) as error:
+            raise StorageUnavailable(f"{named} cannot be resolved: {error}") from error
+        self.url: Final = f"{scheme}://{self.path}"
+        self._scheme = scheme
+        self._named = named
+        self._layout = layout
+        self._patterns = patterns
+        with translate_open_errors(self.url):
+            self.sidecars: Final = self._locate_sidecars()
+
+    def _locate_sidecars(self) -> SidecarFiles:
+        named, layout = self._named, self._layout
+        at_target, at_link = SidecarFiles.of(self.path, layout), SidecarFiles.of(named, layout)
+        if layout is not Layout.FILE or not os.path.islink(named):
+            return at_target
+        if at_target.watermark.exists() or not at_link.watermark.exists():
+            return at_target
+        for leftover in named.parent.glob(f"{escape(named.name)}-*"):
+            if leftover.is_file() and leftover.stat().st_size:
+                raise StorageUnavailable(
+                    f"the store was moved without {leftover}, which may hold acknowledged entries; move "
+                    f"that file to {self.path}{leftover.name.removeprefix(named.name)}",
+                    url=self.url,
+                )
+        return at_link
+
+    def _engine_files(self) -> list[Path]:
+        if not self.path.is_dir():
+            return [self.path]
+        found = [each for pattern in self._patterns for each in self.path.glob(pattern)]
+        return [each for each in found if each not in self.sidecars]
+
+    def prepare(self) -> None:
+        """Create the directory. Refuse a foreign database, which opening would modify or even delete."""
+        sidecars = self.sidecars
+        make_store_directory(sidecars.lock.parent)
+        if sidecars.exists:
+            return
+        for each in self._engine_files():
+            if each.is_file() and each.stat().st_size:
+                raise StorageUnavailable(
+                    f"{each.name} does not belong to a store of mosaik: neither "
+                    f"{sidecars.lock.name} nor {sidecars.watermark.name} is next to it; choose "
+                    "another location, or restore those files",
+                    url=self.url,
+                )
+
+    def lock_existing(self) -> StoreLock:
+        """Lock the store, or raise `StorageUnavailable` if there is none."""
+        if not self.path.exists():
+            raise StorageUnavailable("there is no store", url=self.url)
+        if not self.sidecars.exists:
+            raise StorageUnavailable(
+                f"this is not a store of mosaik: neither {self.sidecars.lock.name} nor "
+                f"{self.sidecars.watermark.name} exists",
+                url=self.url,
             )
-        except MosaikError:
-            raise
-        except Exception as error:  # A driver may raise anything.
-            raise _open_error(error, display_url) from error
+        return StoreLock(self.sidecars.lock)
 
-    return share(key, options, open_, peer=peer)
+    def probe(self, url: StorageURL) -> Probe:
+        display_url = StorageURL.from_path(self._scheme, self._named, url.query).text()
+        probe = Probe(display_url, watermark=self.sidecars.watermark)
+        with translate_open_errors(display_url):
+            if not self.path.exists():
+                return probe_missing_path(probe, self._named)
+            empty = not (self._engine_files() if self.path.is_dir() else self.path.stat().st_size)
+        return probe._replace(missing=f"{self._named} is empty") if empty else probe
 
-
-def probe_store(
-    spec: EngineSpec[O_contra], url: StorageURL, *, data_dir: Path | None
-) -> Probe | None:
-    """See `EnginePlugin.probe`."""
-    if spec.layout is Layout.NO_FILES:
-        return None
-    named, path = _named_path(spec, url, data_dir), _locate(spec, url, data_dir)
-    display_url = StorageURL.from_path(spec.scheme, named, url.query).text()
-    try:
-        sidecars = _locate_sidecars(spec, url, data_dir)
-        probe = Probe(display_url, watermark=sidecars.watermark)
-        if not path.exists():
-            return probe_missing_path(probe, named)
-        if path.is_dir():
-            empty = all(each in sidecars for pattern in spec.files for each in path.glob(pattern))
+    def size(self) -> int:
+        if self._layout is Layout.DIRECTORY:
+            files = [*self.path.rglob("*")]
         else:
-            empty = not path.stat().st_size
-    except OSError as error:
-        raise _open_error(error, display_url) from error
-    return probe._replace(missing=f"{named} is empty") if empty else probe
+            # The names of an engine's auxiliary files begin with the name of its main file, as ours do.
+            files = [self.path, *self.path.parent.glob(f"{escape(self.path.name)}[-.]*")]
+        return sum(each.stat().st_blocks * 512 for each in files if each.is_file())
 
 
 def probe_missing_path(probe: Probe, path: Path) -> Probe:
@@ -221,114 +207,6 @@ def probe_missing_path(probe: Probe, path: Path) -> Probe:
             reason = f"{link} is a symbolic link to {link.readlink()}, which does not exist"
             return probe._replace(missing=reason, dangling=True)
     return probe._replace(missing=f"{path} does not exist")
-
-
-def examine_store(spec: EngineSpec[O_contra], url: StorageURL, *, data_dir: Path | None) -> None:
-    """See `EnginePlugin.examine`."""
-    if spec.inspect is None or spec.layout is Layout.NO_FILES:
-        return
-    path = _locate(spec, url, data_dir)
-    sidecars = _locate_sidecars(spec, url, data_dir)
-    if not (path.exists() and sidecars.exists):
-        return
-    lock = StoreLock(sidecars.lock)
-    try:
-        spec.inspect(Location(url=url, path=path))
-    except OSError as error:
-        raise StorageUnavailable(f"the store cannot be read: {error}", url=str(url)) from error
-    finally:
-        lock.release()
-
-
-def read_store_owner(
-    spec: EngineSpec[O_contra], url: StorageURL, options: O_contra, *, data_dir: Path | None
-) -> bytes:
-    """See `EnginePlugin.owner`."""
-    with ExitStack() as stack:
-        if spec.layout is Layout.NO_FILES:
-            location, display_url = Location(url=url), url.text()
-        else:
-            path = _locate(spec, url, data_dir)
-            location, display_url = Location(url=url, path=path), f"{spec.scheme}://{path}"
-            sidecars = _locate_sidecars(spec, url, data_dir)
-            if not path.exists():
-                raise StorageUnavailable("there is no store", url=display_url)
-            if not sidecars.exists:
-                raise StorageUnavailable(
-                    f"this is not a store of mosaik: neither {sidecars.lock.name} nor "
-                    f"{sidecars.watermark.name} exists",
-                    url=display_url,
-                )
-            stack.callback(StoreLock(sidecars.lock).release)
-            stack.callback(track_files(store_file_matcher(path, spec.files)))
-        try:
-            engine = register_engine(_connect(spec, location, options, display_url))
-            try:
-                return read_owner(engine, display_url)
-            finally:
-                close_engine(engine)
-        except MosaikError:
-            raise
-        except Exception as error:  # A driver may raise anything.
-            raise _open_error(error, display_url) from error
-
-
-def _refuse_foreign_database(
-    location: Location, sidecars: SidecarFiles, files: Sequence[str], display_url: str
-) -> None:
-    """Refuse a database that mosaik did not create. Opening it would modify it or even delete it.
-
-    Raises:
-        StorageUnavailable: The location has data, but neither a lock file nor a watermark.
-    """
-    path = location.path
-    if path is None or sidecars.exists:
-        return
-    candidates = (
-        [each for pattern in files for each in path.glob(pattern)] if path.is_dir() else [path]
-    )
-    foreign = next((each for each in candidates if each.is_file() and each.stat().st_size), None)
-    if foreign is not None:
-        raise StorageUnavailable(
-            f"{foreign.name} does not belong to a store of mosaik: neither "
-            f"{sidecars.lock.name} nor {sidecars.watermark.name} is next to it; choose "
-            "another location, or restore those files",
-            url=display_url,
-        )
-
-
-def measure_store(spec: EngineSpec[O_contra], url: StorageURL, *, data_dir: Path | None) -> int:
-    """See `EnginePlugin.size`."""
-    if spec.layout is Layout.NO_FILES:
-        return 0
-    path = _locate(spec, url, data_dir)
-    if spec.layout is Layout.DIRECTORY:
-        files = [each for each in path.rglob("*") if each.is_file()]
-    else:
-        # The names of an engine's auxiliary files begin with the name of its main file, as ours do.
-        files = [path, *path.parent.glob(f"{escape(path.name)}[-.]*")]
-    return sum(each.stat().st_blocks * 512 for each in files if each.is_file())
-
-
-def _connect(
-    spec: EngineSpec[O_contra], location: Location, options: O_contra, display_url: str
-) -> Engine:
-    with require_driver(spec, display_url):
-        return spec.connect(location, options)
-
-
-@contextmanager
-def require_driver(spec: EngineSpec[O_contra], display_url: str) -> Generator[None]:
-    """Convert an ``ImportError`` in the block into a `StorageUnavailable` with an installation hint."""
-    try:
-        yield
-    except ImportError as error:
-        hint = f"; to add it: {spec.install}" if spec.install else ""
-        raise StorageUnavailable(
-            f"the {spec.scheme} backend needs the module {error.name!r}, which cannot be imported"
-            f"{hint}",
-            url=display_url,
-        ) from error
 
 
 def open_engine_store(
@@ -356,11 +234,10 @@ def open_engine_store(
     mark = sidecars.watermark if sidecars is not None else remote_watermark
     marks = () if mark is None else (mark.resolve(), Path(f"{mark.resolve()}.new"))
     with ExitStack() as undo:
-        untrack = track_files(lambda path: path in marks or is_engine_file(path))
-        undo.callback(untrack)
-        lock = StoreLock(sidecars.lock) if sidecars is not None else None
-        if lock is not None:
-            undo.callback(lock.release)
+        held = undo.enter_context(ExitStack())  # What the store releases after its engine.
+        held.callback(track_files(lambda path: path in marks or is_engine_file(path)))
+        if sidecars is not None:
+            held.callback(StoreLock(sidecars.lock).release)
         engine = register_engine(connect())
         undo.callback(close_engine, engine)
         engine.sync()
@@ -371,14 +248,9 @@ def open_engine_store(
             path = sidecars.watermark if sidecars is not None else None
             record, watermark = claim(engine, peer, url, path)
         if watermark is not None:
-            undo.callback(watermark.close)
+            held.callback(watermark.close)
         store = EngineStore(
-            engine,
-            key=key,
-            url=url,
-            record=record,
-            watermark=watermark,
-            released=lambda: _release(watermark, lock, untrack),
+            engine, key=key, url=url, record=record, watermark=watermark, released=held.close
         )
         if (
             isinstance(engine, SavesCopy)
@@ -390,75 +262,21 @@ def open_engine_store(
     return store
 
 
-def _release(
-    watermark: Watermark | None, lock: StoreLock | None, untrack: Callable[[], object]
-) -> None:
+@contextmanager
+def translate_open_errors(url: str) -> Generator[None]:
+    """Convert an error of the kernel or the driver that occurs while opening a store."""
     try:
-        if watermark is not None:
-            watermark.close()
-    finally:
-        untrack()
-        if lock is not None:
-            lock.release()
+        yield
+    except MosaikError:
+        raise
+    except Exception as error:  # A driver may raise anything.
+        if isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT}:
+            raise StorageFull("no space to open the store", url=url) from error
+        raise StorageUnavailable(f"the store cannot be opened: {error}", url=url) from error
 
 
-def _locate_sidecars(
-    spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None
-) -> SidecarFiles:
-    """Locate a store's lock and watermark.
-
-    If only the store's file was moved and replaced with a symbolic link, they remain next to the
-    link.
-
-    Raises:
-        StorageUnavailable: Files of the engine, such as a write-ahead log, also remain next to the
-            link.
-    """
-    named, path = _named_path(spec, url, data_dir), _locate(spec, url, data_dir)
-    at_target, at_link = SidecarFiles.of(path, spec.layout), SidecarFiles.of(named, spec.layout)
-    if spec.layout is not Layout.FILE or not os.path.islink(named):
-        return at_target
-    if at_target.watermark.exists() or not at_link.watermark.exists():
-        return at_target
-    for leftover in named.parent.glob(f"{escape(named.name)}-*"):
-        if leftover.is_file() and leftover.stat().st_size:
-            raise StorageUnavailable(
-                f"the store was moved without {leftover}, which may hold acknowledged entries; move that "
-                f"file to {path}{leftover.name.removeprefix(named.name)}",
-                url=str(url),
-            )
-    return at_link
-
-
-def _named_path(spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None) -> Path:
-    """Return the store's path before symbolic links are resolved."""
-    path = url.file_path()
-    if path is None:
-        if data_dir is None:
-            raise ConfigError(
-                f"{spec.scheme!r} names a store without saying where; name the node's data directory "
-                f"(data_dir, or --data-dir), or a URL such as {spec.scheme}:///var/lib/app/raft{spec.suffix}"
-            )
-        path = data_dir / (spec.scheme + spec.suffix)
-    return path
-
-
-def _locate(spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None) -> Path:
-    path = _named_path(spec, url, data_dir)
-    try:
-        return path.resolve()
-    except (OSError, RuntimeError) as error:
-        raise StorageUnavailable(f"{path} cannot be resolved: {error}", url=str(url)) from error
-
-
-def _open_error(error: Exception, url: str) -> StorageUnavailable | StorageFull:
-    """Convert an error of the kernel or the driver that occurred while opening a store."""
-    if isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT}:
-        return StorageFull("no space to open the store", url=url)
-    return StorageUnavailable(f"the store cannot be opened: {error}", url=url)
-
-
-def _make_directory(path: Path) -> None:
+def make_store_directory(path: Path) -> None:
+    """Create a directory durably, or raise `StorageUnavailable`."""
     try:
         make_directory(path)
         # The process that created the directory may have been killed before it synced the parent.

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from contextlib import ExitStack
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -46,19 +47,24 @@ def claim(
         StorageMismatch: The store belongs to another node, or the watermark to another store.
         CorruptEntry: The engine's contents contradict the watermark.
     """
-    watermark = Watermark.open(path) if path is not None else None
-    try:
+    with ExitStack() as undo:
+        watermark = Watermark.open(path) if path is not None else None
         if watermark is not None:
+            undo.callback(watermark.close)
             watermark.sync()
-        blob = engine.meta(STORE_KEY)
-        if blob is None:
-            return _stamp_new_store(engine, peer, url, watermark, path)
-        record = store_record.decode(blob, url=url)
-        _check_store(record, peer, watermark, path, url)
-    except BaseException:
-        if watermark is not None:
-            watermark.close()
-        raise
+        if (blob := engine.meta(STORE_KEY)) is not None:
+            record = store_record.decode(blob, url=url)
+            _check_store(record, peer, watermark, path, url)
+        else:
+            _require_empty(engine, watermark, path, url)
+            record = StoreRecord.new(os.urandom(STORE_ID_SIZE), peer, url)
+            undo.close()
+            # The watermark is created first, because a stamped store without one is refused.
+            if path is not None:
+                watermark = Watermark.create(path, Header(record.store))
+                undo.callback(watermark.close)
+            engine.commit([Change(log=STORE_KEY, meta=store_record.encode(record))])
+        undo.pop_all()
     return record, watermark
 
 
@@ -77,14 +83,9 @@ def read_owner(engine: Engine, url: str) -> bytes:
     raise StorageUnavailable("there is no store", url=url)
 
 
-def _stamp_new_store(
-    engine: Engine,
-    peer: bytes,
-    url: str,
-    watermark: Watermark | None,
-    path: Path | None,
-) -> tuple[StoreRecord, Watermark | None]:
-    """Stamp an empty engine. The watermark is created first, as a stamped store without one is refused."""
+def _require_empty(
+    engine: Engine, watermark: Watermark | None, path: Path | None, url: str
+) -> None:
     if engine.logs():
         raise CorruptEntry(0, "the store holds logs, but its own record is gone", url=url)
     if watermark is not None and watermark.has_marks:
@@ -95,17 +96,6 @@ def _stamp_new_store(
             "new replica",
             url=url,
         )
-    record = StoreRecord.new(os.urandom(STORE_ID_SIZE), peer, url)
-    if watermark is not None:
-        watermark.close()
-    new_watermark = Watermark.create(path, Header(record.store)) if path is not None else None
-    try:
-        engine.commit([Change(log=STORE_KEY, meta=store_record.encode(record))])
-    except BaseException:
-        if new_watermark is not None:
-            new_watermark.close()
-        raise
-    return record, new_watermark
 
 
 def new_log_record(identity: LogIdentity, store: bytes, replaces: bytes = b"") -> LogRecord:

@@ -48,7 +48,7 @@ from pathlib import Path
 import msgspec
 
 from mosaik._util.fs import sync_directory
-from mosaik.errors import CorruptEntry, InternalError, StorageError
+from mosaik.errors import CorruptEntry, StorageError
 from mosaik.primitives.ids import short
 from mosaik.storage.engine import Engine, Fenced
 from mosaik.storage.store.batch import STORE_ID_SIZE
@@ -61,14 +61,7 @@ from mosaik.storage.store.ownership import claim
 def claim_remote_store(
     engine: Engine, fenced: Fenced, peer: bytes, url: str, path: Path
 ) -> tuple[StoreRecord, Watermark]:
-    """Check a remote store for a rollback, then `claim` it.
-
-    Args:
-        engine: The open and synced engine.
-        fenced: The same engine, as the source of the epochs.
-        peer: The node's id.
-        url: The store's URL, for messages.
-        path: The watermark's local path.
+    """Check a remote store for a rollback, then `claim` it. ``fenced`` is the same engine.
 
     Raises:
         CorruptEntry: The store is older than the watermark, or as for `claim`.
@@ -77,8 +70,7 @@ def claim_remote_store(
     _adopt_newest_watermark(engine, fenced, url, path)
     _compare(engine, fenced, url, path)
     record, watermark = claim(engine, peer, url, path)
-    if watermark is None:
-        raise InternalError("a store was claimed without its watermark")
+    assert watermark is not None
     # Record the current epoch before the first write can happen in it.
     try:
         watermark.write_header(

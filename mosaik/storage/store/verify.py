@@ -1,6 +1,6 @@
 """Verification of a whole log: checksums, the chain between entries, and terms.
 
-`verify` raises at the first corrupt entry, which is all that a node needs to know. `find_corruption`
+`verify` raises at the first corrupt entry, which is all that a node needs to know. `scan_entries`
 continues past each one, because an operator who must choose a remedy needs to see all of them.
 """
 
@@ -67,14 +67,6 @@ def verify(log: GroupLog[Any], url: str, report: _Report | None = None) -> None:
             report(previous.index)
     if previous != end:
         raise CorruptEntry(end.index, "the log does not end as its state says", url=url)
-
-
-def find_corruption(log: GroupLog[Any], report: _Report | None = None) -> Iterator[Finding]:
-    """Read every entry of an open log, and yield each run of corrupt ones in ascending order."""
-    last = log.last_id.index
-    yield from scan_entries(log, last, last, report)
-    if (suspect := log.suspect) is not None:
-        yield suspect_finding(suspect.start, suspect.end)
 
 
 def suspect_finding(first: int, last: int) -> Finding:

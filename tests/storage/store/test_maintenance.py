@@ -21,7 +21,7 @@ from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.maintenance import inspect_log, reset_log, scan_inspected_log
 from mosaik.storage.store.pool import Store
 from mosaik.storage.store.store import EngineStore
-from mosaik.storage.store.verify import Finding, find_corruption
+from mosaik.storage.store.verify import Finding, scan_entries
 from tests.storage.stores import place_of, url_of
 from tests.storage.support import (
     OTHER,
@@ -133,7 +133,7 @@ def test_scan_of_valid_log_has_no_findings(tmp_path: Path) -> None:
     assert findings(disk, tmp_path) == []
     store = open_disk(disk, tmp_path)
     reached: list[int] = []
-    assert list(find_corruption(store.log(identity()), reached.append)) == []
+    assert list(scan_entries(store.log(identity()), 100, 100, reached.append)) == []
     assert reached[-1] == 100
 
 

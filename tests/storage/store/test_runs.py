@@ -30,7 +30,7 @@ from mosaik.storage.store.format.segments import (
     valid_prefix,
 )
 from mosaik.storage.store.repair import splice
-from mosaik.storage.store.verify import find_corruption
+from mosaik.storage.store.verify import scan_entries
 from tests.storage.support import (
     Disk,
     abandon,
@@ -238,7 +238,10 @@ def test_store_names_one_corrupt_entry_of_a_run_and_repairs_it(tmp_path: Path) -
         with pytest.raises(CorruptEntry) as caught:
             store.verify(log)
         assert caught.value.index == store.first_corrupt(identity(), 4) == 4
-        assert [(each.first, each.last) for each in find_corruption(log)] == [(4, 4)]
+        assert [
+            (each.first, each.last)
+            for each in scan_entries(log, log.last_id.index, log.last_id.index, None)
+        ] == [(4, 4)]
         assert store.read_for_repair(identity(), 1, ALL) == ENTRIES[:3]
         assert store.read_for_repair(identity(), 5, ALL) == ENTRIES[4:] + LATER
         assert store.repair(identity(), ENTRIES[3:4])
@@ -314,6 +317,9 @@ def test_verify_finds_an_entry_that_was_corrupt_before_its_run_was_encoded(tmp_p
     with closing(open_disk(Disk(), tmp_path)) as store:
         log = store.log(identity())
         log.append(written)
-        assert [(each.first, each.last) for each in find_corruption(log)] == [(4, 4)]
+        assert [
+            (each.first, each.last)
+            for each in scan_entries(log, log.last_id.index, log.last_id.index, None)
+        ] == [(4, 4)]
         with pytest.raises(CorruptEntry, match="entry 4 "):
             store.verify(log)

@@ -47,8 +47,7 @@ from mosaik.primitives.ids import short
 from mosaik.storage.backends.sql.dialect import Dialect, ServerOptions
 from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import SEGMENT_SIZE, Change, Layout, Location, Probe
-from mosaik.storage.plugin import EnginePlugin
-from mosaik.storage.store.open import require_driver
+from mosaik.storage.plugin import EnginePlugin, require_driver
 from mosaik.storage.store.ownership import read_owner
 from mosaik.storage.store.pool import Store, is_open
 from mosaik.storage.url import StorageURL

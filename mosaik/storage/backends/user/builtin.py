@@ -22,11 +22,11 @@ from mosaik._util.fs import make_directory
 from mosaik.errors import StorageClosed, StorageMismatch
 from mosaik.storage.backends.user.adapter import WINDOW
 from mosaik.storage.engine import Change, Engine, Location
-from mosaik.storage.plugin import EnginePlugin
+from mosaik.storage.plugin import EnginePlugin, require_driver
 from mosaik.storage.protocol import METHODS, Batch
 from mosaik.storage.store.fork_safety import store_file_matcher
 from mosaik.storage.store.format.metadata import STORE_KEY
-from mosaik.storage.store.open import SidecarFiles, StoreLock, require_driver
+from mosaik.storage.store.open import SidecarFiles, StoreLock
 from mosaik.storage.url import StorageURL, read_options
 
 _PREFIX: Final = b"mosaik.storage.Storage\0\0"

@@ -9,11 +9,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from mosaik.errors import StorageClosed, StorageFull
-from mosaik.storage import Change, LogIdentity
+from mosaik.storage import Change, LogIdentity, plugin
 from mosaik.storage.backends.lmdb.engine import LmdbEngine
 from mosaik.storage.backends.rocksdb.engine import RocksdbEngine
 from mosaik.storage.backends.rocksdb.reclaim import Reclaimer
-from mosaik.storage.store import catalog, open, ownership
+from mosaik.storage.store import catalog, ownership
 from mosaik.storage.store import store as store_module
 from mosaik.storage.store.format import metadata
 from mosaik.storage.store.format.metadata import RecordCodec
@@ -56,7 +56,7 @@ def description_depends_on_content(original: Original, store: EngineStore) -> An
     return replace(original(store), settings={"logs": str(len(store.logs()))})
 
 
-@caught_by("READ-05", "entry 6 cannot follow 0", (open, "share"))
+@caught_by("READ-05", "entry 6 cannot follow 0", (plugin, "share"))
 def second_open_is_not_shared(
     _: Original, _key: str, _options: object, open_: Callable[[], Any], **_named: object
 ) -> Any:
