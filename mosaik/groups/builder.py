@@ -47,9 +47,7 @@ class Joiner(Protocol):
         machine: StateMachine[C, Q, R],
         storage: StorageChoice,
         policy: SnapshotPolicy | None = None,
-    ) -> Group[C, Q, R]:
-        """Return a handle to the group, and start the group if it is not running."""
-        ...
+    ) -> Group[C, Q, R]: ...
 
 
 class BuilderOrderError(ConfigError, AttributeError):
@@ -66,8 +64,8 @@ class _Stage:
         self,
         joiner: Joiner,
         key: GroupKey,
-        consensus: ConsensusConfig | None = None,
-        auth: tuple[TicketValidator, ...] = (),
+        consensus: ConsensusConfig,
+        auth: tuple[TicketValidator, ...],
     ) -> None:
         self._joiner = joiner
         self._key = key
@@ -143,8 +141,7 @@ class _Stage:
         return stage
 
     def _config(self, machine: StateMachine[Any, Any, Any]) -> GroupConfig:
-        consensus = self._consensus or ConsensusConfig()
-        return GroupConfig(self._key, consensus, machine.signature(), self._auth)
+        return GroupConfig(self._key, self._consensus, machine.signature(), self._auth)
 
     if not TYPE_CHECKING:  # Type checkers must report a misplaced step as missing.
 
@@ -191,9 +188,7 @@ class KeyStage(_Stage):
                     f"{name} is 'async def', but mosaik calls it synchronously; write 'def'"
                 )
         _require_snapshot_pair(type(machine))
-        stage = MachineStage(self._joiner, self._key, machine, self._consensus, self._auth)
-        stage._policy = self._policy
-        return stage
+        return MachineStage(self, machine, StorageChoice())
 
     def join(self) -> Group[None, None, None]:
         """Join the group with the `NoOp` state machine and the configured storage.
@@ -207,18 +202,13 @@ class KeyStage(_Stage):
 class _Joinable(_Stage, Generic[C, Q, R]):
     """A stage that has a state machine and can therefore be joined."""
 
-    _storage = StorageChoice()
-
     def __init__(
-        self,
-        joiner: Joiner,
-        key: GroupKey,
-        machine: StateMachine[C, Q, R],
-        consensus: ConsensusConfig | None,
-        auth: tuple[TicketValidator, ...],
+        self, base: _Stage, machine: StateMachine[C, Q, R], storage: StorageChoice
     ) -> None:
-        super().__init__(joiner, key, consensus, auth)
+        super().__init__(base._joiner, base._key, base._consensus, base._auth)
+        self._policy = base._policy
         self._machine = machine
+        self._storage = storage
 
     def join(self) -> Group[C, Q, R]:
         """Start the group on this node and return a handle to it.
@@ -286,11 +276,7 @@ class MachineStage(_Joinable[C, Q, R]):
                 lists the missing methods.
         """
         chosen = StorageChoice.checked(storage, allow_volatile=allow_volatile)
-        stage = StorageStage(
-            self._joiner, self._key, self._machine, self._consensus, self._auth, chosen
-        )
-        stage._policy = self._policy
-        return stage
+        return StorageStage(self, self._machine, chosen)
 
 
 class StorageStage(_Joinable[C, Q, R]):
@@ -300,18 +286,6 @@ class StorageStage(_Joinable[C, Q, R]):
         "with_state_machine": "the group already has a state machine, and its storage is typed by it",
         "with_log_storage": "the group already has a storage",
     }
-
-    def __init__(
-        self,
-        joiner: Joiner,
-        key: GroupKey,
-        machine: StateMachine[C, Q, R],
-        consensus: ConsensusConfig | None,
-        auth: tuple[TicketValidator, ...],
-        storage: StorageChoice,
-    ) -> None:
-        super().__init__(joiner, key, machine, consensus, auth)
-        self._storage = storage
 
 
 def _require_snapshot_pair(machine: type[StateMachine[Any, Any, Any]]) -> None:

@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import warnings
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar, Unpack, overload
@@ -21,7 +20,7 @@ from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch
 from mosaik.groups.runtime import changes
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.session import Session, SharedSession, open_session, skip_ahead
+from mosaik.groups.session import Proposer, Session, SharedSession, open_session, skip_ahead
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.when import When
 from mosaik.machines.calls import Command, Returning
@@ -37,15 +36,6 @@ T = TypeVar("T")
 
 # Python 3.11 is slow to look up the member of an enum.
 _STRONG: Final = Consistency.STRONG
-
-
-@dataclass(frozen=True)
-class _SessionProposer:
-    """The `Proposer` of a group's sessions. Its bound methods keep the handle alive."""
-
-    encode: Callable[[Any], bytes]
-    propose: Callable[[Any, bytes], Pending[Applied[Any]]]
-    when: Callable[[], When]
 
 
 class Group(Generic[C, Q, R]):
@@ -305,7 +295,7 @@ class Group(Generic[C, Q, R]):
             raise ConfigError(
                 "resuming a session needs both id and next_sequence; save both and pass both"
             )
-        proposer = _SessionProposer(self._encode_canonical, self._propose_payload, self.when)
+        proposer = Proposer(self._encode_canonical, self._propose_payload, self.when)
         if id is None or next_sequence is None:
             return await open_session(proposer)
         return Session[C, Q, R](proposer, id, next_sequence=skip_ahead(next_sequence))
@@ -338,7 +328,7 @@ class Group(Generic[C, Q, R]):
     async def _open_shared_session(self) -> Session[C, Q, R]:
         # No other process retries its commands, so their dicts can keep their order.
         encode = self._codec.encode_checked
-        return await open_session(_SessionProposer(encode, self._propose_payload, self.when))
+        return await open_session(Proposer(encode, self._propose_payload, self.when))
 
     def _propose_payload(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
         """Replicate an encoded payload unchanged, with the outcomes of `execute`."""

@@ -10,9 +10,10 @@ import os
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from heapq import heappop, heappush
 from types import TracebackType
-from typing import Any, Final, Generic, Protocol, Self, TypeVar, overload
+from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik.errors import (
     ConfigError,
@@ -54,20 +55,15 @@ _RETRY_DELAY: Final = 0.1
 _ONLINE_TIMEOUT: Final = 2.0
 
 
-class Proposer(Protocol):
-    """The operations that a `Session` needs from the group that it writes to."""
+@dataclass(frozen=True)
+class Proposer:
+    """What a `Session` needs from the group that it writes to. The bound methods keep that handle alive."""
 
-    def encode(self, command: Any, /) -> bytes:
-        """Validate a command and return its canonical encoding, which is equal in every process."""
-        ...
-
-    def propose(self, command: Any, payload: bytes, /) -> Awaitable[Applied[Any]]:
-        """Replicate a payload, with the outcomes of `Group.execute`. Errors carry ``command``."""
-        ...
-
-    def when(self) -> When:
-        """Return the group's awaitable conditions."""
-        ...
+    #: Validates a command and returns the encoding by which a retry is recognized.
+    encode: Callable[[Any], bytes]
+    #: Replicates a command's payload, with the outcomes of `Group.execute`. Errors carry the command.
+    propose: Callable[[Any, bytes], Awaitable[Applied[Any]]]
+    when: Callable[[], When]
 
 
 class Session(Generic[C, Q, R]):

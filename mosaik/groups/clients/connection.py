@@ -313,7 +313,7 @@ class ClientConnection:
             self._fail(request.id, error)
             return
         try:
-            result = self._host.query(query)
+            result = self._host.gate.query(query)
         except (KeyboardInterrupt, SystemExit):
             raise  # These are meant for the process.
         except BaseException as error:  # noqa: BLE001 - the client receives the error

@@ -115,26 +115,20 @@ class EventReport(msgspec.Struct, frozen=True, kw_only=True):
 class Latencies:
     """The mutable form of a `Histogram`."""
 
-    __slots__ = ("_counts", "_sum")
-
     def __init__(self) -> None:
         self._counts = [0] * (len(LATENCY_BOUNDS) + 1)
         self._sum = 0.0
 
     def observe(self, seconds: float) -> None:
-        """Count one duration."""
         self._counts[bisect_left(LATENCY_BOUNDS, seconds)] += 1
         self._sum += seconds
 
     def report(self) -> Histogram:
-        """Return a copy of the current counts."""
         return Histogram(counts=tuple(self._counts), sum=self._sum)
 
 
 class IndexTimer:
     """Measures how long one log index, such as the commit index, takes to reach another."""
-
-    __slots__ = ("_latencies", "_started", "_target")
 
     def __init__(self, latencies: Latencies) -> None:
         self._latencies = latencies
@@ -160,12 +154,7 @@ class IndexTimer:
 
 
 class Activity:
-    """The recorder of one group on this node.
-
-    Attributes:
-        counters: The counters, which the runtime increments directly.
-        events: The newest events, oldest first.
-    """
+    """The recorder of one group on this node. The runtime increments ``counters`` directly."""
 
     def __init__(self, group: Digest) -> None:
         self._group = group
@@ -188,8 +177,6 @@ class Activity:
 
         Args:
             kind: The event's name. It becomes the log record's ``event`` attribute.
-            message: Its description.
-            level: The log level.
             detail: Text for the log only. The text of an error belongs here, because it may contain
                 application data.
             fields: Further attributes of the log record.
@@ -213,11 +200,9 @@ class Activity:
         )
 
     def log_fields(self, kind: str, **fields: object) -> dict[str, object]:
-        """Return the structured fields of an event's log record."""
         return {"event": kind, "group": self._group.short, **fields}
 
     def report(self) -> ActivityReport:
-        """Return a copy of the counters and histograms."""
         return ActivityReport(
             counters=replace(self.counters),
             commit_latency=self.commit_latency.report(),

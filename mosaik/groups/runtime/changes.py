@@ -43,10 +43,10 @@ async def upgrade(running: RunningGroup) -> int:
             await running.caught_up()
             while (view := running.view) is None:
                 await running.caught_up()
-            target = running.host.versions.activation.target(view)
+            target = running.host.activation.target(view)
             while running.state.machine_version.value < target:
                 # Repeat the request: the leader may change, or lack a bond for a moment.
-                running.host.versions.request_upgrade()
+                running.host.activation.request_upgrade()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(running.settings.heartbeat_interval):
                         await running.state.machine_version.until(lambda now: now >= target)

@@ -77,9 +77,8 @@ from mosaik.groups.bonds.wire import (
     UpgradeRequest,
     Wake,
 )
-from mosaik.groups.runtime.log.io import AsyncLog, LogIO
+from mosaik.groups.runtime.log.io import AsyncLog, LogIO, LogSource
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
-from mosaik.groups.runtime.log.source import LogSource
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.port import CorePort, LeaderTerm
 from mosaik.groups.runtime.requests.owner import Requests
@@ -142,7 +141,6 @@ class Driver:
     # -- attaching and detaching the core -----------------------------------------------------------
 
     def attach(self, core: Consensus, async_log: AsyncLog) -> None:
-        """Start driving ``core`` over an open log."""
         port, previous = self._port, self._previous_cluster_id
         if previous and (previous != core.view.cluster_id or not core.view.last_index):
             # Another cluster reuses indices and terms, so its entries cannot be told from this
@@ -226,7 +224,6 @@ class Driver:
         self._quiescence.on_peer_lost(bond.remote, self._port.settings)
 
     def on_message(self, bond: Bond, message: BondEvent) -> None:
-        """Route a peer's message to the part that handles it."""
         port = self._port
         if isinstance(message, Raft):
             envelope = message.envelope
@@ -246,7 +243,7 @@ class Driver:
         elif isinstance(message, SnapshotMessage):
             self._transfers.on_message(bond, message)
         elif isinstance(message, UpgradeRequest):
-            self._host.versions.poll(is_requested=True)
+            self._host.activation.poll(is_requested=True)
         elif isinstance(message, SnapshotPoint | StateDigest):
             self._snapshots.digests.on_message(bond, message)
         elif isinstance(message, Quiesce | Wake):
@@ -270,7 +267,7 @@ class Driver:
         if core is not None and log_io is not None and (port.inbox or now >= self._core_due):
             inputs = self._take_inbox()
             if keeps_house:
-                host.versions.require_compatible(core.view)
+                host.activation.require_compatible(core.view)
                 inputs = self._with_gate(inputs)
             effects = core.step(quiescence.before_step(inputs), now, time.time_ns() // 1_000_000)
             self._core_due = effects.deadline
@@ -283,7 +280,7 @@ class Driver:
                 port.view = core.view
                 port.publisher.on_progress(core.view)
         if keeps_house:
-            host.versions.poll()
+            host.activation.poll()
             self._snapshots.poll()
             host.update_clock()
         apply_at = self._requests.apply_from(now) if port.has_requests else now
@@ -308,7 +305,7 @@ class Driver:
         """Prepend the bootstrap gate if it changed, so that the core never acts on a stale one."""
         if self.guard is None or self.view is None or self.view.cluster_id:
             return inputs
-        gate = replace(self.guard.gate(), record=self._host.versions.activation.initial_record())
+        gate = replace(self.guard.gate(), record=self._host.activation.initial_record())
         before, self._gate = self._gate, gate
         return inputs if self._gate == before else [self._gate, *inputs]
 
@@ -390,7 +387,6 @@ class Driver:
             self._requests.retry_queued()
 
     def _follow_settings(self, view: View) -> None:
-        """Give the rest of the runtime the settings that the core has put into force."""
         settings, timeouts = view.configuration.settings, view.timeouts
         if (settings, timeouts) == self._settings:
             return

@@ -66,7 +66,7 @@ from mosaik.groups.runtime.log.repair import discard_covered, repair
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.machine.host import MachineHost
-from mosaik.groups.runtime.machine.versions.stored import require_stored_record
+from mosaik.groups.runtime.machine.versions.code import require_stored_record
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
@@ -198,7 +198,7 @@ class RunningGroup:
         if may_be_durable(machine):
             self.host.suspend()
         self.mesh = Mesh(
-            node, config, self.bonds, self._driver, peering, self.host.versions.schemas
+            node, config, self.bonds, self._driver, peering, self.host.activation.schemas
         )
         self.guard = self._driver.guard = BootstrapGuard(node, config, self.mesh)
         name = f"mosaik group {config.group_id.short}"
@@ -211,7 +211,6 @@ class RunningGroup:
 
     @property
     def settings(self) -> ConsensusConfig:
-        """The consensus parameters in force."""
         return self.port.settings
 
     # -- opening, serving and reopening -------------------------------------------------------------
@@ -591,7 +590,6 @@ class RunningGroup:
                         await finished.wait()
 
     async def wait_ended(self) -> None:
-        """Wait until the group has ended and released all its resources."""
         if not self.task.done():
             await asyncio.wait([self.task])
 
@@ -613,7 +611,6 @@ class RunningGroup:
         """Request a change on a best-effort basis. Give up on a timeout or when the last bond ends.
 
         Args:
-            request: Builds the core's input from a token.
             alone: The change needs no other member, so keep waiting even without bonds.
         """
         change = self._loop.create_task(self.requests.change(request))

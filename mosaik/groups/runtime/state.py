@@ -31,14 +31,11 @@ class CommitHistory:
     They turn a lag in entries, which is large whenever the throughput is high, into a lag in time.
     """
 
-    __slots__ = ("_samples",)
-
     def __init__(self) -> None:
         #: Each second in which the index rose, and its last value in that second.
         self._samples: deque[tuple[int, int]] = deque(maxlen=LAG_SECONDS + 2)
 
     def add(self, index: int) -> None:
-        """Record that the commit index has risen."""
         second = int(time.monotonic())
         if self._samples and self._samples[-1][0] == second:
             self._samples.pop()
@@ -56,40 +53,14 @@ class GroupState:
     Attributes:
         cluster: The id of the last bootstrapped cluster that this node has belonged to, or empty.
         position_waits: The waits for a position in that cluster's log, as an ordered set.
-        leader: The leader as this node knows it.
         online: True if a leader is known and this node has caught up; see `When.online`.
         voter: True if this node is a voter in the committed configuration.
-        term: This node's current term.
-        commit_index: The highest index that this node knows to be committed.
-        applied: The index of the last applied entry.
-        log: The position of the last entry in the log.
-        quorum_lost: True if this node cannot reach a quorum of voters.
         draining: True once the group is being closed on this node. Clients then go elsewhere.
         machine_version: The machine version in force after the last applied entry.
-        commit_history: The recent values of `commit_index`.
         last_view: The core's view after its last step, even while the store is closed.
         write_blocker: Why the store accepts no writes, as the code of a `Problem`; or empty.
         clients: The number of connected clients.
     """
-
-    __slots__ = (
-        "applied",
-        "clients",
-        "cluster",
-        "commit_history",
-        "commit_index",
-        "draining",
-        "last_view",
-        "leader",
-        "log",
-        "machine_version",
-        "online",
-        "position_waits",
-        "quorum_lost",
-        "term",
-        "voter",
-        "write_blocker",
-    )
 
     def __init__(self) -> None:
         self.cluster: Watch[bytes] = Watch(b"")
@@ -137,19 +108,6 @@ _LEVELS: Final = {
 
 class StatePublisher:
     """The writer of a `GroupState`. It also records elections, the core's events and latencies."""
-
-    __slots__ = (
-        "_activity",
-        "_apply_timer",
-        "_campaign_term",
-        "_catch_up_index",
-        "_cluster_id",
-        "_commit_timer",
-        "_is_suspended",
-        "_leader",
-        "_leadership",
-        "_state",
-    )
 
     def __init__(self, activity: Activity, state: GroupState) -> None:
         self._activity = activity
@@ -229,12 +187,10 @@ class StatePublisher:
             self._activity.record("leader_lost", message, leader=leader, term=previous_term)
 
     def on_bonded(self, bond: Bond) -> None:
-        """Record that a peer is connected."""
         peer = bond.remote.short
         self._activity.record("member_connected", f"connected to {peer}", peer=peer)
 
     def on_unbonded(self, bond: Bond, termination: BondTermination) -> None:
-        """Record that a peer is disconnected."""
         peer, reason = bond.remote.short, termination.reason
         message = f"{peer} shut down" if termination.is_graceful else f"disconnected from {peer}"
         self._activity.record("member_disconnected", message, detail=reason, peer=peer)
@@ -244,13 +200,11 @@ class StatePublisher:
         self._state.commit_index = max(self._state.commit_index, index)
 
     def on_applied(self, index: int, machine_version: int) -> None:
-        """Record that the state machine has applied the log up to ``index``."""
         self._activity.counters.entries_applied += index - self._state.applied.value
         self._apply_timer.finish(index)
         self._set_applied(index, machine_version)
 
     def on_restored(self, index: int, machine_version: int) -> None:
-        """Record that the state machine was set to its state at ``index``."""
         self._apply_timer.reset()
         self._set_applied(index, machine_version)
 
@@ -287,7 +241,6 @@ class StatePublisher:
         self._update_online()
 
     def on_event(self, event: Event) -> None:
-        """Record an event of the core, and track the loss and return of the quorum."""
         kind = event.kind
         name, message = kind.name.lower(), f"{kind}: {event.detail}" if event.detail else str(kind)
         if kind is EventKind.JOINED:  # This is only the request. `_record_role` sees the result.

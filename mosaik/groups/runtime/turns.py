@@ -12,14 +12,7 @@ SLICE: Final = 0.002
 
 
 class Turns:
-    """The scheduler of one function. Any number of requests lead to one call.
-
-    Args:
-        loop: The event loop.
-        turn: The function.
-    """
-
-    __slots__ = ("_is_requested", "_loop", "_timer", "_turn", "timer_at")
+    """The scheduler of one function. Any number of requests lead to one call."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, turn: Callable[[], None]) -> None:
         self._loop = loop
@@ -30,7 +23,6 @@ class Turns:
         """The loop time at which the timer fires."""
 
     def request(self) -> None:
-        """Run a turn in the next iteration of the loop."""
         if not self._is_requested:
             self._is_requested = True
             self._loop.call_soon(self._run)
@@ -45,7 +37,6 @@ class Turns:
             self._timer = self._loop.call_at(deadline, self._on_timer)
 
     def cancel_timer(self) -> None:
-        """Do not run the turn that `request_by` has scheduled."""
         if self._timer is not None:
             self._timer.cancel()
 

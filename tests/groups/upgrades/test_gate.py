@@ -83,7 +83,7 @@ async def test_leader_refuses_a_new_command_that_a_member_failed_to_check(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, follower, _ = await upgradable(nodes)
-    monkeypatch.setattr(follower.group._running.host.versions.gate, "refusal", do_nothing)
+    monkeypatch.setattr(follower.group._running.host.gate, "refusal", do_nothing)
     with pytest.raises(Offline, match="needs version 2"):
         await follower.group.execute(Clear())
 

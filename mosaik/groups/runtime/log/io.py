@@ -8,8 +8,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
-from mosaik.consensus import Persist
-from mosaik.errors import StorageError, StorageFull
+from mosaik.consensus import Consensus, Persist
+from mosaik.errors import CorruptEntry, StorageError, StorageFull
 from mosaik.groups.runtime.activity import Activity
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
@@ -43,16 +43,12 @@ class LogIO:
     """The I/O of one consensus core on one open log. Completions after `detach` are ignored.
 
     Args:
-        activity: The group's recorder.
-        async_log: The open log.
-        loop: The event loop.
         on_persisted: Called with a write's sequence number when the write is durable.
         on_refused: Called with a write's sequence number when it is time to retry after a full disk.
         free_space: Called when a write finds the disk full. It returns True if space is being freed.
             The write then counts as slow, and blocks the node only after `WRITE_STALL_TIMEOUT`.
         on_blocked: Called with `blocker` each time a write finds the disk full otherwise, and
             periodically while one is stalled.
-        on_error: Called when the log fails.
     """
 
     def __init__(
@@ -89,7 +85,6 @@ class LogIO:
         self.blocker = ""
 
     def detach(self) -> None:
-        """Ignore all further completions and writes."""
         self._detached = True
         if self._stall_timer is not None:
             self._stall_timer.cancel()
@@ -175,7 +170,6 @@ class LogIO:
     def read(
         self, first: int, last: int, limit: int, on_entries: Callable[[Sequence[Entry[Any]]], None]
     ) -> None:
-        """Read the entries from ``first`` to ``last``, up to ``limit`` bytes."""
 
         def done(result: Sequence[Entry[Any]] | StorageError) -> None:
             if self._detached:
@@ -186,3 +180,50 @@ class LogIO:
                 on_entries(result)
 
         self._log.read(first, last, limit, done)
+
+
+class LogSource:
+    """The applier's `EntrySource`: the memory of one core, or else its open log.
+
+    Args:
+        on_error: Called when the store lacks a committed entry that was not pruned.
+    """
+
+    def __init__(
+        self, core: Consensus, log_io: LogIO, on_error: Callable[[StorageError], None]
+    ) -> None:
+        self._core = core
+        self._log = log_io
+        self._on_error = on_error
+        #: The entries up to this index are pruned, or a write that prunes them has been started.
+        self._pruning_index = core.view.pruned_index
+
+    def on_write(self, batch: WriteBatch[Any]) -> None:
+        if batch.reset_to is not None:
+            self._pruning_index = batch.reset_to.index
+        if batch.prune_to is not None:
+            self._pruning_index = max(self._pruning_index, batch.prune_to)
+
+    def entries(self, first: int, last: int) -> Sequence[Entry[Any]] | None:
+        """Return entries from the core's memory, or None if some of them are not there."""
+        return self._core.entries(first, last)
+
+    def fetch(
+        self, first: int, last: int, limit: int, done: Callable[[Sequence[Entry[Any]]], None]
+    ) -> None:
+        """Read up to ``limit`` bytes of entries from the store. ``done`` gets none if they are pruned."""
+
+        def on_entries(entries: Sequence[Entry[Any]]) -> None:
+            if entries and entries[0].index == first:
+                done(entries)
+            elif first <= self._pruning_index:
+                done([])  # A snapshot replaces them.
+            else:
+                self._on_error(
+                    CorruptEntry(first, "the entry is committed but missing from the store")
+                )
+
+        if first <= self._pruning_index:
+            done([])
+        else:
+            self._log.read(first, last, limit, on_entries)

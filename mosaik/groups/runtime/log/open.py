@@ -174,7 +174,6 @@ class OpenedLog:
         await self._writer.call(self.store.check)
 
     def write(self, batch: WriteBatch[Any], done: Callable[[StorageError | None], None]) -> None:
-        """Commit a batch, and call ``done`` with None or the error."""
         self._writer.write(self._log, batch, done)
         if not self._term_recorded and (hard := batch.hard_state) is not None:
             # Record the first new term. From then on, any earlier copy of the store is detectably stale.
@@ -216,7 +215,6 @@ class OpenedLog:
         return self._log
 
     def describe(self) -> Description:
-        """Return the store's description."""
         return self._writer.store.describe()
 
     async def call(self, work: Callable[[], T]) -> T:
@@ -228,7 +226,6 @@ class OpenedLog:
         return await self._writer.call(partial(_checksum_at, self._log, index))
 
     async def delete(self) -> None:
-        """Delete the log permanently."""
         if self._store_check is not None:
             await self._writer.call(self._store_check.release)
         await self._writer.call(self._log.delete)
@@ -276,7 +273,6 @@ class CorruptLog:
         self._identity = identity
 
     async def first_corrupt(self, index: int) -> int:
-        """Return the index at which the repair must start."""
         return await self._writer.call(partial(self._store.first_corrupt, self._identity, index))
 
     async def discard_covered(self, index: int) -> bool:
@@ -300,7 +296,6 @@ class CorruptLog:
         _read_for_repair(self._writer, self._identity, first, limit, on_entries)
 
     async def close(self) -> None:
-        """Release the store."""
         await self._writer.close()
 
 
@@ -357,10 +352,6 @@ async def open_log(
     """Open a group's log on the store's writer thread.
 
     Args:
-        choice: The resolved storage choice.
-        config: The group's identity.
-        node: The node that hosts the group.
-        machine: The state machine. Only its command type is used.
         previous: The log as this run of the group last had it open. The new one continues from it.
         corruption: A corrupt entry that could not be repaired. The log is opened without it and all
             later entries.

@@ -38,17 +38,11 @@ async def repair(
     fetcher: RepairFetcher,
     stop: asyncio.Event,
 ) -> bool:
-    """Fetch a corrupt entry and its corrupt neighbours from the peers, and write them back.
+    """Fetch a corrupt entry and its corrupt neighbours, and write them back. Return True on success.
 
     Args:
-        name: The group's name, for log messages.
-        index: The index of the corrupt entry.
-        open_store: Opens the store for repair.
         fetcher: Fetches entries from the peers. It serves their requests from this store meanwhile.
         stop: Aborts the repair when it is set.
-
-    Returns:
-        True if the entry was repaired.
     """
     message = "%s: entry %d is corrupt; requesting it from the other members for up to %g s"
     log.warning(message, name, index, MAX_WAIT)

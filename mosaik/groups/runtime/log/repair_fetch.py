@@ -48,9 +48,7 @@ class RepairFetcher:
     """Both sides of the repair exchange: it fetches entries and serves the requests of peers.
 
     Args:
-        bonds: The connections to the other members.
         is_participating: Returns True if this replica is running and has a log.
-        pruned_index: Returns the index up to which this replica's log is pruned.
 
     Attributes:
         reader: Reads this node's log for a peer. None while the store is not open.
@@ -115,7 +113,6 @@ class RepairFetcher:
                 yield entries
 
     async def wait_until_timeout(self) -> None:
-        """Return when the repair should be given up."""
         clock = asyncio.get_running_loop().time
         end, remaining = clock() + MAX_WAIT, PEER_WAIT
         self._have_pruned.clear()

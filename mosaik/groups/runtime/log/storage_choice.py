@@ -34,8 +34,6 @@ class StorageChoice:
         allow_volatile: Accept a store that loses its data when the process dies.
     """
 
-    __slots__ = ("allow_volatile", "storage")
-
     def __init__(
         self,
         storage: str | Storage[Any] | Store | None = None,

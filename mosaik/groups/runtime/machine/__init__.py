@@ -1,1 +1,1 @@
-"""The hosted state machine: applying, sessions, versions, watches and timers."""
+"""The hosted state machine: applying, sessions, versions, watches and timers. `host` owns them."""

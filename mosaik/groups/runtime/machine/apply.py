@@ -38,7 +38,6 @@ import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import ApplyError, CodecError, Rejected, VersionNotInForce
-from mosaik.groups.runtime.machine.machine_code import MachineCode
 from mosaik.groups.runtime.machine.session_table import (
     IMMUTABLE,
     SEQUENCE_REUSED,
@@ -52,6 +51,7 @@ from mosaik.groups.runtime.machine.session_table import (
     fingerprint,
     identify,
 )
+from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.machines.values.rejections import detach
@@ -176,8 +176,6 @@ class Applier:
     """The component that applies committed entries to a state machine, in order.
 
     Args:
-        machine: The state machine.
-        group: The group id, for the machine's `ApplyContext`.
         on_applied: Called for each applied chunk with its first index, its term, and one result per
             entry. The result of an entry that is not a command is None.
         guard: Runs each turn of applying and handles its exceptions. Nothing is applied after one.
@@ -222,7 +220,6 @@ class Applier:
 
     @property
     def last_id(self) -> LogId:
-        """The last applied entry."""
         return LogId(self._term, self.applied, self.checksum)
 
     @property
@@ -235,7 +232,6 @@ class Applier:
         return msgspec.structs.replace(self._metadata, cluster_id=cluster_id, time_ms=self._time_ms)
 
     def attach(self, source: EntrySource) -> None:
-        """Read entries from ``source`` from now on."""
         self._discard_reads()
         self._source = source
 
@@ -292,7 +288,6 @@ class Applier:
             ) from error
 
     def stop(self) -> None:
-        """Stop applying permanently."""
         self._stopped = True
         self.detach()
 
@@ -300,7 +295,6 @@ class Applier:
         """Apply entries up to ``target``, over several turns if necessary.
 
         Args:
-            target: The highest index that may be applied.
             turn_start: The ``perf_counter`` time at which this turn began, if it has already done other
                 work.
         """
@@ -318,7 +312,6 @@ class Applier:
         therefore skips the turn, and applies after it has acknowledged the write.
 
         Args:
-            target: The highest index that may be applied.
             may_skip: The turn has started a write, whose completion causes another turn, and no
                 request is waiting on this node. Two consecutive turns are never skipped.
         """
@@ -467,7 +460,6 @@ class _Executor:
         return results
 
     def _apply_in_session(self, entries: _Commands, until: float) -> list[Any]:
-        """Apply entries of one session."""
         # A result must be copied before the next command runs, which `apply_batch` does not allow.
         if len(entries.payloads) > 1 and self._one_by_one and self._version >= self._code.version:
             commands = unwrap_commands(entries.payloads)
@@ -518,7 +510,6 @@ class _Executor:
             raise self._apply_error(index, [command], error) from error
 
     def _apply_plain(self, entries: _Commands, until: float) -> list[Any]:
-        """Apply commands without a session."""
         decoded = self._decode(entries.first, entries.payloads)
         if self._version < self._code.version:
             # No correct member proposes a command that is too new. Every replica skips it.

@@ -10,7 +10,8 @@ from mosaik.errors import GroupTerminated
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.timers import LeaderClock
-from mosaik.groups.runtime.machine.versions.manager import VersionManager
+from mosaik.groups.runtime.machine.versions.activation import Activation
+from mosaik.groups.runtime.machine.versions.gate import VersionGate
 from mosaik.groups.runtime.machine.watchers import Watchers
 from mosaik.groups.runtime.port import CorePort
 from mosaik.machines.state_machine import internals_of
@@ -41,9 +42,6 @@ class MachineHost:
 
     `Requests` and `SnapshotManager` are built on the host. Each registers itself here, and is then
     told whenever the state changes.
-
-    Attributes:
-        query: Runs a query on the machine now.
     """
 
     requests: _Requests
@@ -54,8 +52,8 @@ class MachineHost:
         self._publisher = port.publisher
         self.machine: Final = machine
         self.applier: Final = Applier(machine, port.config.group_id, self._on_applied, port.guarded)
-        self.versions: Final = VersionManager(port, machine, self.applier)
-        self.query: Final = self.versions.gate.query
+        self.gate: Final = VersionGate(machine, self.applier)
+        self.activation: Final = Activation(port, self.applier, self.gate)
         self.watchers: Final = Watchers(machine, self._catch_up)
         self._timers: Final = internals_of(machine).leader_timers
         #: Runs the machine's timers while this node is the leader.

@@ -66,7 +66,6 @@ class CachedResult(Struct, frozen=True, gc=False):
 
     @property
     def fingerprint(self) -> bytes:
-        """The command's `fingerprint`."""
         is_payload = len(self.command) >= SESSION_OVERHEAD
         return fingerprint(self.command) if is_payload else self.command
 
@@ -186,7 +185,6 @@ class SessionTable:
         ]
 
     def load(self, sessions: Iterable[SessionState]) -> None:
-        """Replace the sessions with those that `export` returned."""
         self.clear()
         for session, last_used, first_unanswered, results in sessions:
             state = self._sessions[session] = _Session(last_used)
@@ -203,7 +201,6 @@ class SessionTable:
             del self._sessions[next(iter(self._sessions))]
 
     def close(self, session: int) -> None:
-        """Remove a session and its cached results."""
         self._sessions.pop(session, None)
 
     def find(
@@ -232,7 +229,6 @@ class SessionTable:
         )
 
     def store(self, header: SessionHeader, cached: CachedResult) -> None:
-        """Cache the result of a command that was just applied."""
         session = self._sessions[header.session]
         session.results[header.sequence] = _copy(cached)
         session.highest = max(session.highest, header.sequence)
@@ -245,10 +241,6 @@ class SessionTable:
         """Return True if each command must be applied, and none would push a result out of the cache.
 
         False only means that the commands must be looked up one by one.
-
-        Args:
-            commands: The commands of consecutive entries.
-            last_time_ms: The log time of the last of them.
         """
         session, sequences = self._sessions.get(commands.session), commands.sequences
         if session is None or last_time_ms - session.last_used > SESSION_MS:
@@ -267,7 +259,6 @@ class SessionTable:
         """Record that commands which `are_new` accepted were applied.
 
         Args:
-            commands: The commands.
             count: How many of the first ones were applied, at least 1.
             cached: Their results by sequence number, each from `copy_result`.
             time_ms: The log time of the last applied command.

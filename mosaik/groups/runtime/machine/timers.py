@@ -22,13 +22,7 @@ _RETRY_DELAY: Final = 1.0
 
 
 class LeaderClock:
-    """The deadlines of a machine's timers during one term of this node as the leader.
-
-    Args:
-        timers: The machine's timers. All of them start again now.
-        term: The term in which this node leads.
-        propose: Replicates a command, as `Group.execute` does.
-    """
+    """The deadlines of a machine's timers in one term of this node as the leader. All start again now."""
 
     def __init__(
         self, timers: Timers, term: int, propose: Callable[[Any], asyncio.Future[Any]]
@@ -44,7 +38,6 @@ class LeaderClock:
         timers.on_change = self._restart
 
     def stop(self) -> None:
-        """Stop following the machine's timers."""
         self._timers.on_change = None
 
     def poll(self) -> float:

@@ -68,7 +68,6 @@ class Watchers:
     """The server of `EventRequest`s for one state machine.
 
     Args:
-        machine: The state machine.
         barrier: Returns once this member has applied everything that was committed before the call.
     """
 

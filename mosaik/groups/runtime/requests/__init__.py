@@ -1,1 +1,8 @@
-"""What this node asks of its group: commands, strong queries and changes of leader or members."""
+"""What callers on this node wait for: commands, strong queries, and changes of leader or members.
+
+`owner` has one method per kind of request, and connects the rest to the core and the machine.
+
+A command is encoded (`command_codec`) and joins a `request`, which waits in the `queue`. `batching`
+decides when it is sent, and `outcomes` what became of it. On the leader, the commands of other members
+wait in `forwarding`. `reads` serves strong queries.
+"""

@@ -55,7 +55,6 @@ class ForwardQueue:
 
     @property
     def has_queued(self) -> bool:
-        """True if batches are waiting."""
         return bool(self._queue)
 
     def add(self, bond: Bond, forward: Forward) -> None:
@@ -112,7 +111,6 @@ class ForwardQueue:
 
     @staticmethod
     def reply(bond: Bond, token: int, answer: Reply) -> None:
-        """Send the core's reply to the member that forwarded the batch."""
         if isinstance(answer, Accepted):
             bond.send(ForwardAccepted(token, answer.first, answer.term))
         elif isinstance(answer, Refused):

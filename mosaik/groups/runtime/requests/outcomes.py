@@ -88,7 +88,6 @@ class InFlight:
 
     @property
     def unapplied(self) -> int:
-        """The number of commands in flight that have not been applied."""
         return self.count - (self._accepted[0].applied_count if self._accepted else 0)
 
     def requests(self) -> list[Request]:
@@ -304,7 +303,6 @@ class InFlight:
         self.reject_queued("an earlier command has an unknown outcome")
 
     def fail_all(self, error: Callable[[], MosaikError]) -> None:
-        """Fail every command that has no outcome with ``error()``."""
         for request in self.requests():
             request.fail(error)
         for batch in _drain(self._accepted) + _drain(self._sent):

@@ -37,15 +37,15 @@ class Requests:
     def __init__(self, port: CorePort, host: MachineHost) -> None:
         self._port = port
         self._applier = host.applier
-        self._gate = host.versions.gate
+        self._gate = host.gate
         self._loop = asyncio.get_running_loop()
         self.codec: Final = CommandCodec(host.machine)
         counters = port.activity.counters
         self._queue = CommandQueue(counters)
         self._in_flight = InFlight(self._queue, port.settings.forward_timeout, counters)
         self._batcher = Batcher(self._queue, self._in_flight, self._dispatch)
-        self._reads = ReadQueue(host.query, port.settings.query_timeout, self._loop.call_soon)
-        self._forwarded = ForwardQueue(self.codec.check_all, host.versions.check_forwarded)
+        self._reads = ReadQueue(host.gate.query, port.settings.query_timeout, self._loop.call_soon)
+        self._forwarded = ForwardQueue(self.codec.check_all, host.activation.check_forwarded)
         self._changes: set[Pending[Done | Refused]] = set()
         host.requests = self
 
@@ -190,11 +190,9 @@ class Requests:
                 port.inbox.append(ReadRequest(token))
 
     def apply_from(self, now: float) -> float:
-        """Return the earliest time at which newly committed entries should be applied."""
         return self._in_flight.apply_from(self._port.leadership, now)
 
     def after_step(self, now: float) -> None:
-        """Schedule the next turn that the unfinished requests need."""
         port, has_commands = self._port, self.commands_pending > 0
         has_reads, has_forwarded = not self._reads.is_idle, self._forwarded.has_queued
         port.has_requests = has_commands or has_reads or has_forwarded

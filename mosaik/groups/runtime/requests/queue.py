@@ -180,12 +180,10 @@ class CommandQueue:
         self.returned = []
 
     def end_hold(self) -> None:
-        """End the hold, because a leader accepted commands or none are left."""
         self.hold_reason, self.hold_deadline = "", inf
         self._held = self._held_bytes = 0
 
     def take_all(self) -> deque[Request]:
-        """Remove and return the requests, including the held ones."""
         self.requeue()
         requests, self.requests = self.requests, deque()
         self.count = self.size = 0

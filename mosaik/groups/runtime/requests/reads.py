@@ -60,14 +60,7 @@ class _Batch:
 
 
 class ReadQueue:
-    """The strong queries of this node that have no result yet.
-
-    Args:
-        evaluate: Runs a query on the state machine.
-        timeout: Seconds that a query may take.
-        call_soon: Schedules a callback on the event loop, so that slow queries are spread over
-            turns.
-    """
+    """The strong queries of this node that have no result yet. Each may take ``timeout`` seconds."""
 
     def __init__(
         self,
@@ -104,13 +97,11 @@ class ReadQueue:
         return self._retries.due(leadership) if self._held else float("inf")
 
     def pending_results(self) -> list[Pending[Any]]:
-        """Return the futures of the unfinished queries."""
         batched = (read for batch in self._batches for read in batch.queries)
         return [read.pending for read in (*batched, *self._queued)]
 
     @property
     def deadline(self) -> float:
-        """The time at which the oldest query expires."""
         return self._batches[0].deadline if self._batches else float("inf")
 
     def submit(self, query: Any, pending: Pending[Any]) -> None:
@@ -171,7 +162,6 @@ class ReadQueue:
                 self._held.append(batch)
 
     def reject_queued(self, reason: str) -> None:
-        """Fail the queries that are queued or held."""
         queued, self._queued = self._queued, []
         held, self._held = self._held, []
         for batch in (*held, _Batch(queued, 0.0)):
@@ -220,7 +210,6 @@ class ReadQueue:
             self._call_soon(resume)
 
     def expire(self, now: float) -> None:
-        """Fail the queries whose timeout has expired."""
         while self._batches and self._batches[0].deadline <= now:
             batch = self._batches.popleft()
             reason = "a snapshot is being restored" if self.is_suspended else batch.refusal
@@ -236,11 +225,7 @@ class ReadQueue:
                 read.pending.set_exception(QueryOffline(error, read.query))
 
     def fail_all(self, error: Callable[[], GroupTerminated]) -> None:
-        """Fail every unfinished query with ``error()``."""
-        batches, self._batches = self._batches, deque()
-        self._by_token.clear()
-        queued, self._queued, self._held = self._queued, [], []
-        self._waiting = 0
-        for read in [*queued, *(q for batch in batches for q in batch.queries)]:
-            if not read.pending.done():
-                read.pending.set_exception(error())
+        for pending in self.pending_results():
+            if not pending.done():
+                pending.set_exception(error())
+        self.reject_all("the group has ended")  # This only empties the queue.

@@ -163,7 +163,6 @@ class Request:
         self._fail(lambda commands: OutcomeUnknown(message, commands))
 
     def fail(self, error: Callable[[], MosaikError]) -> None:
-        """Fail the commands that have no outcome yet with ``error()``."""
         self._fail(lambda _: error())
 
     def _fail(self, error: Callable[[Sequence[Any]], MosaikError]) -> None:

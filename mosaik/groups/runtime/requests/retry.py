@@ -14,15 +14,12 @@ class RetrySchedule:
     The same leader is retried because its leadership transfer may fail or its connection may return.
     """
 
-    __slots__ = ("_interval", "_last_attempt", "_leadership")
-
     def __init__(self, timeout: float) -> None:
         self._interval = min(_RETRY_INTERVAL, timeout / 4)
         self._leadership: object = None
         self._last_attempt = float("-inf")
 
     def record_attempt(self, leadership: object, now: float) -> None:
-        """Record that a request is being sent to this leader."""
         self._leadership, self._last_attempt = leadership, now
 
     def due(self, leadership: object) -> float:

@@ -73,9 +73,6 @@ def _translate(error_for: Callable[[str], Exception]) -> Generator[None]:
 class Capture:
     """The state of a replica at one log index. Create it on the event loop, between two commands.
 
-    Args:
-        new_hasher: Returns the hasher for the machine's chunks, or None.
-
     Attributes:
         digest: The digest of the machine's chunks, once `chunks` has ended. None without a hasher.
         size: The bytes that `chunks` has yielded.
@@ -172,11 +169,7 @@ class Restored(NamedTuple):
 
 
 class _Feed:
-    """The chunks of a snapshot, read on the event loop for a worker thread.
-
-    Attributes:
-        error: Why the chunks ended early, if they did.
-    """
+    """The chunks of a snapshot, read on the event loop for a worker thread. ``error`` ends them early."""
 
     def __init__(self, source: AsyncGenerator[bytes, None]) -> None:
         self._source = source
@@ -187,7 +180,6 @@ class _Feed:
         self.error: Exception | None = None
 
     async def read(self, amount: int) -> None:
-        """Read about ``amount`` more bytes."""
         try:
             async for chunk in self._source:
                 self._ready.append(chunk)

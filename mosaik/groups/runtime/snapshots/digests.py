@@ -92,7 +92,6 @@ class StateDigests:
         self._timer, self._has_timed_out = None, False
 
     def pass_point(self, point: int) -> None:
-        """Let entries beyond ``point`` be applied."""
         if self.point == point:
             self.point = None
             self._port.wake()
@@ -125,7 +124,6 @@ class StateDigests:
                 self._compare(own, peer, theirs)
 
     def on_message(self, bond: Bond, message: SnapshotPoint | StateDigest) -> None:
-        """Handle a snapshot point or a digest from a member."""
         if isinstance(message, SnapshotPoint):
             self._on_point(message)
             return

@@ -47,11 +47,7 @@ _MIN_WINDOW: Final = 8 * 1024
 
 
 class Window:
-    """The number of bytes to request ahead.
-
-    Args:
-        max_delay: The seconds for which chunks may delay other messages.
-    """
+    """The bytes to request ahead, such that chunks delay other messages by ``max_delay`` s at most."""
 
     def __init__(self, max_delay: float) -> None:
         self._max_delay = max_delay
@@ -61,7 +57,6 @@ class Window:
         self._requests: deque[tuple[int, int, float]] = deque()
 
     def on_requested(self, start: int, end: int, now: float) -> None:
-        """Note that the bytes from ``start`` to ``end`` were requested."""
         self._requests.append((start, end - start, now))
 
     def on_received(self, offset: int, now: float) -> None:
@@ -100,14 +95,6 @@ class _Request:
 
 class Download:
     """The download of one snapshot.
-
-    Args:
-        name: The group's name, for log messages.
-        snapshot: The snapshot, as the peer described it.
-        peer: The peer that offered it.
-        bonds: The connections to the other members.
-        tokens: Yields a new token for each request.
-        heartbeat_interval: The group's heartbeat interval in seconds.
 
     Attributes:
         peer: The peer that sent the latest bytes, or else the one that offered the snapshot.
@@ -172,7 +159,6 @@ class Download:
         request.changed.set()
 
     def on_unbonded(self, bond: Bond) -> None:
-        """Stop waiting for a peer whose bond has ended."""
         if self._request is not None and self._request.bond is bond:
             self._request.changed.set()
 

@@ -44,8 +44,6 @@ class Inventory:
     """The snapshots of one open log.
 
     Args:
-        archive: The files.
-        policy: The node's policy.
         checksum_at: Returns the checksum of the log's entry at an index, or 0 if it has none.
         on_changed: Called when more may be pruned or deleted.
         clusters: The clusters whose files may be deleted. The inventory adds those of this log.
@@ -92,7 +90,6 @@ class Inventory:
         return snapshot in self._pending
 
     def update(self, recorded: SnapshotRef | None, pruned_index: int) -> None:
-        """Take note of the log's durable state."""
         if recorded is None:  # The log is new or was erased.
             self.valid = []
             self._marks.clear()
@@ -202,9 +199,7 @@ class Inventory:
         """Return how much of ``target`` may be pruned now, given the members that are catching up.
 
         Args:
-            target: The result of `prune_target`.
             retain_index: The lowest index that a connected member needs, or 0.
-            applied_bytes: The bytes applied so far, as for `mark`.
             state_size: The size of the newest snapshot before compression.
         """
         held = min([retain_index - 1 if retain_index else target, *map(index_of, self._pinned)])

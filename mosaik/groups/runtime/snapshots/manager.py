@@ -123,12 +123,7 @@ class SnapshotManager:
         archive: SnapshotArchive | None,
         checksum_at: Callable[[int], Awaitable[int]],
     ) -> None:
-        """Start on an open log.
-
-        Args:
-            archive: The log's snapshots, or None if there is no snapshot store.
-            checksum_at: Returns the checksum of the log's entry at an index, or 0.
-        """
+        """Start on an open log. ``archive`` is None if there is no snapshot store; see also `Inventory`."""
         if archive is not None:
             self.inventory = Inventory(
                 archive, self.policy, checksum_at, self._port.wake, self.clusters
@@ -155,7 +150,6 @@ class SnapshotManager:
 
     @property
     def bytes_since_snapshot(self) -> int:
-        """The size of the entries that were applied after the newest snapshot."""
         return self._applier.applied_bytes - self._last_bytes
 
     def on_machine_reset(self) -> None:
@@ -263,7 +257,6 @@ class SnapshotManager:
             self.poll()
 
     def poll(self) -> None:
-        """Start the job that is due, if any."""
         view, inventory = self._port.view, self.inventory
         if view is None:
             return

@@ -55,8 +55,6 @@ class ResumePoint(NamedTuple):
 
     Attributes:
         last: That command's entry, or the snapshot's last entry if no command lies between them.
-        metadata: The snapshot metadata up to it.
-        sessions: The session table after it.
         size: The bytes of the entries between the recorded snapshot and it.
     """
 
@@ -96,12 +94,7 @@ async def find_resume_point(
     """Return the point at which a machine resumes, or None if it must be rebuilt or the group stops.
 
     Args:
-        name: The group's name, for log messages.
-        machine: The state machine. Only its types are used.
         last: The last command in the machine's state.
-        opened: The log, on which no core runs yet.
-        archive: The log's snapshots, or None if there is no snapshot store.
-        is_stopping: Returns True if the group was closed meanwhile.
 
     Raises:
         StorageMismatch: The machine's last command is not in the log.

@@ -39,11 +39,8 @@ def choose_store(
     """Return the snapshot store for a log, or None if the node has no suitable place.
 
     Args:
-        policy: The node's policy.
-        log_url: The URL of the log's store.
         volatile: The log may be lost when the process dies.
         owner: The object that an in-memory log lasts as long as.
-        data_dir: The node's data directory.
         is_remote: The log is on a database server.
 
     Raises:

@@ -94,7 +94,6 @@ class SnapshotTransfers:
             self._task.add_done_callback(self._on_done)
 
     def after_step(self, view: View) -> None:
-        """Cancel a download that is no longer needed."""
         download = self.download
         if download is not None and not self._is_needed(
             download.snapshot, view, self._commit_index
@@ -127,7 +126,6 @@ class SnapshotTransfers:
                     self.on_offer(bond.remote, message.snapshot)
 
     def on_unbonded(self, bond: Bond) -> None:
-        """Let the download turn to another peer."""
         if self.download is not None:
             self.download.on_unbonded(bond)
 

@@ -88,13 +88,11 @@ class Upload:
         self._pin.enter_context(local.pin(snapshot))
 
     def end(self) -> None:
-        """Send no more, and release the snapshot."""
         self.has_ended = True
         self.changed.set()
         self._pin.close()
 
     async def wait_until(self, condition: Callable[[], bool]) -> None:
-        """Wait until the condition holds or the upload has ended."""
         while not (self.has_ended or condition()):
             self.changed.clear()
             await self.changed.wait()
@@ -104,13 +102,8 @@ class Uploader:
     """The uploads of one group.
 
     Args:
-        name: The group's name, for log messages.
         rate: The most bytes per second for all uploads together.
         on_invalid: Called with a local snapshot that is corrupt or missing.
-        counters: The group's counters.
-
-    Attributes:
-        uploads: The current upload of each peer.
     """
 
     def __init__(

@@ -12,6 +12,5 @@ checks that the local code implements it (`MachineCode`), and then migrates the 
 
 * `activation` decides when the leader appends a record.
 * `gate` keeps requests that are too new out of the log.
-* `stored` checks the log against the code when the group starts.
-* `manager` connects these to the core and the bonds.
+* `code` compares the log's records with this node's code.
 """

@@ -16,30 +16,31 @@ proposal outstanding at most. A duplicate would be harmless, because the version
 
 from __future__ import annotations
 
-from mosaik.consensus import View
-from mosaik.errors import VersionNotInForce
-from mosaik.groups.bonds.bond import Bonds
-from mosaik.groups.bonds.wire import MachineInfo
+from collections.abc import Sequence
+
+from mosaik.consensus import Refused, Submit, View
+from mosaik.errors import CodecError, VersionNotInForce
+from mosaik.groups.bonds.schemas import SchemaCheck
+from mosaik.groups.bonds.wire import MachineInfo, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.versions.gate import VersionGate
+from mosaik.groups.runtime.port import CorePort, Reply
+from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.ids import PeerId
 
 
 class Activation:
-    """The activation of machine versions, as one node sees it.
+    """The activation of machine versions, as one node sees it."""
 
-    Args:
-        peer: This node's id.
-        applier: The applier, which knows the version in force.
-        bonds: The connections to the other members.
-        auto_upgrade: This node's setting; see `ConsensusConfig`.
-    """
-
-    def __init__(self, peer: PeerId, applier: Applier, bonds: Bonds, *, auto_upgrade: bool) -> None:
+    def __init__(self, port: CorePort, applier: Applier, gate: VersionGate) -> None:
+        self._port = port
         self._applier = applier
+        self._gate = gate
         self._code = applier.code
-        self._bonds = bonds
-        self._peer = peer
+        self._bonds = port.bonds
+        auto_upgrade = port.config.consensus.auto_upgrade
         self._own = MachineInfo(self._code.version, auto_upgrade=auto_upgrade)
+        self.schemas = SchemaCheck(self._code.schemas, self._status, auto_upgrade=auto_upgrade)
         #: The cluster and term in which this node has proposed a version, and that version.
         self._proposed = (b"", 0, 0)
         #: The version and the encoded record that `initial_record` returned last.
@@ -52,8 +53,19 @@ class Activation:
             self._initial = (version, self._code.payload(version))
         return self._initial[1]
 
-    def require_joinable(self) -> None:
-        """Raise `GroupMismatch` before this node joins a cluster whose log it could not apply."""
+    def _status(self) -> tuple[bytes, int]:
+        """Return the cluster id, if its log confirms this node's schema, and the version in force."""
+        view, applier = self._port.view, self._applier
+        if view is None or not applier.code.describes(applier.machine_record):
+            return b"", applier.version
+        return view.cluster_id, applier.version
+
+    def require_compatible(self, view: View) -> None:
+        """Raise `GroupMismatch` if a peer has shown that this code does not fit."""
+        if view.cluster_id:
+            self.schemas.require_agreement(view.cluster_id)
+            return
+        # Check before this node joins a cluster whose log it could not apply.
         for bond in self._bonds:
             self._code.require_version(bond.machine.in_force, f"on peer {bond.remote.short}")
 
@@ -64,7 +76,7 @@ class Activation:
             bond = self._bonds.get(member.replica.peer)
             info = None if bond is None or bond.is_terminated else bond.machine
             members[PeerId.from_bytes(member.replica.peer)] = info
-        return {**members, self._peer: self._own}
+        return {**members, self._port.peer: self._own}
 
     def target(self, view: View) -> int:
         """Return the version that `Group.upgrade` must reach. It may be in force already.
@@ -104,23 +116,45 @@ class Activation:
         record = self._applier.machine_record
         return self._code.describes(record) or not self._code.schemas[record.version - 1]
 
-    def propose(self, view: View, *, is_requested: bool = False) -> bytes | None:
-        """Return the record that this node must append now, if any. Call `on_refused` if it cannot."""
+    def check_forwarded(self, payloads: Sequence[bytes]) -> None:
+        """At the leader, raise `CodecError` for a command that is certainly too new.
+
+        The sender may have applied an activation before this node has. In doubt, its own check counts.
+        """
+        refusal, view = self._gate.refusal(payloads), self._port.view
+        if refusal is not None and view is not None and self.is_current(view):
+            raise CodecError(str(refusal))
+
+    def request_upgrade(self) -> None:
+        """Ask the leader, which may be this node, to activate the version that all members run."""
+        view = self._port.view
+        bond = self._port.bonds.get(view.leader.peer) if view and view.leader else None
+        if bond is not None:
+            bond.send(UpgradeRequest())
+        else:
+            self.poll(is_requested=True)
+
+    def poll(self, *, is_requested: bool = False) -> None:
+        """At the leader, append a record if one is due. A request overrides ``auto_upgrade``."""
+        view = self._port.view
+        if view is None or not view.is_leader:
+            return
         in_force, is_recorded = self._applier.version, self._is_recorded()
         if (in_force == self._code.version and is_recorded) or not self.is_current(view):
-            return None
+            return
         members = self.members(view).values()
         bonded = [info for info in members if info is not None]
         if len(bonded) < len(members):
-            return None
+            return
         version = in_force
         if is_requested or all(info.auto_upgrade for info in bonded):
             version = max(in_force, min(info.version for info in bonded))
         if version == in_force and is_recorded:
-            return None
+            return
         self._proposed = (view.cluster_id, view.term, version)
-        return self._code.payload(version)
+        record = self._code.payload(version)
+        self._port.push(Submit(self._port.expect(self._on_reply), [record], EntryKind.VERSION))
 
-    def on_refused(self) -> None:
-        """Allow another proposal, because the last one was not appended."""
-        self._proposed = (b"", 0, 0)
+    def _on_reply(self, reply: Reply) -> None:
+        if isinstance(reply, Refused):
+            self._proposed = (b"", 0, 0)  # It was not appended, so allow another proposal.

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Final
 
 from mosaik.errors import (
     ApplyError,
     CodecError,
     ConfigError,
+    CorruptEntry,
     GroupMismatch,
     VersionNotInForce,
 )
+from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.primitives.machine_record import (
     MAX_MACHINE_VERSION,
@@ -19,6 +22,7 @@ from mosaik.primitives.machine_record import (
     describe_changed_default,
     describe_difference,
     machine_record_codec,
+    machine_record_of,
 )
 
 
@@ -98,7 +102,6 @@ class MachineCode:
             raise GroupMismatch(change)
 
     def migrate(self, old: int, new: int, index: int) -> None:
-        """Migrate the machine, one version at a time, for the entry at ``index``."""
         for version in range(old + 1, new + 1):
             try:
                 self._machine.migrate(version)
@@ -122,3 +125,23 @@ class MachineCode:
             f"{self._name}, but version {in_force} is in force. Restart every member with the "
             "new code. Then group.upgrade() puts it in force, or names the members that block it"
         )
+
+
+async def require_stored_record(code: MachineCode, opened: OpenedLog) -> None:
+    """Check the record from which the replay starts: the snapshot's, or else the first in the log.
+
+    The replay checks every record. But a node may lead and append commands before it has replayed
+    anything, and those must not be in a changed schema. Commands that need a later record wait for it.
+
+    Raises:
+        GroupMismatch: See `MachineCode.require`.
+    """
+    recovered = opened.recovered
+    index = recovered.hard_state.bootstrapped
+    if recovered.snapshot is not None:
+        code.require(recovered.snapshot.metadata.machine, "in this node's snapshot")
+    elif code.payload(code.version) and 0 < index <= recovered.last_id.index:
+        with suppress(CorruptEntry):  # The replay finds it too, and has it repaired.
+            entry = await opened.call(lambda: opened.storage.get(index))
+            if entry is not None and (record := machine_record_of(entry)) is not None:
+                code.require(record, "in this node's log")
