@@ -592,7 +592,7 @@ def _needs_polling(core: Core) -> bool:
     """Return True while a bootstrap, a join, a removal or the search for an applied entry is in progress."""
     return (
         bool(core.leave.tokens or core.leave.forwarded)
-        or bool(core.suspect and core.recovery.lacking)
+        or bool(core.suspect and core.applied.lacking)
         or core.is_uninitialized
         or not core.is_bootstrapped
         or core.configuration.find(core.me) is None

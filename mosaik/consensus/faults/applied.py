@@ -18,34 +18,34 @@ def on_start(core: Core, recovered: RecoveredState) -> None:
     """Remember the last applied entry. Raise `ClusterLost` if it is lost already."""
     if recovered.applied.index:
         members = recovered.applied_metadata.configs[-1][1].members
-        core.recovery.applied = recovered.applied
-        core.recovery.members = frozenset(each.replica.peer for each in members) - {core.me.peer}
+        core.applied.entry = recovered.applied
+        core.applied.members = frozenset(each.replica.peer for each in members) - {core.me.peer}
         require_holder(core)
         require_unchanged(core)
 
 
 def on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) -> None:
     """Record whether a peer lacks the entry. That outlasts its bond, because it may stop first."""
-    state = core.recovery
-    if state.applied is not None:
+    state = core.applied
+    if state.entry is not None:
         index = status.first_corrupt - 1 if status.first_corrupt else status.last.index
         state.lacking.discard(sender.peer)
-        if cluster_id != core.cluster_id or (status.last.term, index) < state.applied.cursor:
+        if cluster_id != core.cluster_id or (status.last.term, index) < state.entry.cursor:
             state.lacking.add(sender.peer)
 
 
 def require_holder(core: Core) -> None:
     """Raise `ClusterLost` if no member has the entry. Call it first in a step, after replies have left."""
-    state = core.recovery
-    if state.applied is None or state.applied.index <= core.log.last_index:
+    state = core.applied
+    if state.entry is None or state.entry.index <= core.log.last_index:
         return
     if state.lacking >= state.members | core.peers.keys() and not core.outbox.is_writing:
-        raise _lost(state.applied, "no member has it any more")
+        raise _lost(state.entry, "no member has it any more")
 
 
 def require_unchanged(core: Core) -> None:
     """Raise `ClusterLost` if the log continues without the entry, before that is written or acknowledged."""
-    applied, log = core.recovery.applied, core.log
+    applied, log = core.applied.entry, core.log
     if applied is None:
         return
     if applied.index > log.last_index:
@@ -59,7 +59,7 @@ def require_unchanged(core: Core) -> None:
     if not is_kept:
         raise _lost(applied, "the group's log continues without it")
     if applied.index <= core.commit_index:
-        core.recovery.applied = None
+        core.applied.entry = None
 
 
 def _lost(applied: LogId, reason: str) -> ClusterLost:

@@ -48,7 +48,7 @@ from mosaik.consensus.effects import (
 from mosaik.consensus.inputs import RecoveredState
 from mosaik.consensus.messages import AnyBody, CommandStatus, Envelope, Phase, Status, Target
 from mosaik.consensus.parameters import Parameters
-from mosaik.consensus.state.faults import RecoveryState, StateLossState
+from mosaik.consensus.state.faults import AppliedState, RecoveryState, StateLossState
 from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.consensus.state.log_time import LogClock
@@ -198,6 +198,7 @@ class Core:
 
         # The parts that `faults` owns.
         self.recovery = RecoveryState(Cursor(recovered.suspect_term, recovered.suspect), hard.term)
+        self.applied = AppliedState()
         self.state_loss = StateLossState()
 
     # -- queries ------------------------------------------------------------------------------------
@@ -594,7 +595,7 @@ class Core:
         self.summary = LogSummary()
         self._read_configuration()
         self.acked_positions = {}
-        self.suspect, self.recovery.applied = 0, None
+        self.suspect, self.applied = 0, AppliedState()
         self.log.reset()
         self.commit_index = 0
         # The random delay keeps replicas that reset together from proposing together.

@@ -18,17 +18,25 @@ class RecoveryState:
         ack_term: The tail's entries were acknowledged in this term or earlier.
         tail_voters: The voters that decided on every entry of the tail; empty if they are unknown.
         log_ends: The last log position of each voter that has campaigned in a later term.
-        applied: The last entry that was applied before the store was reopened, until it is committed
-            again. This and the next two are owned by `faults.applied`, and may outlast the tail.
-        members: The peers that were members as of that entry.
-        lacking: The peers whose latest status shows that they cannot read that entry.
     """
 
     tail_end: Cursor
     ack_term: int
     tail_voters: tuple[Replica, ...] = ()
     log_ends: dict[Replica, Cursor] = field(default_factory=dict[Replica, Cursor])
-    applied: LogId | None = None
+
+
+@dataclass(slots=True)
+class AppliedState:
+    """What was applied before the store was reopened. Owned by `faults.applied`.
+
+    Attributes:
+        entry: The last applied entry, until it is committed again.
+        members: The other peers that were members as of that entry.
+        lacking: The peers whose latest status shows that they cannot read it.
+    """
+
+    entry: LogId | None = None
     members: frozenset[bytes] = frozenset()
     lacking: set[bytes] = field(default_factory=set[bytes])
 

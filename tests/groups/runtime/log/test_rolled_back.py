@@ -294,6 +294,10 @@ async def test_group_continues_without_loss_after_the_newer_server_is_back(
     assert await members[0].group.query(Counter.Value()) == 5
 
 
+def keep_marks_pending(store: EngineStore) -> None:
+    """Stand in for `EngineStore.idle`, which flushes the watermark."""
+
+
 @pytest.mark.parametrize("has_reopened", [False, True])
 async def test_restart_on_the_rolled_back_store_is_refused(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, has_reopened: bool
@@ -304,7 +308,7 @@ async def test_restart_on_the_rolled_back_store_is_refused(
     else:
         monkeypatch.setattr(lifecycle, "_PERMANENT_ERRORS", (StorageLocked,))
     monkeypatch.setattr("mosaik.groups.runtime.log.repair_fetch.MAX_WAIT", 0.0)
-    monkeypatch.setattr(EngineStore, "idle", lambda _: None)
+    monkeypatch.setattr(EngineStore, "idle", keep_marks_pending)
     monkeypatch.setattr("mosaik.storage.store.format.watermark.MAX_LAG", 1000.0)
     [member] = members = await cluster.form(1, has_data_dir=True)
     old = member.server.image()
