@@ -25,70 +25,74 @@ _HINT: Final = (
 )
 
 
-class FileAccess:
-    """Checks the owner and mode of a key file.
+class KeyFile:
+    """The content and permissions of a key file, read through one descriptor so that they match.
+
+    Every refusal is a `ConfigError`.
 
     Args:
-        path: the file, for messages.
-        status: the status of the open file, so that symbolic links are followed.
-        allow_group_access: whether the file's group is trusted. None takes the value from the environment
-            variable ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``, and is False if that is not set.
-
-    Raises:
-        ConfigError: the environment variable is not a boolean.
+        what: The kind of key, for error messages, such as `"group key"`.
+        limit: The maximum size in bytes.
+        allow_group_access: Whether the file's group is trusted. None takes the value from
+            ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``, and is False if that is not set.
     """
 
-    def __init__(self, path: Path, status: os.stat_result, allow_group_access: bool | None) -> None:
-        self._path = path
+    def __init__(
+        self, path: str | Path, what: str, *, limit: int, allow_group_access: bool | None = None
+    ) -> None:
+        self._path = Path(path)
+        self._name = f"the {what} file {path}"
+        try:
+            with self._path.open("rb") as file:
+                status = os.fstat(file.fileno())
+                self.content: Final = file.read(limit + 1)
+        except (OSError, ValueError) as error:  # ValueError: a null byte in the path
+            reason = getattr(error, "strerror", None) or error
+            raise ConfigError(f"{self._name} cannot be read: {reason}") from error
+        if len(self.content) > limit:
+            raise ConfigError(f"{self._name} is longer than {limit} bytes")
         self._mode = stat.S_IMODE(status.st_mode)
         self._owner = status.st_uid
         self._allowed = _from_environment() if allow_group_access is None else allow_group_access
+        groups = {os.getegid(), *os.getgroups()}
         #: True if the file is readable by a group that this process belongs to.
-        self._shared = bool(self._mode & stat.S_IRGRP) and status.st_gid in {
-            os.getegid(),
-            *os.getgroups(),
-        }
+        self._shared = bool(self._mode & stat.S_IRGRP) and status.st_gid in groups
 
-    def secret_problem(self) -> str | None:
-        """Return why the file is unsafe for a secret, as a phrase that follows its name, or None."""
-        foreign = self._owner != os.geteuid()
+    def require_private(self) -> None:
+        """Check that the file is safe for a secret: no other user owns it, or can read or write it."""
         if self._mode & stat.S_IRWXO:
             mode = 640 if self._allowed else 600
-            return (
-                f"can be read by others (mode {self._mode:04o}); run: chmod {mode} {self._path}, and replace "
-                "the key if it may have been seen. allow_group_access permits access by the file's group "
-                "only: mount a Kubernetes secret with defaultMode 0440"
+            raise ConfigError(
+                f"{self._name} can be read by others (mode {self._mode:04o}); run: chmod {mode} "
+                f"{self._path}, and replace the key if it may have been seen. allow_group_access permits "
+                "access by the file's group only: mount a Kubernetes secret with defaultMode 0440"
             )
-        if foreign and not (self._allowed and self._shared):
-            return (
-                f"belongs to user {self._owner}, not to {os.geteuid()}; run as its owner, or make a copy "
-                f"of your own{self._owner_hint()}"
+        if self._owner != os.geteuid() and not (self._allowed and self._shared):
+            raise ConfigError(
+                f"{self._name} belongs to user {self._owner}, not to {os.geteuid()}; run as its owner, "
+                f"or make a copy of your own{self._owner_hint()}"
             )
         if self._mode & stat.S_IRWXG and not self._allowed:
-            return (
-                f"can be read by others in its group (mode {self._mode:04o}); "
+            raise ConfigError(
+                f"{self._name} can be read by others in its group (mode {self._mode:04o}); "
                 f"run: chmod 600 {self._path}{_HINT}"
             )
-        return None
 
-    def public_problem(self) -> str | None:
-        """Return why a public key in the file cannot be trusted, as a phrase that follows its name, or
-        None.
-        """
+    def require_trusted(self) -> None:
+        """Check that the file is safe for a trusted public key: only this user and root can write it."""
         if self._owner not in (os.geteuid(), 0) and not (self._allowed and self._shared):
-            return (
-                f"belongs to user {self._owner}, who can put another key there; make a copy of your "
-                f"own{self._owner_hint()}"
+            raise ConfigError(
+                f"{self._name} belongs to user {self._owner}, who can put another key there; make a "
+                f"copy of your own{self._owner_hint()}"
             )
         writable = (
-            f"has mode {self._mode:04o}, so others can put another key there; "
+            f"{self._name} has mode {self._mode:04o}, so others can put another key there; "
             f"run: chmod go-w {self._path}"
         )
         if self._mode & stat.S_IWOTH:
-            return writable
+            raise ConfigError(writable)
         if self._mode & stat.S_IWGRP and not self._allowed:
-            return writable + _HINT
-        return None
+            raise ConfigError(writable + _HINT)
 
     def _owner_hint(self) -> str:
         if self._shared:
@@ -102,63 +106,6 @@ def _from_environment() -> bool:
         return msgspec.convert(value, bool, strict=False)
     except msgspec.ValidationError as error:
         raise ConfigError(f"{_VARIABLE} is {value!r}; set it to true or false") from error
-
-
-class KeyFile:
-    """The content and permissions of a key file, read through one descriptor so that they match.
-
-    Args:
-        path: The file.
-        what: The kind of key, for error messages, such as `"group key"`.
-        limit: The maximum size in bytes.
-        allow_group_access: See `FileAccess`.
-
-    Attributes:
-        content: The bytes of the file.
-        mode: The permission bits.
-
-    Raises:
-        ConfigError: The file cannot be read or exceeds the limit.
-    """
-
-    __slots__ = ("_access", "_name", "_path", "content", "mode")
-
-    def __init__(
-        self, path: str | Path, what: str, *, limit: int, allow_group_access: bool | None = None
-    ) -> None:
-        self._path = Path(path)
-        self._name = f"the {what} file {path}"
-        try:
-            with self._path.open("rb") as file:
-                status = os.fstat(file.fileno())
-                self.mode: Final = stat.S_IMODE(status.st_mode)
-                self.content: Final = file.read(limit + 1)
-        except (OSError, ValueError) as error:  # ValueError: a null byte in the path
-            raise ConfigError(f"{self._name} cannot be read: {error}") from error
-        if len(self.content) > limit:
-            raise ConfigError(f"{self._name} is longer than {limit} bytes")
-        self._access = FileAccess(self._path, status, allow_group_access)
-
-    def require_private(self) -> None:
-        """Check that the file is safe for a secret.
-
-        Raises:
-            ConfigError: Another user owns the file or can read or write it.
-        """
-        if problem := self._access.secret_problem():
-            raise ConfigError(f"{self._name} {problem}")
-
-    def require_trusted(self) -> None:
-        """Check that the file is safe for a public key that this node trusts.
-
-        Raises:
-            ConfigError: A user other than this one and root can write the file.
-        """
-        if problem := self._access.public_problem():
-            raise ConfigError(f"{self._name} {problem}")
-
-    def __repr__(self) -> str:
-        return f"KeyFile({self._path}, mode={self.mode:04o}, {len(self.content)} bytes)"
 
 
 def read_secret_file(

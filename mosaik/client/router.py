@@ -26,6 +26,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from mosaik._util.pacing import Backoff
 from mosaik.client.connection import Connection, Credentials, connect
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.search import MemberSearch, addresses_of, most_specific
@@ -62,7 +63,7 @@ class Router:
         self._dispatcher = dispatcher
         #: Set when the connection closes or the member's status changes.
         self._changed = asyncio.Event()
-        self._delay = _MIN_DELAY
+        self._backoff = Backoff(_MIN_DELAY, _MAX_DELAY)
         self._connected_at = float("-inf")
         self._task = asyncio.get_running_loop().create_task(self._run(), name="mosaik client")
 
@@ -144,7 +145,7 @@ class Router:
         def on_replies(replies: Replies) -> None:
             if replies.status is not None:
                 self._search.learn(replies.status.members)
-                self._delay = _MIN_DELAY
+                self._backoff.reset()
                 self._changed.set()
             dispatcher.on_replies(replies)
 
@@ -160,7 +161,7 @@ class Router:
 
         log.debug("connected to %s", connection.address)
         self._search.learn(connection.status.members)
-        self._delay = _MIN_DELAY
+        self._backoff.reset()
         self._connected_at = asyncio.get_running_loop().time()
         connection.start(on_replies, on_close, dispatcher.is_waiting)
         dispatcher.attach(connection)
@@ -172,7 +173,7 @@ class Router:
 
     async def _back_off(self, limit: float) -> None:
         """Wait before the next search. A delay above ``limit`` ends when the client has a call."""
-        delay, self._delay = self._delay, min(2 * self._delay, _MAX_DELAY)
+        delay = self._backoff.next()
         await self._wait(min(delay, limit))
         if delay > limit:
             with suppress(TimeoutError):

@@ -23,6 +23,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from mosaik._util.logging import RateLimitedLog
+from mosaik._util.pacing import Backoff, jittered, run_scans
 from mosaik.discovery.address_book import MAX_ENTRIES
 from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
@@ -33,10 +34,6 @@ from mosaik.transport.address import HostPort
 
 #: A link that lasted this many seconds resets the peer's backoff.
 _STABLE_LINK_AGE: Final = 10.0
-#: After a scan for targets, the dialler sleeps this many times as long as the scan took. Unverified
-#: peers control the size of the catalog and how often dials fail, so the scan's CPU share must be
-#: bounded.
-_IDLE_FACTOR: Final = 9
 
 log = logging.getLogger("mosaik.discovery")
 
@@ -117,7 +114,7 @@ class NeighbourDialer:
         #: For each bootstrap address dialled so far, whether this node itself answered the last
         #: dial.
         self._is_own: dict[str, bool] = {}
-        self._failures: dict[_Key, int] = {}
+        self._backoffs: dict[_Key, Backoff] = {}
         self._not_before: dict[_Key, float] = {}
         self._dialling: dict[_Target, asyncio.Task[None]] = {}
         self._wakeup = asyncio.Event()
@@ -125,25 +122,8 @@ class NeighbourDialer:
         self._quiet = RateLimitedLog(log)
 
     async def run(self) -> None:
-        """Dial targets as they become due, until cancelled."""
-        try:
-            while True:
-                self._wakeup.clear()
-                started_at = self._loop.time()
-                wait = self._start_due_dials()
-                # Bound the share of the event loop, however often peers cause a wakeup.
-                await asyncio.sleep(_IDLE_FACTOR * (self._loop.time() - started_at))
-                try:
-                    async with asyncio.timeout(wait):
-                        await self._wakeup.wait()
-                except TimeoutError:
-                    pass  # a backoff has expired
-        finally:
-            tasks = list(self._dialling.values())
-            for task in tasks:
-                task.cancel()
-            if tasks:
-                await asyncio.wait(tasks)
+        """Dial targets as they become due, until cancelled. Unverified peers control a scan's cost."""
+        await run_scans(self._start_due_dials, self._wakeup, self._dialling.values())
 
     def status(self, neighbours: Mapping[PeerId, GossipPeer]) -> BootstrapStatus:
         """Return the bootstrap progress, given the current neighbours."""
@@ -165,22 +145,16 @@ class NeighbourDialer:
     def link_lost(self, neighbour: GossipPeer) -> None:
         """Schedule a redial: soon if the link was stable, with a growing backoff if it was short-lived."""
         if neighbour.age() > _STABLE_LINK_AGE:
-            self._failures.pop(neighbour.peer, None)
+            self._backoffs.pop(neighbour.peer, None)
         self._back_off(neighbour.peer)
         for address, peer in self._bootstrap_peers.items():
             if peer == neighbour.peer:
                 self._not_before[address] = self._not_before[neighbour.peer]
         self._wakeup.set()
 
-    def reset_backoff(self, peer: PeerId) -> None:
-        """Clear the backoff of a peer that is new or has restarted."""
-        self._failures.pop(peer, None)
-        self._not_before.pop(peer, None)
-        self._wakeup.set()
-
     def forget(self, peer: PeerId) -> None:
-        """Drop the state of a peer that has left the catalog."""
-        self._failures.pop(peer, None)
+        """Clear the backoff of a peer that is new, has restarted or has left the catalog."""
+        self._backoffs.pop(peer, None)
         self._not_before.pop(peer, None)
 
     def _start_due_dials(self) -> float | None:
@@ -266,20 +240,15 @@ class NeighbourDialer:
             self._wakeup.set()
 
     def _back_off(self, key: _Key) -> None:
-        if len(self._failures) > 2 * self._config.max_peers:
+        if len(self._backoffs) > 2 * self._config.max_peers:
             # Bound the memory used by transient peers. Live peers are merely redialled early.
-            self._failures.clear()
+            self._backoffs.clear()
             self._not_before.clear()
-        failures = self._failures.get(key, 0)
-        self._failures[key] = failures + 1
-        backoff = min(
-            self._config.max_backoff, self._config.initial_backoff * 2.0 ** min(failures, 32)
-        )
-        self._postpone(key, backoff)
+        fresh = Backoff(self._config.initial_backoff, self._config.max_backoff)
+        self._postpone(key, self._backoffs.setdefault(key, fresh).next())
 
     def _postpone(self, key: _Key, seconds: float) -> None:
-        spread = random.uniform(0.5, 1.5)  # noqa: S311 - not for security
-        self._not_before[key] = self._loop.time() + seconds * spread
+        self._not_before[key] = self._loop.time() + jittered(seconds)
 
 
 def _is_hostname(address: str) -> bool:

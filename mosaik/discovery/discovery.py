@@ -428,7 +428,8 @@ class Discovery:
         """Handle a new or updated entry in the catalog."""
         new = result is UpsertResult.NEW
         if new or entry.version.update_ms - entry.version.start_ms < 1000:
-            self._dialer.reset_backoff(entry.peer)
+            self._dialer.forget(entry.peer)
+            self._dialer.wake()
         if not entry.groups.isdisjoint(self.me().groups):
             self._address_book.record(entry)
         self._subscribers.publish(PeerDiscovered(entry) if new else PeerUpdated(entry))

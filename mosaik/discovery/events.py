@@ -7,7 +7,7 @@ import logging
 import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from typing import Final, Generic, Self, TypeVar
+from typing import Final, Generic, TypeVar
 
 import msgspec
 
@@ -111,9 +111,6 @@ class Events(AsyncIterator[PeerEvent]):
         self._cancel()
         self._closed = True
         self._ready.set()
-
-    def __aiter__(self) -> Self:
-        return self
 
     async def __anext__(self) -> PeerEvent:
         while not self._queue:

@@ -32,7 +32,7 @@ from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SecretKey
 
 #: The authority's private key, which is public on purpose. See the theory of operation.
-_AUTHORITY_SECRET: Final = b"mosaik: everyone knows this key."
+_AUTHORITY_KEY: Final = Ed25519PrivateKey.from_private_bytes(b"mosaik: everyone knows this key.")
 
 # Certificates are valid at all times, so that a wrong clock cannot lock a node out.
 _NOT_BEFORE: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -47,22 +47,27 @@ _AUTHORITY_NAME: Final = _x509_name("mosaik peers")
 
 
 @cache
-def _authority() -> tuple[Ed25519PrivateKey, x509.Certificate]:
-    key = Ed25519PrivateKey.from_private_bytes(_AUTHORITY_SECRET)
-    certificate = (
+def _authority() -> x509.Certificate:
+    return _certificate(_AUTHORITY_NAME, _AUTHORITY_KEY.public_key(), is_authority=True)
+
+
+def _certificate(name: x509.Name, key: Ed25519PublicKey, *, is_authority: bool) -> x509.Certificate:
+    constraints = x509.BasicConstraints(ca=is_authority, path_length=0 if is_authority else None)
+    issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(_AUTHORITY_KEY.public_key())
+    return (
         x509.CertificateBuilder()
-        .subject_name(_AUTHORITY_NAME)
+        .subject_name(name)
         .issuer_name(_AUTHORITY_NAME)
-        .public_key(key.public_key())
-        .serial_number(1)
+        .public_key(key)
+        .serial_number(1 if is_authority else 2)
         .not_valid_before(_NOT_BEFORE)
         .not_valid_after(_NOT_AFTER)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_usage(signs_certificates=True), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .sign(key, None)
+        .add_extension(constraints, critical=True)
+        .add_extension(_usage(signs_certificates=is_authority), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
+        .add_extension(issuer, critical=False)
+        .sign(_AUTHORITY_KEY, None)
     )
-    return key, certificate
 
 
 def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
@@ -80,25 +85,8 @@ def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
 
 
 def _leaf(secret: SecretKey) -> x509.Certificate:
-    authority, issuer = _authority()
-    public = secret.private_key.public_key()
-    return (
-        x509.CertificateBuilder()
-        .subject_name(_x509_name(secret.peer.hex()))
-        .issuer_name(issuer.subject)
-        .public_key(public)
-        .serial_number(2)
-        .not_valid_before(_NOT_BEFORE)
-        .not_valid_after(_NOT_AFTER)
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_usage(signs_certificates=False), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
-        .add_extension(
-            x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.public_key()),
-            critical=False,
-        )
-        .sign(authority, None)
-    )
+    name = _x509_name(secret.peer.hex())
+    return _certificate(name, secret.private_key.public_key(), is_authority=False)
 
 
 def server_context(secret: SecretKey) -> ssl.SSLContext:
@@ -116,7 +104,7 @@ def _context(role: int, secret: SecretKey) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # a peer is identified by its key, not by its address
     context.verify_mode = ssl.CERT_REQUIRED
-    authority = _authority()[1].public_bytes(serialization.Encoding.DER)
+    authority = _authority().public_bytes(serialization.Encoding.DER)
     context.load_verify_locations(cadata=authority)
     if role == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0  # no session resumption: every link authenticates both keys

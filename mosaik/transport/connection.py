@@ -53,7 +53,7 @@ class Receiver(Protocol):
         """Handle a protocol violation, or an exception raised by `frame_received`."""
         ...
 
-    def connection_closed(self, code: int, reason: str, died: bool) -> None: ...
+    def mark_closed(self, code: int, reason: str, died: bool) -> None: ...
 
 
 class Connection(asyncio.Protocol):
@@ -242,7 +242,7 @@ class Connection(asyncio.Protocol):
     def _finish(self, code: int, reason: str, *, died: bool) -> None:
         if self.receiver is not None:
             receiver, self.receiver = self.receiver, None
-            receiver.connection_closed(code, reason, died)
+            receiver.mark_closed(code, reason, died)
         elif not self.established.done():
             self.established.set_exception(LinkClosed(code, reason))
             self.established.exception()  # mark it as retrieved, because there may be no waiter

@@ -16,13 +16,14 @@ from typing import Final, Self
 
 from mosaik._util.file_lock import FileLock, LockHeld
 from mosaik._util.fs import sync_directory
-from mosaik._util.secret_file import FileAccess
+from mosaik._util.secret_file import read_secret_file
 from mosaik.errors import ConfigError
-from mosaik.primitives.ids import DIGEST_SIZE, PeerId
+from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SecretKey
 
 KEY_NAME: Final = "key"
 LOCK_NAME: Final = "lock"
+_MAX_FILE: Final = 64 * 1024
 
 
 class Identity:
@@ -156,14 +157,7 @@ def read_key_file(path: Path, *, allow_group_access: bool | None = None) -> Secr
         ConfigError: The file is missing, readable by other users, owned by another user, or not a
             key.
     """
-    try:
-        with path.open("rb") as file:
-            status = os.fstat(file.fileno())
-            text = file.read(4 * DIGEST_SIZE)
-    except OSError as error:
-        raise ConfigError(f"the key file {path} cannot be read: {error.strerror}") from error
-    if problem := FileAccess(path, status, allow_group_access).secret_problem():
-        raise ConfigError(f"the key file {path} {problem}")
+    text = read_secret_file(path, "key", limit=_MAX_FILE, allow_group_access=allow_group_access)
     try:
         return SecretKey.from_bytes(bytes.fromhex(text.decode("ascii").strip()))
     except ValueError as error:

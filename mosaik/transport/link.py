@@ -46,7 +46,7 @@ class BaseLink(ABC):
         self._handler: Callable[[bytes], None] | None = None
         self._close_handler: Callable[[int, str, bool], None] | None = None
         self._end: tuple[int, str, bool] | None = None
-        self._stopped = False  # closed by this side, so queued frames are not delivered
+        self._stopped = False
 
     @property
     def missing_bytes(self) -> int:
@@ -141,8 +141,8 @@ class BaseLink(ABC):
                 frame = self._queue.popleft()
                 self._on_dequeue(len(frame))
                 handler(frame)
-        except Exception as error:  # noqa: BLE001 - reported by `_handler_failed`, never swallowed
-            self._handler_failed(error)
+        except Exception as error:  # noqa: BLE001 - reported by `frame_failed`, never swallowed
+            self.frame_failed(error)
         self._deliver = handler
 
     def _wake(self) -> None:
@@ -150,7 +150,7 @@ class BaseLink(ABC):
         if waiter is not None and not waiter.done():
             waiter.set_result(None)
 
-    def _handler_failed(self, error: Exception) -> None:
+    def frame_failed(self, error: Exception) -> None:
         """Close the link after a handler raised. Log a peer's bad frame; report anything else as a bug."""
         if isinstance(error, ProtocolViolation | CodecError):
             _quiet.warning(
@@ -163,7 +163,12 @@ class BaseLink(ABC):
         )
         self.close(CloseReason.UNEXPECTED_CLOSE, "internal error")
 
-    def _mark_closed(self, code: int, reason: str, died: bool) -> None:
+    def stop(self, code: int, reason: str) -> None:
+        """Record that this side has closed the link, so that queued frames are not delivered."""
+        self._stopped = True
+        self.mark_closed(code, reason, died=False)
+
+    def mark_closed(self, code: int, reason: str, died: bool) -> None:
         if self._end is not None:
             return
         self._end = (code, reason, died)

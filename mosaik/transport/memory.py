@@ -138,7 +138,7 @@ class MemoryLink(BaseLink):
         self._stopped = True
         # first, because a link with an empty outbox is removed from the hub
         self._outbox.append(close)
-        self._mark_closed(close.code, close.reason, died=False)
+        self.mark_closed(close.code, close.reason, died=False)
         self.schedule()
 
     def schedule(self) -> None:
@@ -156,7 +156,7 @@ class MemoryLink(BaseLink):
         while self._outbox:
             item = self._outbox.popleft()
             if isinstance(item, _Close):
-                other.peer_closed(item)
+                other.mark_closed(*item)
             else:
                 self._backlog -= len(item)
                 other.frame_received(item)
@@ -170,22 +170,14 @@ class MemoryLink(BaseLink):
             return
         try:
             self._deliver(frame)
-        except Exception as error:  # noqa: BLE001 - reported by `_handler_failed`, never swallowed
-            self._handler_failed(error)
+        except Exception as error:  # noqa: BLE001 - reported by `frame_failed`, never swallowed
+            self.frame_failed(error)
 
-    def peer_closed(self, close: _Close) -> None:
-        """Handle the close of the other end."""
-        self._mark_closed(*close)
-
-    def _mark_closed(self, code: int, reason: str, died: bool) -> None:
-        super()._mark_closed(code, reason, died)
+    def mark_closed(self, code: int, reason: str, died: bool) -> None:
+        super().mark_closed(code, reason, died)
         if not self._outbox:
             self._hub.links.pop(self, None)
             self._owner.links.pop(self, None)
-
-
-def _refuse(link: Link) -> None:
-    link.close(CloseReason.CANCELLED, "not listening")
 
 
 class MemoryTransport:
@@ -197,7 +189,7 @@ class MemoryTransport:
         self.network = network
         self.address = f"memory:{peer}"
         self.links: dict[MemoryLink, None] = {}
-        self.accept: Callable[[Link], None] = _refuse
+        self.accept: Callable[[Link], None]  # Set by `start`.
 
     @property
     def addresses(self) -> tuple[str, ...]:

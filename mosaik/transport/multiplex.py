@@ -133,7 +133,7 @@ class Multiplexer:
         self.receiving.clear()
         self._owner.on_closed()
         for stream in streams.values():
-            stream.peer_closed(code, reason, died)
+            stream.mark_closed(code, reason, died)
 
     # -- sending ------------------------------------------------------------------------------------
 
@@ -224,7 +224,7 @@ class Multiplexer:
         elif stream is not None:
             code, reason = parse_close(body)
             self.forget(stream)
-            stream.peer_closed(code, reason, died=False)
+            stream.mark_closed(code, reason, died=False)
 
     def _on_open(self, id_: int) -> None:
         if id_ != self._last_remote_id + 2:
@@ -312,15 +312,6 @@ class Substream(BaseLink):
             self.stop(code, reason)
             self.multiplexer.send(self, HEADER.pack(_CLOSE, self.id) + close_body(code, reason))
 
-    def stop(self, code: int, reason: str) -> None:
-        """Record that this side has closed the stream."""
-        self._stopped = True
-        self._mark_closed(code, reason, died=False)
-
-    def peer_closed(self, code: int, reason: str, died: bool) -> None:
-        """Record that the peer has closed the stream, or that the shared link has ended."""
-        self._mark_closed(code, reason, died)
-
     def limit_frames(self, size: int, *, once: bool = False) -> None:
         """Close the stream if a larger frame arrives. See `Link.limit_frames`."""
         self.limit, self._is_limit_once, self._has_protocol_limit = size, once, True
@@ -328,14 +319,14 @@ class Substream(BaseLink):
     def frame_received(self, frame: bytes) -> None:
         """Deliver a frame, and close the stream if that fails."""
         if len(frame) > self.limit:
-            self._handler_failed(ProtocolViolation(f"a frame above {self.limit} bytes"))
+            self.frame_failed(ProtocolViolation(f"a frame above {self.limit} bytes"))
             return
         if self._is_limit_once:
             self.limit, self._is_limit_once = MAX_FRAME, False
         try:
             self._deliver(frame)
-        except Exception as error:  # noqa: BLE001 - reported by `_handler_failed`, never swallowed
-            self._handler_failed(error)
+        except Exception as error:  # noqa: BLE001 - reported by `frame_failed`, never swallowed
+            self.frame_failed(error)
 
     def _on_handler_set(self) -> None:
         if not self._has_protocol_limit:

@@ -117,15 +117,13 @@ class TlsLink(BaseLink):
             _quiet.warning(
                 "%s (%s) is too slow and was disconnected", self.remote.short, self.protocol
             )
-            self._stopped = True
-            self._mark_closed(CloseReason.TOO_MANY, "the peer is too slow", died=False)
+            self.stop(CloseReason.TOO_MANY, "the peer is too slow")
 
     def close(self, code: int = CloseReason.SUCCESS, reason: str = "") -> None:
         """Send the queued frames, then the code and reason, and close the link."""
         if self._end is None:
-            self._stopped = True
             self._connection.close(code, reason)
-            self._mark_closed(code, reason, died=False)
+            self.stop(code, reason)
 
     def limit_frames(self, size: int, *, once: bool = False) -> None:
         """Close the link if a frame header announces more than `size` bytes. See `Link.limit_frames`."""
@@ -142,14 +140,6 @@ class TlsLink(BaseLink):
     def frame_received(self, frame: bytes) -> None:
         """Deliver a received frame."""
         self._deliver(frame)
-
-    def frame_failed(self, error: Exception) -> None:
-        """Close the link because a frame could not be handled."""
-        self._handler_failed(error)
-
-    def connection_closed(self, code: int, reason: str, died: bool) -> None:
-        """Record that the peer closed the link or that the socket was lost."""
-        self._mark_closed(code, reason, died)
 
     # Backpressure: stop reading from the socket while too many frames are unread.
 
@@ -212,7 +202,7 @@ class TlsTransport:
         self._server_context: SSLContext | None = None
         self._client_context = client_context(secret)
         self._quiet = RateLimitedLog(log)
-        self._accept: Callable[[Link], None] = _refuse
+        self._accept: Callable[[Link], None]  # Set by `start`.
         self._listener: Listener | None = None
         self._half_open: dict[asyncio.Task[None], bytes] = {}  # handshake task -> source key
         self._resolver = Resolver()
@@ -262,7 +252,7 @@ class TlsTransport:
             await asyncio.wait(tasks)
         for connection in list(self._connections):
             if connection.receiver is not None:
-                connection.receiver.connection_closed(
+                connection.receiver.mark_closed(
                     CloseReason.GRACEFUL_SHUTDOWN, "this node shut down", False
                 )
             connection.close(CloseReason.GRACEFUL_SHUTDOWN, "the node shut down")
@@ -474,10 +464,6 @@ class TlsTransport:
                 del self._links_per_peer[remote]
 
         connection.lost.add_done_callback(forget)
-
-
-def _refuse(link: Link) -> None:
-    link.close(CloseReason.CANCELLED, "not listening")
 
 
 def _remote(connection: Connection) -> PeerId:

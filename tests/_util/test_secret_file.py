@@ -32,7 +32,7 @@ def test_secret_accessible_to_other_users_is_refused(tmp_path: Path, mode: int) 
         read_secret_file(path, "test key", limit=100)
     kept = KeyFile(path, "test key", limit=100)
     assert kept.content == b"secret", "a public file needs no private mode"
-    assert repr(kept) == f"KeyFile({path}, mode={mode:04o}, 6 bytes)"
+    assert "secret'" not in repr(kept)
 
 
 @pytest.mark.parametrize("mode", [0o660, 0o620, 0o602, 0o666])

@@ -440,7 +440,7 @@ async def test_made_up_absent_members_cause_a_bounded_number_of_dials_and_links(
 
     for module in (address_book, dialer):
         monkeypatch.setattr(module, "MAX_ENTRIES", 4)
-    monkeypatch.setattr(dialer, "_IDLE_FACTOR", 0)
+    monkeypatch.setattr("mosaik._util.pacing.IDLE_FACTOR", 0)
     one = await net.node(min_neighbours=1, max_neighbours=2)
     one.discovery.add_groups(NETWORK)
     await attacker.dial(one)

@@ -82,7 +82,7 @@ class RecordingReceiver:
         assert isinstance(error, ProtocolViolation), error
         self.events.append(str(error))
 
-    def connection_closed(self, code: int, reason: str, died: bool) -> None:
+    def mark_closed(self, code: int, reason: str, died: bool) -> None:
         self.events.append((code, reason, died))
 
 

@@ -151,7 +151,7 @@ async def test_client_without_certificate_is_rejected(node: Node) -> None:
 def self_signed(
     tmp_path: Path, key: Ed25519PrivateKey | ec.EllipticCurvePrivateKey, *, by_authority: bool
 ) -> ssl.SSLContext:
-    authority, issuer = certificates._authority()
+    authority, issuer = certificates._AUTHORITY_KEY, certificates._authority()
     certificate = (
         x509.CertificateBuilder()
         .subject_name(certificates._x509_name("me"))

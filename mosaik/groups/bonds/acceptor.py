@@ -10,8 +10,9 @@ from typing import Final
 from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import LinkClosed
 from mosaik.groups.bonds.connection import MAX_HANDSHAKES
-from mosaik.groups.bonds.handshake import HandshakeFailed, read_start
+from mosaik.groups.bonds.handshake import HandshakeFailed, receive
 from mosaik.groups.bonds.mesh import HANDSHAKE_TIMEOUT, Mesh
+from mosaik.groups.bonds.wire import start_codec
 from mosaik.primitives.ids import Digest
 from mosaik.transport.contract import CloseReason, Link
 from mosaik.transport.multiplex import Substream
@@ -69,7 +70,7 @@ class Acceptor:
 
     async def _route(self, link: Link) -> None:
         try:
-            start = await read_start(link, HANDSHAKE_TIMEOUT)
+            start = await receive(link, start_codec, HANDSHAKE_TIMEOUT)
         except HandshakeFailed as error:
             _limited_log.warning("%s sent an invalid handshake: %s", link.remote.short, error)
             self._refuse(link, error.code, str(error)[:200])

@@ -23,9 +23,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from mosaik.errors import CodecError, GroupMismatch, LinkClosed
+from mosaik.errors import GroupMismatch, LinkClosed
 from mosaik.groups._host import HostNode
-from mosaik.groups.bonds.handshake import Handshake, HandshakeFailed
+from mosaik.groups.bonds.handshake import Handshake, HandshakeFailed, receive
 from mosaik.groups.bonds.wire import MAX_HANDSHAKE, Comparison, comparison_codec
 from mosaik.groups.config import GroupConfig
 from mosaik.primitives.ids import Digest, PeerId
@@ -124,10 +124,7 @@ class Comparisons:
             link.close(CloseReason.SUCCESS, "compared")
 
     async def _receive(self, link: Link) -> Comparison:
-        try:
-            return comparison_codec.decode(await link.receive(self._timeout))
-        except CodecError as error:
-            raise HandshakeFailed(CloseReason.INVALID_HANDSHAKE, str(error)) from error
+        return await receive(link, comparison_codec, self._timeout)
 
     def _record(self, peer: PeerId, other: Digest, theirs: Mapping[str, str] | None) -> None:
         mismatch = _mismatch(peer, other, self._config.components, theirs)

@@ -32,8 +32,8 @@ import math
 import random
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable
 from typing import Final, NamedTuple
-from weakref import WeakValueDictionary
 
+from mosaik._util.pacing import Backoff, jittered, run_scans
 from mosaik._util.turn_queue import TurnQueue
 from mosaik.consensus import View
 from mosaik.groups.config import ConsensusConfig
@@ -59,24 +59,11 @@ class DialLimit:
         """Record that a dial has just failed."""
         loop = asyncio.get_running_loop()
         self._failed_at = loop.time()
-        loop.call_later(_FAILURE_MEMORY, lambda: self)  # `DialLimits` holds it only weakly.
+        loop.call_later(_FAILURE_MEMORY, lambda: self)  # `Peering` holds it only weakly.
 
     def has_failed_since(self, time: float) -> bool:
         """Return True if a dial failed after, or just before, this time of the event loop."""
         return self._failed_at > time - _FAILURE_MEMORY
-
-
-class DialLimits:
-    """The dial limits of one node, shared by its groups. Each exists only while it is in use."""
-
-    def __init__(self) -> None:
-        self._limits: Final[WeakValueDictionary[tuple[PeerId, str], DialLimit]] = (
-            WeakValueDictionary()
-        )
-
-    def for_address(self, peer: PeerId, address: str) -> DialLimit:
-        """Return the limit on concurrent dials to this address of ``peer``, creating it if needed."""
-        return self._limits.setdefault((peer, address), DialLimit())
 
 
 #: Seconds between two checks whether a new bond has had its effect.
@@ -163,11 +150,9 @@ MAX_ATTEMPTS: Final = 16
 #: Seconds for which a failed attempt keeps its slot. Without this delay, addresses that refuse at
 #: once would be dialled in a busy loop.
 FAILURE_DELAY: Final = 0.2
-#: Seconds before the same peer is tried again. The delay doubles up to the maximum.
-_MIN_BACKOFF: Final = 0.05
-_MAX_BACKOFF: Final = 2.0
-#: After each piece of work for unverified peers, pause for this multiple of its duration.
-IDLE_FACTOR: Final = 9
+#: Seconds before a failed dial is retried. The delay doubles up to the maximum.
+MIN_BACKOFF: Final = 0.05
+MAX_BACKOFF: Final = 2.0
 
 
 class _RetryState(NamedTuple):
@@ -175,6 +160,7 @@ class _RetryState(NamedTuple):
 
     attempts: int
     due: float
+    backoff: Backoff
 
 
 class PeerSearch:
@@ -209,24 +195,12 @@ class PeerSearch:
 
     async def run(self) -> None:
         """Search until cancelled."""
-        try:
-            while True:
-                self._awake.clear()
-                started_at = self._loop.time()
-                wait = self._start_next() if len(self._tasks) < MAX_ATTEMPTS else None
-                # Leave most of the loop's time to the members, however many candidates there are.
-                await asyncio.sleep(IDLE_FACTOR * (self._loop.time() - started_at))
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(wait):
-                        await self._awake.wait()
-        finally:
-            tasks = list(self._tasks.values())
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+        await run_scans(self._start_next, self._awake, self._tasks.values())
 
     def _start_next(self) -> float | None:
         """Start an attempt if one is due. Return the seconds until the next, or None if there is none."""
+        if len(self._tasks) >= MAX_ATTEMPTS:
+            return None
         now = self._loop.time()
         waiting = [each for each in self._candidates() if each.entry.peer not in self._tasks]
         peers = (each.entry.peer for each in waiting)
@@ -241,25 +215,22 @@ class PeerSearch:
         if not self._admits(chosen):
             return 0.0
         peer = chosen.entry.peer
-        retry = self._retries.pop(peer, _RetryState(0, 0.0))
+        retry = self._retries.pop(peer, _RetryState(0, 0.0, Backoff(MIN_BACKOFF, MAX_BACKOFF)))
         name = f"mosaik search {peer.short}"
-        self._tasks[peer] = self._loop.create_task(
-            self._run_attempt(chosen, retry.attempts), name=name
-        )
+        self._tasks[peer] = self._loop.create_task(self._run_attempt(chosen, retry), name=name)
         return 0.0
 
     def _due(self, candidate: SignedPeerEntry) -> float:
         retry = self._retries.get(candidate.entry.peer)
         return 0.0 if retry is None else retry.due
 
-    async def _run_attempt(self, candidate: SignedPeerEntry, attempts: int) -> None:
-        peer, addresses = candidate.entry.peer, candidate.entry.addresses
+    async def _run_attempt(self, candidate: SignedPeerEntry, retry: _RetryState) -> None:
+        peer, addresses, attempts = candidate.entry.peer, candidate.entry.addresses, retry.attempts
         try:
             if not addresses or not await self._attempt(peer, addresses[attempts % len(addresses)]):
                 await asyncio.sleep(FAILURE_DELAY)  # Keep the slot, to avoid a busy loop.
         finally:
-            pause = min(_MIN_BACKOFF * 2.0 ** min(attempts, 32), _MAX_BACKOFF)
-            pause *= random.uniform(0.5, 1.5)  # noqa: S311  # jitter only
-            self._retries[peer] = _RetryState(attempts + 1, self._loop.time() + pause)
+            due = self._loop.time() + jittered(retry.backoff.next())
+            self._retries[peer] = _RetryState(attempts + 1, due, retry.backoff)
             del self._tasks[peer]
             self._awake.set()

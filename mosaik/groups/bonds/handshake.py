@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Callable
-from typing import Final
+from typing import Final, TypeVar
 
 from mosaik.errors import CodecError, GroupError
 from mosaik.groups.bonds.connection import SharedConnection
@@ -30,11 +30,13 @@ from mosaik.groups.bonds.wire import (
     start_codec,
 )
 from mosaik.groups.config import GroupConfig
+from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.machine_record import Schema
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
+T = TypeVar("T")
 _NO_MACHINE: Final = MachineInfo()
 
 
@@ -113,10 +115,7 @@ class Handshake:
         """
         link.limit_frames(MAX_HANDSHAKE, once=True)
         self.start(link, entry, machine)
-        try:
-            end = end_codec.decode(await link.receive(timeout))
-        except CodecError as error:
-            raise HandshakeFailed(CloseReason.INVALID_HANDSHAKE, str(error)) from error
+        end = await receive(link, end_codec, timeout)
         self.check(link, end.proof, by_initiator=False)
         return self._entry_of(link, end.entry), end
 
@@ -184,15 +183,9 @@ class Handshake:
         return entry
 
 
-async def read_start(link: Link, timeout: float) -> HandshakeStart:
-    """Receive an initiator's first frame.
-
-    Raises:
-        HandshakeFailed: The frame is invalid.
-        LinkClosed: The link closed first.
-        TimeoutError: No frame arrived within ``timeout`` seconds.
-    """
+async def receive(link: Link, codec: Codec[T], timeout: float) -> T:
+    """Receive a frame of a handshake, or raise `HandshakeFailed`, `LinkClosed` or `TimeoutError`."""
     try:
-        return start_codec.decode(await link.receive(timeout))
+        return codec.decode(await link.receive(timeout))
     except CodecError as error:
         raise HandshakeFailed(CloseReason.INVALID_HANDSHAKE, str(error)) from error

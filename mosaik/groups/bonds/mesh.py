@@ -38,11 +38,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 from mosaik._util.logging import RateLimitedLog
+from mosaik._util.pacing import IDLE_FACTOR, Backoff, jittered
 from mosaik.consensus import View
 from mosaik.errors import (
     GroupMismatch,
@@ -55,7 +55,7 @@ from mosaik.groups.bonds.admission import NO_TICKET, Admission
 from mosaik.groups.bonds.bond import Bond, BondEvent, BondTable, BondTermination
 from mosaik.groups.bonds.comparison import Comparisons
 from mosaik.groups.bonds.connection import SharedConnection
-from mosaik.groups.bonds.dialer import IDLE_FACTOR, BondPacer, DialLimit, PeerSearch
+from mosaik.groups.bonds.dialer import MAX_BACKOFF, MIN_BACKOFF, BondPacer, DialLimit, PeerSearch
 from mosaik.groups.bonds.handshake import Handshake, HandshakeFailed
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.schemas import SchemaCheck
@@ -79,9 +79,6 @@ _limited_log: Final = RateLimitedLog(log)
 #: Seconds that either side waits for the other's part of a handshake.
 HANDSHAKE_TIMEOUT: Final = 2.0
 _DIAL_TIMEOUT: Final = 5.0
-#: Seconds before a failed dial is retried. The delay doubles up to the maximum.
-_MIN_BACKOFF: Final = 0.05
-_MAX_BACKOFF: Final = 2.0
 #: Seconds after which a bond counts as stable, which resets the backoff.
 _STABLE_AGE: Final = 10.0
 #: The most seconds between two checks for expired tickets, because the wall clock may jump.
@@ -167,7 +164,7 @@ class Mesh:
             config.consensus, lambda: [bond.remote for bond in bonds], lambda: listener.view
         )
         #: The delay before redialling each peer if its next bond ends before it is stable.
-        self._backoffs: dict[PeerId, float] = {}
+        self._backoffs: dict[PeerId, Backoff] = {}
         self._admission = Admission(config, self.reconcile)
         self._timer: asyncio.TimerHandle | None = None
         self._has_unchecked = False
@@ -214,7 +211,7 @@ class Mesh:
                 self._refuse(bond)
         for entry in missing:
             if self._admission.cached_verdict(entry):
-                self._start_redial(entry.entry.peer, 0.0, _MIN_BACKOFF)
+                self._start_redial(entry.entry.peer)
         self._search.wake()
         self._schedule_reconcile()
 
@@ -297,7 +294,7 @@ class Mesh:
         self._schedule_reconcile()
         return allowed
 
-    def _start_redial(self, peer: PeerId, wait: float, pause: float) -> None:
+    def _start_redial(self, peer: PeerId, wait: float = 0.0, pause: float = MIN_BACKOFF) -> None:
         running = self._redials.get(peer)
         # A finished task is removed only in the next turn, and its bond may have ended in this one.
         is_running = running is not None and not running.done()
@@ -317,7 +314,8 @@ class Mesh:
 
     async def _redial(self, peer: PeerId, wait: float, pause: float) -> None:
         if wait and self._listed(peer) is not None:
-            await asyncio.sleep(wait * random.uniform(0.5, 1.5))  # noqa: S311  # jitter, so that both sides do not dial in lockstep
+            await asyncio.sleep(jittered(wait))  # So that both sides do not dial in lockstep.
+        backoff = Backoff(pause, MAX_BACKOFF)
         while not self.bonds.contains_peer(peer):
             entry = self._listed(peer)
             if entry is None or not self._admission.allows(entry):
@@ -327,8 +325,7 @@ class Mesh:
                 if await self._attempt(peer, address):
                     return
             # The jitter keeps two peers from refusing each other's links in lockstep forever.
-            await asyncio.sleep(pause * random.uniform(0.5, 1.5))  # noqa: S311
-            pause = min(2 * pause, _MAX_BACKOFF)
+            await asyncio.sleep(jittered(backoff.next()))
 
     async def _attempt(self, peer: PeerId, address: str) -> bool:
         """Dial and handshake once. Return True if there is a bond afterwards, from either side's dial."""
@@ -337,7 +334,7 @@ class Mesh:
         self._dialled.add(peer)
         try:
             if self.peering.connection_to(peer) is None:
-                limit = self.peering.dial_limits.for_address(peer, address)
+                limit = self.peering.dial_limits.setdefault((peer, address), DialLimit())
                 queued_at = asyncio.get_running_loop().time()
                 async with limit.turn:
                     if self.bonds.contains_peer(peer) or limit.has_failed_since(queued_at):
@@ -558,17 +555,13 @@ class Mesh:
         self._schedule_reconcile()
 
     def _on_bond_ended(self, bond: Bond, termination: BondTermination) -> None:
-        if self._remove_bond(bond, termination):
-            wait = self._next_backoff(bond)
-            self._start_redial(
-                bond.remote, wait, _MAX_BACKOFF if termination.is_graceful else _MIN_BACKOFF
-            )
-
-    def _next_backoff(self, bond: Bond) -> float:
-        age = asyncio.get_running_loop().time() - bond.formed_at
-        wait = self._backoffs.get(bond.remote, _MIN_BACKOFF) if age < _STABLE_AGE else _MIN_BACKOFF
-        self._backoffs[bond.remote] = min(2 * wait, _MAX_BACKOFF)
-        return wait
+        if not self._remove_bond(bond, termination):
+            return
+        backoff = self._backoffs.setdefault(bond.remote, Backoff(MIN_BACKOFF, MAX_BACKOFF))
+        if asyncio.get_running_loop().time() - bond.formed_at >= _STABLE_AGE:
+            backoff.reset()
+        pause = MAX_BACKOFF if termination.is_graceful else MIN_BACKOFF
+        self._start_redial(bond.remote, backoff.next(), pause)
 
     def _remove_bond(self, bond: Bond, termination: BondTermination) -> bool:
         if not self.bonds.remove(bond):
@@ -595,7 +588,7 @@ class Mesh:
             self._known[peer] = None
         if self._missing(peer) is not None:
             self._pacer.exempt(peer)
-            self._start_redial(peer, 0.0, _MIN_BACKOFF)
+            self._start_redial(peer)
 
     async def stop(self, reason: str, error: Callable[[], GroupTerminated]) -> None:
         """Stop dialling, and end every bond with a goodbye."""

@@ -23,12 +23,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, KeysView
 from typing import Final, Protocol
+from weakref import WeakValueDictionary
 
 from mosaik._util.turn_queue import TurnQueue
 from mosaik.errors import GroupError
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.connection import ConnectionHost, SharedConnection
-from mosaik.groups.bonds.dialer import DialLimits
+from mosaik.groups.bonds.dialer import DialLimit
 from mosaik.groups.config import FAMILY_SIZE, GroupConfig
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import MAX_ENTRY_SIZE, MAX_GROUPS, PeerEntry, SignedPeerEntry
@@ -63,7 +64,7 @@ class Peering:
         accept: Takes over a stream that a peer has opened.
 
     Attributes:
-        dial_limits: The limits on concurrent dials.
+        dial_limits: The limit of each peer's address. It exists only while it is in use.
         failovers: The limit on concurrent failovers.
         elections: The limit on concurrent elections.
     """
@@ -73,7 +74,7 @@ class Peering:
         self._host: Final = ConnectionHost(
             accept, self._learn, self._on_peer_entry, self._on_closed
         )
-        self.dial_limits: Final = DialLimits()
+        self.dial_limits: Final = WeakValueDictionary[tuple[PeerId, str], DialLimit]()
         self.failovers: Final = TurnQueue(_MAX_FAILOVERS)
         self.elections: Final = TurnQueue(_MAX_ELECTIONS)
         self._connections: dict[Multiplexer, SharedConnection] = {}

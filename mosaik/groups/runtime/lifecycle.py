@@ -37,6 +37,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from mosaik._util.pacing import Backoff
 from mosaik._util.shortage import may_be_shortage
 from mosaik.consensus import Consensus, Leave, TransferLeadership, View
 from mosaik.errors import (
@@ -95,9 +96,8 @@ MAX_FAILURES: Final = 3
 #: Seconds of service after which the failure count is reset.
 _FAILURE_RESET_AFTER: Final = 60.0
 #: Seconds before a failed store is reopened. The delay doubles with each attempt, up to the maximum.
-_MIN_BACKOFF: Final = 0.1
+_MIN_BACKOFF: Final = 0.2
 _MAX_BACKOFF: Final = 10.0
-_MAX_DOUBLINGS: Final = 8
 #: Seconds between checks that a remote store still belongs to this node.
 _OWNERSHIP_CHECK_INTERVAL: Final = 1.0
 #: Heartbeat intervals that a closing voter waits for a promotion. A replacement takes about five.
@@ -240,18 +240,17 @@ class RunningGroup:
             await self._shut_down()
 
     async def _serve_despite_shortages(self) -> None:
-        pause = _MIN_BACKOFF
+        backoff = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
         while True:
             try:
                 return await self._serve()
             except Exception as error:  # An import or a driver may report a shortage as anything.
                 if self.has_ended or not may_be_shortage(error):
                     raise
-                pause = min(2 * pause, _MAX_BACKOFF)
-                await self._back_off(pause, error, "out of resources")
+                await self._back_off(backoff.next(), error, "out of resources")
 
     async def _serve(self) -> None:
-        failures = attempts = 0
+        failures, backoff = 0, Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
         while not self._stop.is_set():
             started_at = self._loop.time()
             try:
@@ -270,16 +269,15 @@ class RunningGroup:
                     continue
                 self._corruption = corruption
                 if self._loop.time() - started_at > _FAILURE_RESET_AFTER:
-                    failures = attempts = 0
-                attempts += 1
+                    failures = 0
+                    backoff.reset()
                 count = "transient"
                 if not isinstance(error, _TRANSIENT_ERRORS):
                     failures += 1
                     count = f"{failures} of {MAX_FAILURES}"
                 if failures >= MAX_FAILURES:
                     raise
-                pause = min(_MIN_BACKOFF * 2 ** min(attempts, _MAX_DOUBLINGS), _MAX_BACKOFF)
-                await self._back_off(pause, error, count)
+                await self._back_off(backoff.next(), error, count)
 
     async def _back_off(self, seconds: float, error: Exception, count: str) -> None:
         activity, detail = self.activity, f"{error}; reopening it in {seconds:.1f} s"

@@ -173,14 +173,14 @@ class SimLink(BaseLink):
         if self._end is None:
             self._stopped = True
             self._buffer.append(_CloseFrame(code, reason, died=False))
-            self._mark_closed(code, reason, died=False)
+            self.mark_closed(code, reason, died=False)
             self.flush()
             self._transport.links.pop(self, None)
 
     def _on_reset(self, *, died: bool) -> None:
         """Handle the loss of the connection. `died` means that the remote process exited."""
         if self._end is None:
-            self._mark_closed(CloseReason.UNEXPECTED_CLOSE, "the connection was lost", died)
+            self.mark_closed(CloseReason.UNEXPECTED_CLOSE, "the connection was lost", died)
         self._transport.links.pop(self, None)
         self._network.drop(self)
 
@@ -214,14 +214,14 @@ class SimLink(BaseLink):
         if self._end is not None:
             return
         if isinstance(item, _CloseFrame):
-            self._mark_closed(item.code, item.reason, item.died)
+            self.mark_closed(item.code, item.reason, item.died)
             self._transport.links.pop(self, None)
             self._network.drop(self)
             return
         try:
             self._deliver(item)
         except Exception as error:
-            self._handler_failed(error)
+            self.frame_failed(error)
 
     def discard(self) -> None:
         """Discard this end without notifying the other, because its process has crashed."""

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
+from mosaik._util.pacing import Backoff
 from mosaik.consensus import Consensus, Persist
 from mosaik.errors import CorruptEntry, StorageError, StorageFull
 from mosaik.groups.runtime.activity import Activity
@@ -77,7 +78,7 @@ class LogIO:
         self._stall_timer: asyncio.TimerHandle | None = None
         #: The sequence number of the refused write, and the timer for its retry.
         self._retry: tuple[int, asyncio.TimerHandle] | None = None
-        self._pause = _MIN_BACKOFF
+        self._backoff = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
         self._full_since: float | None = None
         #: Why the store currently accepts no writes. Empty while it does.
         self.write_error = ""
@@ -107,7 +108,8 @@ class LogIO:
                 return
             if error is None:
                 self._activity.sync_latency.observe(time.monotonic() - started_at)
-                self._pause, self._full_since = _MIN_BACKOFF, None
+                self._full_since = None
+                self._backoff.reset()
                 if self.write_error:
                     self._clear_blocked()
                 self._on_persisted(write.sequence)
@@ -123,8 +125,7 @@ class LogIO:
         if self._full_since is None:
             self._full_since = now
         is_overdue = now - self._full_since >= WRITE_STALL_TIMEOUT
-        self._retry = write.sequence, self._loop.call_later(self._pause, self.retry)
-        self._pause = min(2 * self._pause, _MAX_BACKOFF)
+        self._retry = write.sequence, self._loop.call_later(self._backoff.next(), self.retry)
         # A store that refuses even a compaction cannot be helped by another one.
         may_help = bool(batch.entries) or batch.snapshot is None
         if not (may_help and self._free_space()) or is_overdue or self.write_error:

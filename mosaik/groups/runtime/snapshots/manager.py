@@ -29,6 +29,7 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine
 from contextlib import aclosing, closing, suppress
 from typing import Any, Final
 
+from mosaik._util.pacing import Backoff
 from mosaik._util.shortage import is_shortage
 from mosaik.consensus import Compact, SnapshotReceived, View
 from mosaik.errors import (
@@ -107,7 +108,7 @@ class SnapshotManager:
         self._full_index = self._freed_index = 0
         #: The index up to which to prune once no member holds pruning back, or 0.
         self._prune_target = 0
-        self._backoff = _MIN_BACKOFF
+        self._backoff = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
         self._retry_timer: asyncio.TimerHandle | None = None
         #: False once it is known that this node cannot take snapshots.
         self._can_take = True
@@ -361,14 +362,10 @@ class SnapshotManager:
             self._port.on_bug(error)
         self._port.wake()
 
-    def _next_backoff(self) -> float:
-        pause, self._backoff = self._backoff, min(2 * self._backoff, _MAX_BACKOFF)
-        return pause
-
     def _pause_after(self, what: str, error: Exception) -> None:
         """Log a failed job, and start no automatic one for a while."""
         self._clear_retry()
-        pause = self._next_backoff()
+        pause = self._backoff.next()
         # The traceback helps only if the application's code or a third-party store raised.
         cause = error.__cause__ if isinstance(error, MosaikError) else error
         trace = None if isinstance(cause, OSError) else cause
@@ -416,7 +413,8 @@ class SnapshotManager:
             self._serving, self._requests = [*self._serving, *self._requests], []
             outcome = error
         else:
-            self._backoff, self.last_error = _MIN_BACKOFF, ""
+            self._backoff.reset()
+            self.last_error = ""
         # Also after a failure: the next attempt precedes any cleanup, and may need the space.
         if inventory.can_delete:
             await self._clean(inventory)

@@ -24,6 +24,7 @@ import math
 from functools import partial
 from typing import Final
 
+from mosaik._util.pacing import Backoff
 from mosaik.consensus import View
 from mosaik.errors import ConfigError, MosaikError
 from mosaik.groups.bonds.bond import Bond
@@ -70,7 +71,7 @@ class SnapshotTransfers:
         #: The commit index at which the download was started.
         self._commit_index = 0
         self._paused_until = -math.inf
-        self._backoff = port.settings.heartbeat_interval
+        self._backoff = Backoff(port.settings.heartbeat_interval, _MAX_BACKOFF)
         #: The lost snapshot for which a replacement is being searched.
         self._lost: SnapshotRef | None = None
         manager.fetch_from_peer = self._replace
@@ -150,7 +151,7 @@ class SnapshotTransfers:
             self._port.on_fatal(ConfigError(f"this node needs a snapshot to catch up, but {error}"))
         except Exception as error:
             self._counters.snapshot_failures += 1
-            pause, self._backoff = self._backoff, min(2 * self._backoff, _MAX_BACKOFF)
+            pause = self._backoff.next()
             self._paused_until = self._loop.time() + pause
             log.warning(
                 "%s: the download of the snapshot at index %d from %s failed: %s; retrying in %g s",
@@ -167,7 +168,7 @@ class SnapshotTransfers:
             )
             # The leader offers its newest snapshot until it learns that entries now suffice.
             self._paused_until = self._loop.time() + self._port.settings.election_timeout
-            self._backoff = self._port.settings.heartbeat_interval
+            self._backoff = Backoff(self._port.settings.heartbeat_interval, _MAX_BACKOFF)
 
     def _on_done(self, _: asyncio.Task[None]) -> None:
         self._task = self.download = None
