@@ -49,12 +49,7 @@ _forks = 0
 def new_socket(family: int, *, protocol: int = 0) -> socket.socket:
     """Create a non-blocking stream socket that forked children do not keep.
 
-    Args:
-        family: The address family.
-        protocol: Pass `IPPROTO_TCP` for TCP. Only then does asyncio disable Nagle's algorithm.
-
-    Raises:
-        OSError: The socket cannot be created.
+    Pass `IPPROTO_TCP` as the protocol of a TCP socket. Only then does asyncio disable Nagle's algorithm.
     """
     with tracking:
         made = socket.socket(family, socket.SOCK_STREAM, protocol)

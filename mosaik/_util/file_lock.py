@@ -20,11 +20,7 @@ from typing import Final
 
 
 class LockHeld(Exception):
-    """The lock is already held.
-
-    Attributes:
-        holder: A description of the process that holds it, for error messages.
-    """
+    """The lock is already held. ``holder`` describes the process that holds it, for error messages."""
 
     def __init__(self, holder: str) -> None:
         self.holder: Final = f"process {holder}" if holder.isdigit() else "another process"
@@ -33,9 +29,6 @@ class LockHeld(Exception):
 
 class FileLock:
     """An exclusive lock, acquired on construction.
-
-    Args:
-        path: The lock file. It is created if it does not exist.
 
     Raises:
         LockHeld: This or another process already holds the lock.

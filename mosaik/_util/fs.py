@@ -30,14 +30,10 @@ def sync_directory(path: Path) -> None:
 
 
 def rewrite_and_sync(path: Path, end: int = sys.maxsize) -> None:
-    """Overwrite a file with its own contents and sync it. Does nothing if the file does not exist.
+    """Overwrite a file up to the offset ``end`` with its own contents and sync it, if it exists.
 
     After a failed sync, the kernel may mark pages as clean that never reached the disk. A later
     sync skips them unless they are written again.
-
-    Args:
-        path: The file.
-        end: Rewrite only the bytes before this offset.
     """
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)

@@ -8,12 +8,7 @@ from typing import Final
 
 
 class RateLimitedLog:
-    """A logger that emits each message template at most once per interval, so a peer cannot flood it.
-
-    Args:
-        log: The logger to write to.
-        interval: The minimum number of seconds between two messages with the same template.
-    """
+    """A logger that emits each template at most once in ``interval`` seconds, so a peer cannot flood it."""
 
     def __init__(self, log: logging.Logger, interval: float = 1.0) -> None:
         self._log: Final = log

@@ -111,12 +111,7 @@ def _from_environment() -> bool:
 def read_secret_file(
     path: str | Path, what: str, *, limit: int, allow_group_access: bool | None = None
 ) -> bytes:
-    """Read a file that only its owner can access, or also its group with `allow_group_access`.
-
-    Raises:
-        ConfigError: The file cannot be read, exceeds the limit, or is owned or readable by another
-            user.
-    """
+    """Read a file that only its owner can access, or also its group with `allow_group_access`."""
     file = KeyFile(path, what, limit=limit, allow_group_access=allow_group_access)
     file.require_private()
     return file.content

@@ -14,11 +14,7 @@ Seconds = float | timedelta
 
 
 def seconds(name: str, value: object, *, least: float = 0.0, most: float = 10**7) -> float:
-    """Convert the setting `name` to seconds and check that it is between `least` and `most`.
-
-    Raises:
-        ConfigError: The value is neither a number nor a `timedelta`, or is out of range.
-    """
+    """Convert the setting `name` to seconds from `least` to `most`, or raise `ConfigError`."""
     if isinstance(value, timedelta):
         value = value.total_seconds()
     if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value):

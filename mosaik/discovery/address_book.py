@@ -50,11 +50,7 @@ _decode: Final = msgspec.json.Decoder(dict[_Hex, _Record]).decode
 
 
 class AddressBook:
-    """The addresses of peers that share, or once shared, a group with this node.
-
-    Args:
-        path: The file to persist to, or None to keep the addresses in memory only.
-    """
+    """The addresses of peers that share, or once shared, a group with this node. ``path`` may be None."""
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
@@ -62,12 +58,7 @@ class AddressBook:
         self._changed = asyncio.Event()
 
     def record(self, entry: PeerEntry, *, verified: bool = False) -> None:
-        """Record the addresses of a peer that claims to be in one of this node's groups.
-
-        Args:
-            entry: The peer's entry.
-            verified: Whether a bond has confirmed the membership.
-        """
+        """Record a peer that claims to be in one of this node's groups. ``verified``: a bond confirms it."""
         before = self._records.pop(entry.peer, None)
         verified = verified or (before is not None and before.verified)
         now = _Record(entry.addresses, entry.version.update_ms, verified)

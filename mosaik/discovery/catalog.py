@@ -39,7 +39,6 @@ class UpsertResult(Enum):
 
     @property
     def is_accepted(self) -> bool:
-        """True if the entry is accepted into the table."""
         return self in (UpsertResult.NEW, UpsertResult.UPDATED)
 
 
@@ -109,12 +108,7 @@ class Catalog:
 
 
 class PeerTable:
-    """The mutable table of peer entries and tombstones.
-
-    Args:
-        local: This node's entry.
-        config: The size and time limits.
-    """
+    """The mutable table of peer entries and tombstones."""
 
     def __init__(self, local: SignedPeerEntry, config: DiscoveryConfig) -> None:
         self._config: Final = config
@@ -127,7 +121,6 @@ class PeerTable:
 
     @property
     def local(self) -> SignedPeerEntry:
-        """This node's entry."""
         return self._local
 
     def snapshot(self) -> Catalog:
@@ -138,15 +131,12 @@ class PeerTable:
         return self._snapshot
 
     def get(self, peer: PeerId) -> SignedPeerEntry | None:
-        """Return another peer's entry, or None."""
         return self._entries.get(peer)
 
     def tombstone(self, peer: PeerId) -> Tombstone | None:
-        """Return a peer's tombstone, or None."""
         return self._tombstones.get(peer)
 
     def set_local(self, local: SignedPeerEntry) -> None:
-        """Replace this node's entry."""
         self._local = local
         self._snapshot = None
 

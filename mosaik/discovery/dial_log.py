@@ -29,11 +29,8 @@ class _LastWarning(NamedTuple):
 class DialLog:
     """A log that warns about the first failure of each address and cause, then at growing intervals.
 
-    The failures in between are logged at DEBUG.
-
-    Args:
-        bootstrap: The configured addresses, which are exempt from the limit on announced addresses.
-        clock: Returns monotonic time in seconds.
+    The failures in between are logged at DEBUG. The `bootstrap` addresses are exempt from the limit
+    on announced addresses.
     """
 
     def __init__(self, bootstrap: Collection[str], clock: Callable[[], float]) -> None:

@@ -62,8 +62,6 @@ class _Target(NamedTuple):
 
     Attributes:
         key: The key of the target's backoff state.
-        addresses: The addresses to try, in order.
-        expect: The peer's id, if known.
         is_required: Dial it even if the node has enough neighbours.
         unknown_only: The address is a host name, and only a peer missing from the catalog is
             accepted.
@@ -80,15 +78,11 @@ class NeighbourDialer:
     """The background task that dials neighbours.
 
     Args:
-        config: The neighbour count and the backoff limits.
         connect: Takes an address, an expected peer and peers to avoid. Dials, makes the peer a
             neighbour and returns its id.
-        neighbours: Returns the current neighbours.
-        catalog: Returns the current catalog.
         absent_peers: Returns the group members missing from the catalog, with their last addresses.
             If its argument is true, it returns only those that a bond has verified.
         own_addresses: Returns this node's addresses, which are never dialled.
-        bootstrap: The bootstrap addresses.
     """
 
     def __init__(
@@ -126,7 +120,6 @@ class NeighbourDialer:
         await run_scans(self._start_due_dials, self._wakeup, self._dialling.values())
 
     def status(self, neighbours: Mapping[PeerId, GossipPeer]) -> BootstrapStatus:
-        """Return the bootstrap progress, given the current neighbours."""
         own_addresses = self._own_addresses()
         addresses = tuple(
             a for a in self._bootstrap if a not in own_addresses and not self._is_own.get(a)
@@ -139,7 +132,6 @@ class NeighbourDialer:
         return BootstrapStatus(addresses, reached, untried or (bool(peers) and not synced), peers)
 
     def wake(self) -> None:
-        """Trigger a new scan for targets."""
         self._wakeup.set()
 
     def link_lost(self, neighbour: GossipPeer) -> None:

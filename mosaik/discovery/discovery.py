@@ -194,11 +194,8 @@ class Discovery:
         me = self.me()
         if ticket in me.tickets:
             return False
-        own_addresses = OwnTickets(me, ticket, self.validators(), self._now_ms() / 1000)
-        kept, droppable = (
-            {*me.tickets, ticket}.difference(own_addresses.expired()),
-            own_addresses.droppable(),
-        )
+        own = OwnTickets(me, ticket, self.validators(), self._now_ms() / 1000)
+        kept, droppable = {*me.tickets, ticket}.difference(own.expired()), own.droppable()
         while True:
             try:
                 return self._set_tickets(kept)
@@ -425,7 +422,6 @@ class Discovery:
     # The `GossipHandler` interface.
 
     def entry_accepted(self, entry: PeerEntry, result: UpsertResult) -> None:
-        """Handle a new or updated entry in the catalog."""
         new = result is UpsertResult.NEW
         if new or entry.version.update_ms - entry.version.start_ms < 1000:
             self._dialer.forget(entry.peer)
@@ -436,13 +432,11 @@ class Discovery:
         self._schedule_notify()
 
     def peer_departed(self, peer: PeerId) -> None:
-        """Handle the removal of a peer from the catalog."""
         self._dialer.forget(peer)
         self._subscribers.publish(PeerDeparted(peer))
         self._schedule_notify()
 
     def neighbours_changed(self) -> None:
-        """Handle an added or closed gossip link."""
         now = dict(self._gossip.neighbours)
         for peer, neighbour in self._last_neighbours.items():
             if peer not in now:

@@ -30,7 +30,6 @@ class GossipPeer:
     """A neighbour: a peer with which this node has a gossip link.
 
     Attributes:
-        link: The link to the peer.
         created_at: The event loop's time when the link was established.
         last_heard: The event loop's time of the last received message.
         has_synced: Whether the peer's full catalog has arrived at least once.
@@ -55,7 +54,6 @@ class GossipPeer:
 
     @property
     def peer(self) -> PeerId:
-        """The peer's id."""
         return self.link.remote
 
     def age(self) -> float:
@@ -63,27 +61,20 @@ class GossipPeer:
         return self._loop.time() - self.created_at
 
     def charge(self, entries: int, size: int) -> None:
-        """Charge received entries and their size in bytes to the peer's rate limit.
-
-        Raises:
-            ProtocolViolation: The peer exceeded the limit.
-        """
+        """Charge received entries and their bytes to the rate limit. Above it, raise `ProtocolViolation`."""
         self.last_heard = self._loop.time()
         if not self._receive_limit.spend(entries, size, self.last_heard):
             raise ProtocolViolation("the peer exceeded the gossip rate limit for entries or bytes")
 
     def add_work(self, *items: Work) -> None:
-        """Queue received items."""
         self._work.extend(items)
         self.work_size += sum(map(_work_size, items))
 
     def take_work(self) -> Work:
-        """Remove and return the oldest received item."""
         self.work_size -= _work_size(self._work[0])
         return self._work.popleft()
 
     def clear_work(self) -> None:
-        """Discard the received items."""
         self._work.clear()
         self.work_size = 0
 
@@ -131,11 +122,7 @@ class GossipPeer:
         self.link.send(codec.encode(Pull()))
 
     async def wait_synced(self) -> None:
-        """Wait until the peer's next full catalog has arrived.
-
-        Raises:
-            LinkClosed: The link closed first.
-        """
+        """Wait until the peer's next full catalog has arrived. Raise `LinkClosed` if the link closes."""
         if self._close_info is not None:
             raise LinkClosed(*self._close_info)
         if self._synced is None:
@@ -143,7 +130,6 @@ class GossipPeer:
         await asyncio.shield(self._synced)
 
     def catalog_ended(self) -> None:
-        """Record that the peer's full catalog has arrived."""
         self.has_synced = True
         future, self._synced = self._synced, None
         if future is not None and not future.done():

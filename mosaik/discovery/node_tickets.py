@@ -26,18 +26,7 @@ _KEY_SET_NAME: Final = "issuer"
 
 
 class NodeTickets:
-    """The validator and the ticket that a node's `[group]` settings describe.
-
-    Args:
-        group: The settings that the node was started with.
-        allow_group_access: Accept key files that their group can access.
-
-    Attributes:
-        validator: The validator for members' tickets, or None if the group requires none.
-
-    Raises:
-        ConfigError: A key file cannot be used, or an issuer or audience is set without keys.
-    """
+    """The validator and the ticket that a node's `[group]` settings describe; see `build_validator`."""
 
     def __init__(self, group: GroupSection, *, allow_group_access: bool = False) -> None:
         self._group = group
@@ -86,9 +75,7 @@ class NodeTickets:
     ) -> None:
         """Reload the issuer's keys and the ticket file. If the keys cannot be read, the old ones stay.
 
-        Args:
-            discovery: The discovery service that publishes the ticket.
-            read_settings: Returns the current settings, or raises `ConfigError`.
+        `read_settings` returns the current settings, or raises `ConfigError`.
         """
         try:
             self._reload_keys(self._group if read_settings is None else read_settings())

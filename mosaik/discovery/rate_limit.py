@@ -31,8 +31,6 @@ class TokenBucket:
     It allows a burst of two full catalogs, and at least two more in each announce interval.
 
     Args:
-        config: The catalog size and the announce interval.
-        now: The event loop's time.
         share: The fraction of the limit to allow.
     """
 
@@ -90,7 +88,6 @@ class UpdateQueue:
             self.pop()  # drop the oldest, whose peer will be the first to announce again
 
     def pop(self) -> Update:
-        """Remove and return the update at the front of the queue."""
         update = self._updates.pop(next(iter(self._updates)))
         self._size -= update_size(update)
         return update

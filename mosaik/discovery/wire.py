@@ -79,7 +79,6 @@ class _Signed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     signature: _Signature
 
     def signed_bytes(self) -> bytes:
-        """Return the bytes that the signature covers."""
         numbers = (self.start_ms, self.update_ms, self.time_ms)
         return b"".join(
             [_CONTEXT, self.network, self.peer, *(number.to_bytes(8, "big") for number in numbers)]
@@ -93,11 +92,8 @@ class SignedDeparture(msgspec.Struct, frozen=True):
     """A peer's announcement that it is leaving the network, with a verified signature.
 
     Attributes:
-        network: The network that the peer left.
-        peer: The peer's id.
         version: The version of the peer's last entry. Entries up to it are invalid.
         time_ms: The time of departure, in milliseconds since 1970.
-        raw: The encoded form.
     """
 
     network: Digest
@@ -110,7 +106,6 @@ class SignedDeparture(msgspec.Struct, frozen=True):
     def sign(
         cls, secret: SecretKey, network: Digest, version: PeerVersion, time_ms: int
     ) -> SignedDeparture:
-        """Create and sign this node's departure."""
         unsigned = _Signed(network, secret.peer, *version, time_ms, bytes(SIGNATURE_SIZE))
         signature = secret.sign(unsigned.signed_bytes())
         raw = _signed.encode(msgspec.structs.replace(unsigned, signature=signature))
@@ -118,11 +113,7 @@ class SignedDeparture(msgspec.Struct, frozen=True):
 
     @classmethod
     def decode(cls, raw: bytes) -> SignedDeparture:
-        """Decode a departure and verify its signature.
-
-        Raises:
-            CodecError: The data is malformed, or was not signed by the departing peer.
-        """
+        """Decode a departure. Raise `CodecError` unless it is valid and the departing peer has signed it."""
         signed = _signed.decode(raw)
         peer = PeerId.from_bytes(signed.peer)
         if not verify(peer, signed.signed_bytes(), signed.signature):

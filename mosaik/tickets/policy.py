@@ -49,7 +49,7 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def describe(self) -> list[str]:
-        """Return the non-default settings for `repr`. The values of required claims are omitted."""
+        """Return the non-default settings for `repr`, without the values of required claims."""
         defaults = msgspec.structs.asdict(ClaimsPolicy())
         settings: dict[str, Any] = msgspec.structs.asdict(self)
         for name in ("issuers", "audiences", "types", "claims"):

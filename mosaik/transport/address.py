@@ -20,11 +20,7 @@ class HostPort(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse `host:port` or `[ipv6]:port`.
-
-        Raises:
-            ConfigError: The text is not a valid address.
-        """
+        """Parse `host:port` or `[ipv6]:port`, or raise `ConfigError`."""
         host, colon, port = text.rpartition(":")
         bracketed = host.startswith("[") and host.endswith("]")
         if bracketed:
@@ -65,11 +61,7 @@ def source_key(host: str) -> bytes:
 
 
 def check_local_address(host: str) -> None:
-    """Check that this machine can dial from an IP address.
-
-    Raises:
-        NetworkError: The address cannot be bound.
-    """
+    """Raise `BindError` unless this machine can dial from an IP address."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_STREAM) as probe:

@@ -46,10 +46,7 @@ _IFREQ: Final = struct.Struct("16s24x")
 class AnnouncedAddresses:
     """The addresses to announce for a socket that listens on `0.0.0.0` or `[::]`.
 
-    Args:
-        listening: The listening socket.
-        bootstrap: The node's bootstrap addresses.
-        source: The IP address that the node dials from, if one is configured.
+    `source` is the IP address that the node dials from, if one is configured.
     """
 
     def __init__(

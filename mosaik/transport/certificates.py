@@ -136,11 +136,7 @@ def _file_in_memory() -> IO[bytes]:
 
 
 def read_peer_id(connection: ssl.SSLObject) -> PeerId:
-    """Return the id of the remote peer after the TLS handshake.
-
-    Raises:
-        ProtocolViolation: The peer's certificate is missing, unreadable, or has no Ed25519 key.
-    """
+    """Return the id of the remote peer after the TLS handshake, or raise `ProtocolViolation`."""
     encoded = connection.getpeercert(binary_form=True)
     if not encoded:
         raise ProtocolViolation("the peer presented no certificate")

@@ -95,7 +95,6 @@ class Connection(asyncio.Protocol):
 
     @property
     def backlog(self) -> int:
-        """Bytes queued for sending that the kernel has not yet accepted."""
         transport = self._transport
         if transport is None or self.lost.done():
             return 0
@@ -132,12 +131,10 @@ class Connection(asyncio.Protocol):
     # Reading.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Store the transport. The event loop calls this after the TLS handshake."""
         # uvloop's transports have asyncio's interface but are not subclasses.
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        """Parse decrypted bytes and deliver each complete frame."""
         if self._closing:
             return
         try:
@@ -228,7 +225,6 @@ class Connection(asyncio.Protocol):
             self._finish(CloseReason.PROTOCOL_VIOLATION, str(error), died=False)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report the close and release the buffers. The event loop calls this when the socket closes."""
         if self._linger is not None:
             self._linger.cancel()
         reason = f"the connection was lost: {exc}" if exc else "the connection was lost"
@@ -277,7 +273,6 @@ class Connection(asyncio.Protocol):
         self._linger = self._loop.call_later(LINGER, self.abort)
 
     def abort(self) -> None:
-        """Close the socket immediately."""
         self._closing = True
         if self._transport is not None:
             self._transport.abort()
@@ -317,11 +312,9 @@ class Connection(asyncio.Protocol):
         return taken
 
     def pause_writing(self) -> None:
-        """Stop flushing. The event loop calls this when its write buffer is full."""
         self._paused = True
 
     def resume_writing(self) -> None:
-        """Resume flushing. The event loop calls this when its write buffer has drained."""
         self._paused = False
         if self._out:
             self._schedule()

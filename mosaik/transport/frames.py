@@ -41,11 +41,7 @@ class Hello(NamedTuple):
 
     @classmethod
     def fresh(cls, network: bytes, protocol: str) -> Hello:
-        """Return a hello with a new random nonce.
-
-        Raises:
-            ConfigError: The protocol name is empty, too long, or not ASCII.
-        """
+        """Return a hello with a new random nonce."""
         if not protocol.isascii() or not 0 < len(protocol) <= _PROTOCOL_SIZE:
             raise ConfigError(
                 f"{protocol!r} is not a valid protocol name; use 1 to {_PROTOCOL_SIZE} "
@@ -61,11 +57,7 @@ class Hello(NamedTuple):
 
     @classmethod
     def parse(cls, body: bytes) -> Hello:
-        """Parse the body of a hello frame.
-
-        Raises:
-            ProtocolViolation: The body is not a hello, or has a different version.
-        """
+        """Parse the body of a hello frame."""
         if len(body) != _HELLO.size or not body.startswith(_MAGIC):
             raise ProtocolViolation("the first frame is not a mosaik hello")
         _, version, network, nonce, length, name = _HELLO.unpack(body)
@@ -84,12 +76,6 @@ def compute_binding(initiator: PeerId, acceptor: PeerId, request: Hello, respons
     Python's `ssl` has no keying material exporter, so the binding is a hash of both hellos and both
     peer ids. The nonces are random and travel inside mutually authenticated TLS, so a man in the
     middle cannot create two links with the same binding.
-
-    Args:
-        initiator: The peer that dialled.
-        acceptor: The peer that accepted.
-        request: The initiator's hello.
-        response: The acceptor's hello.
     """
     name = request.protocol.encode("ascii")
     return Digest.hash(
@@ -116,11 +102,7 @@ def close_frame(code: int, reason: str) -> bytes:
 
 
 def parse_close(body: bytes) -> tuple[int, str]:
-    """Return the code and reason in the body of a close frame.
-
-    Raises:
-        ProtocolViolation: The body has the wrong size.
-    """
+    """Return the code and reason in the body of a close frame."""
     if not _CODE.size <= len(body) <= _CODE.size + _REASON_SIZE:
         raise ProtocolViolation("a close frame of the wrong size")
     (code,) = _CODE.unpack_from(body)

@@ -151,12 +151,7 @@ def _load_or_create_key(path: Path, allow_group_access: bool | None) -> SecretKe
 
 
 def read_key_file(path: Path, *, allow_group_access: bool | None = None) -> SecretKey:
-    """Read a secret key from a file of 64 hexadecimal digits.
-
-    Raises:
-        ConfigError: The file is missing, readable by other users, owned by another user, or not a
-            key.
-    """
+    """Read a secret key from a file of 64 hexadecimal digits."""
     text = read_secret_file(path, "key", limit=_MAX_FILE, allow_group_access=allow_group_access)
     try:
         return SecretKey.from_bytes(bytes.fromhex(text.decode("ascii").strip()))
@@ -168,11 +163,7 @@ def read_key_file(path: Path, *, allow_group_access: bool | None = None) -> Secr
 
 
 def write_key_file(path: Path, secret: SecretKey) -> None:
-    """Atomically create a key file. It has mode 0600 from the start.
-
-    Raises:
-        ConfigError: The file exists, or cannot be written.
-    """
+    """Atomically create a key file. It has mode 0600 from the start."""
     # The name is random because a killed process with the same pid may have left its temporary
     # file.
     temporary = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(8)}")
@@ -194,11 +185,7 @@ def write_key_file(path: Path, secret: SecretKey) -> None:
 
 
 class DirectoryLock(FileLock):
-    """A lock that excludes other processes, and other nodes in this process, from a data directory.
-
-    Raises:
-        ConfigError: The lock is held (the message names the process), or cannot be created.
-    """
+    """A lock that excludes other processes, and other nodes in this process, from a data directory."""
 
     def __init__(self, path: Path) -> None:
         try:

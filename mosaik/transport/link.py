@@ -25,14 +25,7 @@ _quiet: Final = RateLimitedLog(log)
 
 
 class BaseLink(ABC):
-    """Frame delivery and close reporting for a `Link`. Subclasses implement sending.
-
-    Attributes:
-        remote: The authenticated id of the remote peer.
-        protocol: The name of the protocol that the dialling side requested.
-        initiator: True if this side dialled.
-        binding: 32 bytes that are equal on both sides and unique to this link.
-    """
+    """Frame delivery and close reporting for a `Link`, which documents the members. Subclasses send."""
 
     def __init__(self, remote: PeerId, protocol: str, initiator: bool, binding: bytes) -> None:
         self.remote: Final = remote
@@ -55,12 +48,10 @@ class BaseLink(ABC):
 
     @property
     def closed(self) -> bool:
-        """True once either side has closed the link."""
         return self._end is not None
 
     @property
     def on_frame(self) -> Callable[[bytes], None]:
-        """The callback for each received frame."""
         return self._handler or self._enqueue
 
     @on_frame.setter
@@ -74,7 +65,6 @@ class BaseLink(ABC):
 
     @property
     def on_close(self) -> Callable[[int, str, bool], None]:
-        """The callback for the close of the link. See `Link.on_close`."""
         return self._close_handler or _ignore_close
 
     @on_close.setter
@@ -85,15 +75,6 @@ class BaseLink(ABC):
             self._loop.call_soon(self._report_close)
 
     async def receive(self, timeout: float) -> bytes:
-        """Return the next frame. Intended for handshakes, and valid only until `on_frame` is set.
-
-        Args:
-            timeout: Seconds to wait.
-
-        Raises:
-            LinkClosed: The link was closed.
-            TimeoutError: No frame arrived in time.
-        """
         async with asyncio.timeout(timeout):
             while not self._queue:
                 if self._end is not None:

@@ -26,14 +26,9 @@ _ACCEPT_BATCH: Final = 16
 
 
 async def listening_socket(address: HostPort, setting: str) -> socket.socket:
-    """Return a non-blocking TCP socket that listens on an address.
+    """Return a non-blocking TCP socket that listens on an address, or raise `BindError`.
 
-    Args:
-        address: The address. Port 0 selects a free port.
-        setting: The setting that chooses the address, for the error message.
-
-    Raises:
-        NetworkError: The address is in use or does not belong to this machine.
+    `setting` names the setting that chooses the address, for the error message.
     """
     listener: socket.socket | None = None
     try:
@@ -61,13 +56,9 @@ async def listening_socket(address: HostPort, setting: str) -> socket.socket:
 
 
 class Listener:
-    """An accept loop on a listening socket. Forked children do not keep the accepted sockets.
+    """An accept loop that owns a listening socket. Forked children do not keep the accepted sockets.
 
-    Args:
-        listening: The listening socket. `close` closes it.
-        on_accept: Called with each accepted socket, which is non-blocking. The callee must close
-            it.
-        on_error: Called when a connection could not be accepted.
+    `on_accept` gets each accepted socket, which is non-blocking, and must close it.
     """
 
     def __init__(

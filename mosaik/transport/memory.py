@@ -105,18 +105,15 @@ class MemoryLink(BaseLink):
         self._scheduled = False
 
     def join(self, other: MemoryLink) -> None:
-        """Connect this end to the other end."""
         self._other = other
         self._hub.links[self] = None
         self._owner.links[self] = None
 
     @property
     def backlog(self) -> int:
-        """Bytes passed to `send` that the other end has not yet received."""
         return self._backlog
 
     def send(self, frame: bytes) -> None:
-        """Queue a frame for sending. Do nothing if the link is closed."""
         if self._end is not None:
             return
         self.check_size(frame)
@@ -125,7 +122,6 @@ class MemoryLink(BaseLink):
         self.schedule()
 
     def close(self, code: int = CloseReason.SUCCESS, reason: str = "") -> None:
-        """Close the link and send the code and reason to the peer."""
         self._finish(_Close(code, reason, died=False))
 
     def abort(self) -> None:
@@ -165,7 +161,6 @@ class MemoryLink(BaseLink):
             self._owner.links.pop(self, None)
 
     def frame_received(self, frame: bytes) -> None:
-        """Deliver a frame from the other end."""
         if self._end is not None:
             return
         try:

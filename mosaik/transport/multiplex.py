@@ -82,7 +82,6 @@ class Multiplexer:
     """The streams of one link. It takes over the link's callbacks.
 
     Attributes:
-        link: The shared link.
         first: The stream that both sides start with. It counts as opened by the side that dialled.
         last_heard: The event loop's time at which a frame last arrived.
         has_sent: Set by every frame that is sent. The owner may clear it.
@@ -259,8 +258,6 @@ class Substream(BaseLink):
     """One stream of a `Multiplexer`. It has its own channel binding, frame limit and close.
 
     Attributes:
-        multiplexer: The multiplexer, which maintains the other attributes.
-        id: The stream's id on the shared link.
         limit: The size limit of the next incoming frame, in bytes.
         fragments: The part of the next incoming frame that has arrived.
         outgoing: The frames of the shared link that wait for this stream's turn.
@@ -287,11 +284,6 @@ class Substream(BaseLink):
         return self.queued + self.multiplexer.link.backlog
 
     def send(self, frame: bytes) -> None:
-        """Queue a frame for sending. Do nothing if the stream is closed.
-
-        Raises:
-            FrameTooLarge: The frame exceeds `MAX_FRAME`.
-        """
         if self._end is not None:
             return
         if len(frame) <= FRAGMENT:
@@ -306,14 +298,12 @@ class Substream(BaseLink):
                 self.multiplexer.send(self, piece)
 
     def close(self, code: int = CloseReason.SUCCESS, reason: str = "") -> None:
-        """Send the queued frames, then the code and reason, and close the stream."""
         if self._end is None:
             self.multiplexer.forget(self)
             self.stop(code, reason)
             self.multiplexer.send(self, HEADER.pack(_CLOSE, self.id) + close_body(code, reason))
 
     def limit_frames(self, size: int, *, once: bool = False) -> None:
-        """Close the stream if a larger frame arrives. See `Link.limit_frames`."""
         self.limit, self._is_limit_once, self._has_protocol_limit = size, once, True
 
     def frame_received(self, frame: bytes) -> None:

@@ -32,11 +32,7 @@ class Resolver:
         self._threads = LastingExecutor(_MAX_CONCURRENT_LOOKUPS, thread_name_prefix="mosaik-lookup")
 
     async def resolve(self, address: HostPort) -> list[str]:
-        """Return up to `_MAX_HOSTS` IP addresses of a host, in the order in which to try them.
-
-        Raises:
-            OSError: The name cannot be resolved.
-        """
+        """Return up to `_MAX_HOSTS` IP addresses in the order in which to try them, or raise `OSError`."""
         try:
             ip_address(address.host)
         except ValueError:

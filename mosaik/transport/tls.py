@@ -96,20 +96,13 @@ class TlsLink(BaseLink):
 
     @property
     def backlog(self) -> int:
-        """Bytes passed to `send` that the kernel has not yet accepted."""
         return self._connection.backlog
 
     @property
     def missing_bytes(self) -> int:
-        """Bytes still missing from a partly received frame; 0 between frames."""
         return self._connection.missing_bytes
 
     def send(self, frame: bytes) -> None:
-        """Queue a frame for sending. Do nothing if the link is closed.
-
-        Raises:
-            FrameTooLarge: The frame exceeds `MAX_FRAME`.
-        """
         if self._end is not None:
             return
         self.check_size(frame)
@@ -120,13 +113,11 @@ class TlsLink(BaseLink):
             self.stop(CloseReason.TOO_MANY, "the peer is too slow")
 
     def close(self, code: int = CloseReason.SUCCESS, reason: str = "") -> None:
-        """Send the queued frames, then the code and reason, and close the link."""
         if self._end is None:
             self._connection.close(code, reason)
             self.stop(code, reason)
 
     def limit_frames(self, size: int, *, once: bool = False) -> None:
-        """Close the link if a frame header announces more than `size` bytes. See `Link.limit_frames`."""
         self._has_protocol_limit = True
         if self._end is None:
             self._connection.limit_frames(size, once=once)
@@ -138,7 +129,6 @@ class TlsLink(BaseLink):
     # The `Receiver` interface, called by the connection.
 
     def frame_received(self, frame: bytes) -> None:
-        """Deliver a received frame."""
         self._deliver(frame)
 
     # Backpressure: stop reading from the socket while too many frames are unread.

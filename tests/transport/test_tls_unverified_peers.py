@@ -207,7 +207,7 @@ async def test_certificate_with_invalid_version_is_rejected(node: Node, tmp_path
     encoded = bytearray(certificates._leaf(secret).public_bytes(s.Encoding.DER))
     encoded[encoded.index(b"\xa0\x03\x02\x01\x02") + 4] = 1
     size = int.from_bytes(encoded[6:8], "big")  # of the signed part, which begins at 4
-    encoded[-64:] = certificates._authority()[0].sign(bytes(encoded[4 : 8 + size]))
+    encoded[-64:] = certificates._AUTHORITY_KEY.sign(bytes(encoded[4 : 8 + size]))
     path = tmp_path / "old.pem"
     path.write_bytes(
         ssl.DER_cert_to_PEM_cert(bytes(encoded)).encode()

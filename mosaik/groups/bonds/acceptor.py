@@ -30,9 +30,7 @@ _MAX_HALF_OPEN_STREAMS: Final = 2 * MAX_HANDSHAKES
 class Acceptor:
     """The handler of incoming group links. A node has one, shared by all its groups.
 
-    Args:
-        find_mesh: Returns the mesh of the running group with the given id, or None.
-        on_refused: Called when a link is refused without reaching a group.
+    ``on_refused`` is called when a link is refused without reaching a group.
     """
 
     def __init__(
@@ -44,7 +42,6 @@ class Acceptor:
         self._closed = False
 
     def accept(self, link: Link) -> None:
-        """Start the handshake of an incoming link."""
         if self._closed:
             link.close(CloseReason.CANCELLED, "the node is shutting down")
             return
@@ -99,5 +96,4 @@ class Acceptor:
             task.cancel()
 
     async def wait_closed(self) -> None:
-        """Wait until the cancelled handshakes have ended."""
         await asyncio.gather(*self._half_open, return_exceptions=True)

@@ -41,13 +41,7 @@ class _Verdict(NamedTuple):
 
 
 class Admission:
-    """The ticket check of one group, with a cache of its verdicts.
-
-    Args:
-        config: The group, with its validators.
-        on_keys_changed: Called when a validator's keys have changed, which invalidates all
-            verdicts.
-    """
+    """The ticket check of one group, with a cache of its verdicts. A change of keys empties it."""
 
     def __init__(self, config: GroupConfig, on_keys_changed: Callable[[], None]) -> None:
         self._config = config
@@ -90,7 +84,6 @@ class Admission:
         return max(0.0, ends - time.time())
 
     def drop_expired(self) -> None:
-        """Remove the expired verdicts."""
         now = time.time()
         for peer in [peer for peer, each in self._verdicts.items() if now >= each.until]:
             del self._verdicts[peer]

@@ -69,21 +69,6 @@ class Bond:
         machine: What the peer said about its state machine. ``machine.version`` is its code's version.
     """
 
-    __slots__ = (
-        "__weakref__",
-        "_entry",
-        "_link",
-        "_loop",
-        "_on_message",
-        "_shared",
-        "_termination",
-        "_waiters",
-        "formed_at",
-        "machine",
-        "protocol_version",
-        "remote",
-    )
-
     def __init__(
         self,
         link: Link,
@@ -182,7 +167,6 @@ class Bond:
         self._on_message(self, PartialMessage())
 
     def on_timeout(self) -> None:
-        """End the bond, because the peer has been silent for too long."""
         self.end(CloseReason.TIMEOUT, "the peer missed too many heartbeats")
 
     @property

@@ -38,11 +38,7 @@ _NOT_SET: Final = "not set"
 
 
 class Comparisons:
-    """The comparisons of one group with other groups of its family, and their results.
-
-    Args:
-        timeout: Seconds to wait for each frame.
-    """
+    """The comparisons of one group with others of its family. ``timeout`` is in seconds per frame."""
 
     def __init__(self, node: HostNode, config: GroupConfig, timeout: float) -> None:
         self._node = node
@@ -81,16 +77,12 @@ class Comparisons:
         return mismatches
 
     def handshake(self, other: Digest) -> Handshake:
-        """Return the handshake for a comparison with the group ``other``."""
         return Handshake(self._config, self._node.peer, self._node.network_id, other)
 
     async def initiate(self, link: Link, other: Digest) -> None:
         """Compare with a dialled peer whose tickets this node accepts, and close the link.
 
-        Raises:
-            HandshakeFailed: The peer does not know the key, or sent an invalid frame.
-            LinkClosed: The peer closed the link.
-            TimeoutError: The peer did not reply.
+        It raises as `Handshake.initiate` does.
         """
         handshake = self.handshake(other)
         link.limit_frames(MAX_HANDSHAKE)

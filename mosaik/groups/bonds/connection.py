@@ -52,9 +52,7 @@ _PONG: Final = control_codec.encode(Pong())
 class MonitoredBond(Protocol):
     """A bond as its connection sees it."""
 
-    def on_timeout(self) -> None:
-        """End the bond, because the peer has been silent for too long."""
-        ...
+    def on_timeout(self) -> None: ...
 
     def on_partial_message(self) -> None:
         """Handle progress on a large message that delays this bond's other messages."""
@@ -68,7 +66,6 @@ class ConnectionHost(NamedTuple):
         accept: Takes over a stream that the peer has opened.
         learn: Takes an encoded entry of a third node.
         on_entry: Called with the peer's entry when it has changed.
-        on_closed: Called when the connection has ended.
     """
 
     accept: Callable[[Link], None]
@@ -91,19 +88,12 @@ class _Timing(NamedTuple):
 
 
 class SharedConnection:
-    """A link that carries the bonds of many groups with one peer.
-
-    Args:
-        link: A link on which a bond's handshake has just succeeded.
-        entry: The entry that the peer presented in that handshake.
-        host: The node's callbacks.
+    """A link that carries the bonds of many groups with one peer, after a first handshake on it.
 
     Attributes:
-        streams: The link's multiplexer.
         entry: The newest entry that the peer has sent.
         turns: The groups that want to dial; see `BondPacer`.
         handshakes: Held during an outgoing handshake.
-        formed_at: The event loop's time at which the link became shared.
     """
 
     def __init__(self, link: Link, entry: SignedPeerEntry, host: ConnectionHost) -> None:
@@ -156,7 +146,6 @@ class SharedConnection:
         return True
 
     def on_control(self, frame: bytes) -> None:
-        """Handle a control frame; see `SubstreamOwner`."""
         message = control_codec.decode(frame)
         if isinstance(message, Ping):
             self.streams.send_control(_PONG)
@@ -177,7 +166,6 @@ class SharedConnection:
     # -- bonds --------------------------------------------------------------------------------------
 
     def on_stream(self, stream: Substream) -> None:
-        """Pass a stream that the peer has opened to the handshake; see `SubstreamOwner`."""
         self._host.accept(stream)
 
     def monitor(self, stream: Link, bond: MonitoredBond, config: ConsensusConfig) -> None:
@@ -200,7 +188,6 @@ class SharedConnection:
             self._timings -= Counter([known[1]])
 
     def on_closed(self) -> None:
-        """Stop the timer; see `SubstreamOwner`."""
         if self._timer is not None:
             self._timer.cancel()
         self._host.on_closed(self)

@@ -45,18 +45,13 @@ _FAILURE_MEMORY: Final = 0.02
 
 
 class DialLimit:
-    """The dial limit of one address of one peer.
-
-    Attributes:
-        turn: Held during a dial and its handshake.
-    """
+    """The dial limit of one address of one peer. ``turn`` is held during a dial and its handshake."""
 
     def __init__(self) -> None:
         self.turn: Final = asyncio.Lock()
         self._failed_at = -math.inf
 
     def record_failure(self) -> None:
-        """Record that a dial has just failed."""
         loop = asyncio.get_running_loop()
         self._failed_at = loop.time()
         loop.call_later(_FAILURE_MEMORY, lambda: self)  # `Peering` holds it only weakly.
@@ -74,8 +69,6 @@ class BondPacer:
     """The turns of one group's dials on shared connections.
 
     Args:
-        config: The group's parameters.
-        bonded: Returns the peers that the group has a bond with.
         view: Returns the state of the replica, or None while its log is not open.
 
     Attributes:
@@ -194,7 +187,6 @@ class PeerSearch:
         self._awake.set()
 
     async def run(self) -> None:
-        """Search until cancelled."""
         await run_scans(self._start_next, self._awake, self._tasks.values())
 
     def _start_next(self) -> float | None:

@@ -41,11 +41,7 @@ _NO_MACHINE: Final = MachineInfo()
 
 
 class HandshakeFailed(GroupError):
-    """The peer may not bond with this node.
-
-    Attributes:
-        code: The reason with which to close the link.
-    """
+    """The peer may not bond with this node. The link is to be closed with ``code``."""
 
     def __init__(self, code: CloseReason, reason: str) -> None:
         super().__init__(reason)
@@ -59,8 +55,6 @@ class Handshake:
         other: The peer's group id, if the link is for a comparison and not for a bond.
         connection_of: Returns the connection of which a link is a stream. It carries the entries.
     """
-
-    __slots__ = ("_config", "_connection_of", "_me", "_network", "_other", "_versions")
 
     def __init__(
         self,
@@ -120,12 +114,7 @@ class Handshake:
         return self._entry_of(link, end.entry), end
 
     def verify(self, link: Link, start: HandshakeStart) -> SignedPeerEntry:
-        """Verify an initiator's first frame, and return its entry.
-
-        Raises:
-            HandshakeFailed: The initiator does not know the key, is in another network, or sent an
-                entry that is not its own.
-        """
+        """Verify an initiator's network, proof and entry. Return the entry, or raise `HandshakeFailed`."""
         if start.network != self._network:
             raise HandshakeFailed(CloseReason.DIFFERENT_NETWORK, "the peer is in another network")
         self.check(link, start.proof, by_initiator=True)
@@ -142,8 +131,7 @@ class Handshake:
     def negotiate(self, link: Link, theirs: VersionRange) -> int:
         """Return the protocol version to use with a peer that has proved the key.
 
-        Raises:
-            HandshakeFailed: The two have no version in common. Both log the message, so it names both.
+        Both ends log the error if there is none, so it names both.
         """
         version = self._versions.highest_common(theirs)
         if version is None:

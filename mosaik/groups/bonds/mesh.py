@@ -234,8 +234,7 @@ class Mesh:
     def _newest(self, presented: SignedPeerEntry) -> SignedPeerEntry:
         """Return the newer of a presented entry and the catalog's. An old one may hold a removed ticket."""
         known = self._node.entry_of(presented.entry.peer)
-        newer = known is not None and known.entry.is_newer_than(presented.entry)
-        return known if known is not None and newer else presented
+        return known if known and known.entry.is_newer_than(presented.entry) else presented
 
     def _listed(self, peer: PeerId) -> SignedPeerEntry | None:
         entry = self._node.entry_of(peer)
@@ -500,11 +499,7 @@ class Mesh:
         self._next_admission_at = ended + IDLE_FACTOR * (ended - started_at)
 
     def _resolve_duplicate(self, link: Link) -> None:
-        """Decide between an incoming link and an existing link or bond; see the module docstring.
-
-        Raises:
-            HandshakeFailed: The incoming link is refused.
-        """
+        """Refuse an incoming link, or let it replace another link or a bond; see the module docstring."""
         peer = link.remote
         bond = self.bonds.get(peer)
         if self._stopped or not self._started or peer == self._node.peer:

@@ -57,16 +57,9 @@ class PeeredGroup(Protocol):
 
 
 class Peering:
-    """The connections and catalog subscriptions of one node, shared by its groups.
+    """The connections, limits and catalog subscriptions of one node, shared by its groups.
 
-    Args:
-        node: The node.
-        accept: Takes over a stream that a peer has opened.
-
-    Attributes:
-        dial_limits: The limit of each peer's address. It exists only while it is in use.
-        failovers: The limit on concurrent failovers.
-        elections: The limit on concurrent elections.
+    ``accept`` takes over a stream that a peer has opened.
     """
 
     def __init__(self, node: HostNode, accept: Callable[[Link], None]) -> None:
@@ -169,11 +162,7 @@ class Peering:
     # -- other entries ------------------------------------------------------------------------------
 
     def _learn(self, raw: bytes) -> None:
-        """Add an encoded entry that a bonded peer has sent to the catalog, if it is new.
-
-        Raises:
-            CodecError: The entry is invalid.
-        """
+        """Add an entry from a bonded peer to the catalog if it is new. Raise `CodecError` if invalid."""
         peeked = SignedPeerEntry.peek(raw)
         known = self._node.entry_of(peeked.peer)
         if known is None or peeked.is_newer_than(known.entry):

@@ -47,7 +47,6 @@ class SchemaCheck:
     Args:
         schemas: The command schema of each machine version, starting with version 1.
         status: Returns the current ``cluster_id`` and ``in_force`` of `MachineInfo`.
-        auto_upgrade: This node's setting; see `ConsensusConfig`.
     """
 
     def __init__(
@@ -81,7 +80,6 @@ class SchemaCheck:
         return next((version for version in differing if version >= in_force), 0)
 
     def schema(self, version: int) -> Schema:
-        """Return this node's schema of a version that it implements."""
         return self._schemas[version - 1]
 
     def record(

@@ -78,7 +78,6 @@ class PeerStatuses:
             await asyncio.wait(replies, timeout=REPLY_TIMEOUT)
 
     def on_message(self, bond: Bond, message: StatusRequest | StatusReply) -> None:
-        """Answer a request, or keep a reply."""
         if isinstance(message, StatusRequest):
             if self.describe is not None:
                 bond.send(self.describe())

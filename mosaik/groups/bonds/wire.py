@@ -56,14 +56,10 @@ class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
     """The initiator's first frame.
 
     Attributes:
-        network: The network id.
-        group: The id of the group to bond in.
         proof: The proof of the group key; see `GroupKey.proof`.
         entry: The initiator's signed entry. Empty on a shared connection, which has sent it.
         own_group: The initiator's group id, if it runs another group of the same family and
             requests a `Comparison` instead of a bond.
-        versions: The protocol versions that the initiator speaks.
-        machine: The initiator's state machine.
     """
 
     network: _Id
