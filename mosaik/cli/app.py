@@ -31,7 +31,7 @@ _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 _COMMANDS: Final = {
     "backup": LazyCommand(
-        "mosaik.cli.cluster.maintenance:backup", "Back up a running group to FILE."
+        "mosaik.cli.cluster.administration:backup", "Back up a running group to FILE."
     ),
     "cluster": LazyCommand(
         "mosaik.cli.cluster.up:cluster", "Run a local cluster to experiment with."
@@ -44,25 +44,25 @@ _COMMANDS: Final = {
         "mosaik.cli.cluster.kv:kv", "Read, write and watch the keys of a KeyValue group."
     ),
     "leader": LazyCommand(
-        "mosaik.cli.cluster.members:leader", "Transfer the leadership of a running group."
+        "mosaik.cli.cluster.administration:leader", "Transfer the leadership of a running group."
     ),
     "lock": LazyCommand("mosaik.cli.cluster.lock:lock", "Run a command while holding a lock."),
     "log": LazyCommand(
         "mosaik.cli.log:log", "Inspect, copy, back up and restore a stopped node's logs."
     ),
     "member": LazyCommand(
-        "mosaik.cli.cluster.members:member",
+        "mosaik.cli.cluster.administration:member",
         "List, inspect and remove the members of a running group.",
     ),
     "node": LazyCommand("mosaik.cli.node:node", "Run one node of a group until SIGTERM or SIGINT."),
     "reconfigure": LazyCommand(
-        "mosaik.cli.cluster.maintenance:reconfigure", "Change the timeouts of a running group."
+        "mosaik.cli.cluster.administration:reconfigure", "Change the timeouts of a running group."
     ),
     "recover": LazyCommand(
         "mosaik.cli.recover:recover", "Recover a group from corruption or permanent quorum loss."
     ),
     "snapshot": LazyCommand(
-        "mosaik.cli.cluster.maintenance:snapshot", "Take snapshots on a running group's members."
+        "mosaik.cli.cluster.administration:snapshot", "Take snapshots on a running group's members."
     ),
     "status": LazyCommand(
         "mosaik.cli.cluster.status:status", "Show a group's members, their lag, and any problems."
@@ -72,7 +72,7 @@ _COMMANDS: Final = {
         "mosaik.cli.ticket:ticket", "Issue, inspect and verify tickets (node credentials)."
     ),
     "upgrade": LazyCommand(
-        "mosaik.cli.cluster.maintenance:upgrade", "Put a new state machine version in force."
+        "mosaik.cli.cluster.administration:upgrade", "Put a new state machine version in force."
     ),
 }
 

@@ -18,11 +18,7 @@ DEFAULT_FILE: Final = "mosaik.toml"
 
 
 def load_config(path: str | None, arguments: dict[str, Any]) -> Config:
-    """Load the configuration from a file, the environment and command-line arguments.
-
-    Raises:
-        ConfigError: The file cannot be read, or a setting is invalid.
-    """
+    """Load the configuration from a file, the environment and command-line arguments."""
     if path is None and PATH_VARIABLE not in os.environ and Path(DEFAULT_FILE).is_file():
         path = DEFAULT_FILE
     config = Config.load(path, arguments=arguments)
@@ -31,11 +27,7 @@ def load_config(path: str | None, arguments: dict[str, Any]) -> Config:
 
 
 def load_key_and_machine(config: Config) -> tuple[GroupKey, StateMachine[Any, Any, Any]]:
-    """Return the configured group's key and a new instance of its state machine.
-
-    Raises:
-        ConfigError: A setting is missing or invalid.
-    """
+    """Return the configured group's key and a new instance of its state machine."""
     if config.network.name is None:
         raise ConfigError(
             "the node's network has no name; set [network] name in ./mosaik.toml or the --config file"

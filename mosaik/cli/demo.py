@@ -17,7 +17,8 @@ import msgspec
 from mosaik.cli.node.run import run_async
 from mosaik.cli.options import json_option
 from mosaik.cli.output import ProgressBar, progress_bar
-from mosaik.demo import DemoOptions, DemoRecord, library_records, line_records, run_demo
+from mosaik.demo.load import library_records, line_records
+from mosaik.demo.run import DemoOptions, run_demo
 from mosaik.errors import ConfigError
 
 
@@ -71,7 +72,7 @@ def demo(
 
     Exits with status 1 if an acknowledged write is lost.
     """
-    records = _read_records(source)
+    records = library_records() if source is None else line_records(source)
     options = DemoOptions(backend=backend, nodes=nodes, kills=kills, records=records, seed=seed)
     work_dir = directory or Path(tempfile.mkdtemp(prefix="mosaik-demo-"))
     try:
@@ -103,11 +104,6 @@ def demo(
         click.echo(report.summary())
     if not report.ok:
         sys.exit(1)
-
-
-def _read_records(source: TextIO | None) -> list[DemoRecord]:
-    """Return the lines of the input or, without one, the standard library's checksums."""
-    return library_records() if source is None else line_records(source)
 
 
 class _BarProgress:

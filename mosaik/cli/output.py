@@ -182,11 +182,7 @@ def printable(text: str) -> str:
 
 
 class ProgressBar:
-    """A bar on a terminal, or a line every few seconds elsewhere. Create one with `progress_bar`.
-
-    Attributes:
-        label: The text before the count. A change shows at the next call.
-    """
+    """A bar on a terminal, or a line every few seconds elsewhere. Its ``label`` may be changed."""
 
     def __init__(self, label: str, total: int | None, unit: str, bar: Progress | None) -> None:
         self.label = label

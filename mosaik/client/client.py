@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik._util.loops import require_loop
 from mosaik._util.validation import Seconds, seconds
-from mosaik.client.batch import combine
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.router import Router
 from mosaik.client.settings import (
@@ -22,11 +21,20 @@ from mosaik.client.settings import (
     require_instance,
 )
 from mosaik.config import Config
-from mosaik.errors import CodecError, ConfigError, FrameTooLarge, GroupTerminated
+from mosaik.errors import (
+    CodecError,
+    ConfigError,
+    FrameTooLarge,
+    GroupTerminated,
+    Offline,
+    OutcomeUnknown,
+    Rejected,
+    ResultUnavailable,
+)
 from mosaik.groups.clients.outcomes import OutcomeCodec
 from mosaik.groups.clients.wire import MAX_PAYLOAD, Kind, event_request_codec
 from mosaik.groups.key import GroupKey
-from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch
+from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch, resolve_batch
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.calls import Query, Returning, describe_misuse
 from mosaik.machines.events import EventPage, EventRequest
@@ -412,3 +420,43 @@ class Client(Generic[C, Q, R]):
         member = self.member
         state = "not connected" if member is None else f"connected to {member.short}"
         return f"<Client {self._name!r} {'closed' if self._is_closed else state}>"
+
+
+def combine(commands: Sequence[Any], parts: Sequence[Pending[Any]]) -> Pending[AppliedRange[Any]]:
+    """Return the future of a batch, which is done when the futures of all its commands are."""
+    batch: Pending[AppliedRange[Any]] = Pending(loop=parts[0].get_loop())
+
+    def finish(gathered: asyncio.Future[list[Any]]) -> None:
+        if batch.done():
+            return
+        outcomes = gathered.result()
+        errors = [each for each in outcomes if not isinstance(each, Applied | Rejected)]
+        if errors:
+            batch.set_exception(_failure(commands, errors))
+            return
+        indices = [int(each) for each in outcomes if not isinstance(each, Rejected)]
+        results = [each if isinstance(each, Rejected) else each.result for each in outcomes]
+        resolve_batch(batch, min(indices, default=0), max(indices, default=0), results)
+
+    asyncio.gather(*parts, return_exceptions=True).add_done_callback(finish)
+    return batch
+
+
+def _failure(commands: Sequence[Any], errors: list[BaseException]) -> BaseException:
+    """Return an error that is true of the whole batch."""
+    first = errors[0]
+    if all(isinstance(each, ResultUnavailable) for each in errors):
+        return first
+    may_have_applied = any(isinstance(each, OutcomeUnknown | ResultUnavailable) for each in errors)
+    if may_have_applied or len(errors) < len(commands):
+        error: BaseException = OutcomeUnknown(
+            f"outcome unknown: {len(errors)} of {len(commands)} commands failed, and any of the "
+            f"batch may have been applied; check before retrying. The first failure: {first!r}",
+            commands,
+        )
+    elif isinstance(first, Offline):
+        error = Offline(str(first), commands)
+    else:
+        return first
+    error.__cause__ = first
+    return error

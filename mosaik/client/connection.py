@@ -97,13 +97,7 @@ class MemberUnavailable(DialError):
 
 
 class Connection:
-    """The link to an authenticated member.
-
-    Attributes:
-        address: The address that was dialled.
-        welcome: The member's answer to the handshake, with its limits.
-        status: The member's latest status.
-    """
+    """The link to an authenticated member. ``status`` is the latest that the member has sent."""
 
     def __init__(self, link: Link, address: str, welcome: Welcome, expires: float) -> None:
         self.link: Final = link
@@ -130,12 +124,9 @@ class Connection:
         on_close: Callable[[int, str], None],
         is_waiting: Callable[[], bool],
     ) -> None:
-        """Start receiving.
+        """Start receiving. ``on_replies`` is called after `status` has been updated.
 
-        Args:
-            on_replies: Called with each frame, after `status` has been updated.
-            on_close: Called once with the close code and the reason.
-            is_waiting: Returns True if the client has unfinished calls.
+        ``is_waiting`` returns True if the client has unfinished calls.
         """
 
         def on_frame(frame: bytes) -> None:

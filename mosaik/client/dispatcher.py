@@ -37,9 +37,8 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.client.calls import Call, ClientSession
+from mosaik.client.calls import Call, ClientSession, Deadlines
 from mosaik.client.connection import Connection
-from mosaik.client.deadlines import Deadlines
 from mosaik.errors import (
     CodecError,
     ConfigError,
@@ -88,11 +87,9 @@ class Dispatcher:
     """The unfinished calls of one client.
 
     Args:
-        outcomes: Decodes the members' errors.
         exactly_once: Send commands in a session, and retry those that are in doubt.
 
     Attributes:
-        connection: The member in use, if any.
         cluster: The id of the cluster that served the last call, or empty.
         dial_error: Why no member could be connected, since the last connection.
     """

@@ -1,21 +1,79 @@
-"""A client that keeps a window of commands in flight and records the outcome of each."""
+"""The demo's data, and a client that keeps a window of commands in flight and records their outcomes."""
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
+import sysconfig
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from pathlib import Path
+from typing import Any, Final, NamedTuple
 
-from mosaik.demo.records import DemoRecord
-from mosaik.errors import MosaikError, Offline, OutcomeUnknown
+from mosaik.errors import ConfigError, MosaikError, Offline, OutcomeUnknown
 from mosaik.groups import Group
 from mosaik.machines import Map
 from mosaik.primitives.position import Applied
 
 #: Maximum seconds to wait before retrying a rejected command.
 _RETRY_DELAY: Final = 0.1
+
+
+#: Maximum characters per input line, and maximum number of lines.
+_MAX_LINE: Final = 1024 * 1024
+_MAX_LINES: Final = 1_000_000
+
+
+class DemoRecord(NamedTuple):
+    """The data of one command. No two commands have the same key."""
+
+    key: str
+    value: str
+
+
+def library_records() -> list[DemoRecord]:
+    """Return the path, size and SHA-256 of every file in the standard library. Blocks."""
+    root = Path(sysconfig.get_path("stdlib"))
+    records: list[DemoRecord] = []
+    for path in sorted(root.rglob("*")):
+        parts = path.relative_to(root).parts
+        # Skip installed packages, and caches, which can change while they are read.
+        if "site-packages" in parts or "__pycache__" in parts or not path.is_file():
+            continue
+        content = path.read_bytes()
+        digest = hashlib.sha256(content).hexdigest()
+        records.append(DemoRecord("/".join(parts), f"{len(content)} {digest}"))
+    return records
+
+
+def line_records(lines: Iterable[str]) -> list[DemoRecord]:
+    """Return one record per line, keyed by line number.
+
+    Raises:
+        ConfigError: There are no lines or too many, or a line is too long.
+    """
+    records: list[DemoRecord] = []
+    for number, line in enumerate(lines, 1):
+        if len(line) > _MAX_LINE or number > _MAX_LINES:
+            raise ConfigError(
+                f"the input is too large at line {number}: the limit is {_MAX_LINES} "
+                f"lines of {_MAX_LINE} characters"
+            )
+        # Bytes that are not UTF-8 arrive as lone surrogates, which cannot be encoded. Escape them.
+        text = line.rstrip("\n").encode("utf-8", "backslashreplace").decode("utf-8")
+        records.append(DemoRecord(f"{number}", text))
+    if not records:
+        raise ConfigError("the input has no lines; there is nothing to replicate")
+    return records
+
+
+def generations(records: Sequence[DemoRecord]) -> Iterator[list[DemoRecord]]:
+    """Yield the records endlessly, each time with new keys."""
+    generation = 0
+    while True:
+        generation += 1
+        yield [DemoRecord(f"{generation}/{record.key}", record.value) for record in records]
 
 
 class CommandLedger:
@@ -41,9 +99,6 @@ class LoadGenerator:
     """Sends generations of records until `finish` is called, then completes the current generation.
 
     Args:
-        group: The group to send to.
-        generations: The records of each generation.
-        window: Number of commands to keep in flight.
         on_progress: Called after each acknowledgement.
     """
 

@@ -8,13 +8,12 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from functools import partial
 from pathlib import Path
+from statistics import median
 from typing import Any, Final, Protocol
 
 import msgspec
 
-from mosaik.demo.load import LoadGenerator
-from mosaik.demo.records import DemoRecord, generations
-from mosaik.demo.report import DemoReport
+from mosaik.demo.load import DemoRecord, LoadGenerator, generations
 from mosaik.demo.verify import verify
 from mosaik.errors import ConfigError, MosaikError
 from mosaik.groups import Group
@@ -48,21 +47,71 @@ class DemoStalled(MosaikError):
 
 
 class DemoOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters of a run.
-
-    Attributes:
-        backend: A backend name or a storage URL. Each node gets its own variant of the URL.
-        nodes: Number of node processes.
-        kills: Number of times to kill the leader.
-        records: The data, which is replicated repeatedly.
-        seed: The seed for the timing of the kills.
-    """
+    """The parameters of a run. ``records`` are replicated repeatedly, and ``seed`` times the kills."""
 
     backend: str = "sqlite"
     nodes: int = 3
     kills: int = 10
     records: Sequence[DemoRecord] = ()
     seed: int = 0
+
+
+class DemoReport(msgspec.Struct, kw_only=True):
+    """The result of one run.
+
+    Attributes:
+        seed: The seed for the timing of the kills.
+        unknown: Number of commands with an unknown outcome.
+        unknown_applied: How many of those were applied.
+        resent: Number of times a rejected command was resent.
+        lost: Number of acknowledged commands that are missing, changed or duplicated on any node.
+        generations: Number of times the data was replicated.
+        entries: The length of the log.
+        failover: Seconds from each kill to the next acknowledgement.
+    """
+
+    backend: str
+    nodes: int
+    seed: int = 0
+    kills: int = 0
+    acknowledged: int = 0
+    unknown: int = 0
+    unknown_applied: int = 0
+    resent: int = 0
+    lost: int = 0
+    generations: int = 0
+    entries: int = 0
+    term: int = 0
+    failover: list[float] = []
+    seconds: float = 0.0
+    findings: list[str] = []
+
+    @property
+    def ok(self) -> bool:
+        """Whether no command was lost and no other problem was detected."""
+        return not self.lost and not self.findings
+
+    def details(self) -> str:
+        """Format the statistics for a human reader."""
+        failover = (
+            f"failover (kill to next acknowledgement): median {median(self.failover):.3f} s, "
+            f"max {max(self.failover):.3f} s\n"
+            if self.failover
+            else ""
+        )
+        return (
+            f"{self.nodes} nodes, {self.generations} generations, {self.entries} log entries, "
+            f"term {self.term}, {self.seconds:.1f} s\n{failover}"
+            f"rejected and resent: {self.resent}; "
+            f"unknown outcome: {self.unknown} ({self.unknown_applied} of them applied)"
+        )
+
+    def summary(self) -> str:
+        """Format the one-line summary that the demo prints last."""
+        return (
+            f"acknowledged={self.acknowledged} lost={self.lost} unknown={self.unknown} "
+            f"kills={self.kills} backend={self.backend}"
+        )
 
 
 class DemoProgress(Protocol):
@@ -78,12 +127,7 @@ class DemoProgress(Protocol):
 
 
 async def run_demo(options: DemoOptions, directory: Path, progress: DemoProgress) -> DemoReport:
-    """Run the demo.
-
-    Args:
-        options: The parameters of the run.
-        directory: Where the nodes keep their files. It is not cleaned up.
-        progress: Receives progress updates.
+    """Run the demo. The nodes keep their files in ``directory``, which is not cleaned up.
 
     Raises:
         ConfigError: The backend does not survive a kill, or its URL is invalid.

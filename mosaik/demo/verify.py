@@ -27,7 +27,6 @@ class DemoFindings:
 
     Attributes:
         lost: Keys of acknowledged commands that are missing, changed or duplicated on any node.
-        messages: A description of each problem.
         unknown_applied: Keys of commands with an unknown outcome that were applied. They are no problem.
     """
 
@@ -48,11 +47,7 @@ class DemoFindings:
 
 
 async def verify(cluster: Cluster, ledger: CommandLedger) -> tuple[DemoFindings, Cursor]:
-    """Restart every node, check its state with a linearizable read, then check the stored logs.
-
-    Args:
-        cluster: The cluster. Its nodes must be stopped.
-        ledger: The commands that were sent, and their outcomes.
+    """Start the stopped nodes, check their states with linearizable reads, then check the stored logs.
 
     Returns:
         The problems, and the position of the last entry in the longest log.

@@ -63,11 +63,7 @@ _MAX_PAUSE: Final = 0.25
 
 
 class MonitoringServer:
-    """Serves an ASGI application on a thread of its own. Create it with `start`.
-
-    Attributes:
-        address: The ``host:port`` on which the server listens.
-    """
+    """Serves an ASGI application at ``address``, on a thread of its own. Create it with `start`."""
 
     def __init__(self, app: ASGIApp, listening: socket.socket, address: str) -> None:
         self.address: Final = address

@@ -8,7 +8,7 @@ import pytest
 
 from mosaik import Machine, Rejected, command
 from mosaik.client import dispatcher
-from mosaik.client.batch import combine
+from mosaik.client.client import combine
 from mosaik.errors import (
     BatchRejected,
     CodecError,

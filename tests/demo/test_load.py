@@ -8,8 +8,7 @@ from typing import Any, cast
 
 import pytest
 
-from mosaik.demo.load import LoadGenerator
-from mosaik.demo.records import DemoRecord, generations
+from mosaik.demo.load import DemoRecord, LoadGenerator, generations
 from mosaik.errors import ApplyError, MosaikError, Offline, OutcomeUnknown
 from mosaik.groups import Pending
 from mosaik.primitives.position import Applied

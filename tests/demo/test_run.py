@@ -9,8 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from mosaik.demo.report import DemoReport
-from mosaik.demo.run import TIMEOUT, DemoOptions, DemoStalled, _Killer
+from mosaik.demo.run import TIMEOUT, DemoOptions, DemoReport, DemoStalled, _Killer
 from tests.simulation.world.loop import VirtualLoop
 from tests.simulation.world.scheduler import Scheduler
 

@@ -6,8 +6,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.demo.load import CommandLedger
-from mosaik.demo.records import DemoRecord, generations, library_records, line_records
+from mosaik.demo.load import CommandLedger, DemoRecord, generations, library_records, line_records
 from mosaik.demo.run import per_node_url
 from mosaik.demo.verify import DemoFindings, check_log, check_logs_equal, check_results, check_state
 from mosaik.errors import ConfigError

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import gc
+import json
 import logging
 import os
 import resource
@@ -12,16 +13,16 @@ import signal
 import sys
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
 from typing import Any, Final, TypeVar
 
 import click
 
 from mosaik._util.loops import new_event_loop
 from mosaik.cli.config import load_key_and_machine
-from mosaik.cli.node.logs import configure_logging
 from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.cli.output import format_error
-from mosaik.config import Config
+from mosaik.config import Config, LoggingSection
 from mosaik.errors import ConfigError, GroupTerminated, MosaikError, OutcomeUnknown
 from mosaik.groups import ConsensusConfig, Group
 from mosaik.groups.runtime.lifecycle import ENDED
@@ -36,14 +37,48 @@ _PR_SET_PDEATHSIG: Final = 1
 _SWITCH_INTERVAL: Final = 0.0005
 
 
+_TEXT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
+#: The attributes of every record. Any others were passed as ``extra``.
+_STANDARD: Final = frozenset({*vars(logging.makeLogRecord({})), "asctime", "message"})
+
+
+class JsonFormatter(logging.Formatter):
+    """Formats a record as one line of JSON, including the fields that were passed as ``extra``."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Return the line, without a line break."""
+        created = datetime.fromtimestamp(record.created, UTC)
+        line: dict[str, object] = {
+            "time": created.isoformat(timespec="milliseconds"),
+            "level": record.levelname.lower(),
+            "logger": record.name,
+            "message": record.getMessage(),
+        }
+        for name, value in vars(record).items():
+            if name not in _STANDARD:
+                line.setdefault(name, value)
+        if record.exc_info:
+            line["exception"] = self.formatException(record.exc_info)
+        return json.dumps(line, default=str)
+
+
+def configure_logging(settings: LoggingSection) -> None:
+    """Send the process's log records to standard error."""
+    handler = logging.StreamHandler(sys.stderr)
+    is_json = settings.format == "json"
+    handler.setFormatter(JsonFormatter() if is_json else logging.Formatter(_TEXT))
+    logging.basicConfig(level=settings.level.upper(), handlers=[handler])
+    logging.captureWarnings(capture=is_json)
+
+
 def run_node(load: Callable[[], Config], *, events: bool, control: bool, apply_trace: bool) -> None:
     """Set up logging and run a node until it stops.
 
     Args:
         load: Loads the configuration, at startup and on SIGHUP.
         events: Print events as JSON lines instead of logging them.
-        control: Serve requests on standard input.
-        apply_trace: Record every applied command.
+        control: Serve requests on standard input, and stop when it ends.
+        apply_trace: Record every applied command, for tests that compare replicas.
     """
     config = load()
     # Each client takes a file descriptor, and the usual soft limit is only 1,024.
@@ -122,18 +157,7 @@ async def _serve(
     control: bool,
     apply_trace: bool,
 ) -> None:
-    """Join the configured group, and run until a signal arrives or the group ends.
-
-    Args:
-        config: The node's configuration.
-        report: Called with the name and the fields of each event.
-        reload: Loads the configuration again on SIGHUP.
-        control: Serve requests on standard input, and stop when it ends.
-        apply_trace: Record every applied command, for tests that compare replicas.
-
-    Raises:
-        MosaikError: A setting is missing, or the group terminated.
-    """
+    """Join the configured group, and run until a signal arrives or the group ends."""
     stop, renew = asyncio.Event(), asyncio.Event()
     loop = asyncio.get_running_loop()
     for signum in (signal.SIGTERM, signal.SIGINT):

@@ -89,7 +89,6 @@ class StdioRequest(msgspec.Struct, frozen=True, kw_only=True):
     """A request on standard input.
 
     Attributes:
-        id: Returned in the response.
         op: ``execute`` and ``query`` take a command or a query as ``value``. ``status`` returns the
             leader, the log position and the machine version. ``transfer_leadership`` transfers
             leadership to another voter. ``upgrade`` calls `Group.upgrade`. ``wait_applied`` waits

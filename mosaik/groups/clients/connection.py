@@ -110,14 +110,7 @@ class ServedGroup(NamedTuple):
 
 
 class ClientConnection:
-    """The link to an authenticated client.
-
-    Args:
-        group: The group that the client uses.
-        link: The link, after the handshake.
-        entry: The client's entry, with its tickets.
-        expires: The Unix time in seconds at which the tickets must be checked again.
-    """
+    """The link to an authenticated client, whose tickets are checked again at the Unix time ``expires``."""
 
     def __init__(self, group: ServedGroup, link: Link, entry: PeerEntry, expires: float) -> None:
         self.link: Final = link
@@ -376,11 +369,7 @@ class ClientConnection:
         self._group.schedule(self)
 
     def run(self, until: float) -> bool:
-        """Run steps until the ``perf_counter`` time ``until``, and send their replies.
-
-        Returns:
-            True if further steps are ready to run.
-        """
+        """Run steps until the ``perf_counter`` time ``until``, and reply. Return True if more are ready."""
         if self.link.closed or not self._is_authorized():
             return False
         if self.link.backlog >= _MAX_BACKLOG:

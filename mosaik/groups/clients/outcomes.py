@@ -32,11 +32,7 @@ class OutcomeCodec:
         self._results = ResultCodec(declared, across_versions=True)
 
     def encode_result(self, result: Any) -> bytes:
-        """Encode the result of a command or query.
-
-        Raises:
-            CodecError: The result would not arrive as it is, or is too large.
-        """
+        """Encode a result, or raise `CodecError` if it would not arrive as it is or is too large."""
         data = self._results.encode(result)
         if not data:
             raise CodecError(f"a {type(result).__name__} cannot be sent to a client; {_REMEDY}")
@@ -56,11 +52,7 @@ class OutcomeCodec:
             return None
 
     def decode_result(self, data: bytes) -> Any:
-        """Decode a result.
-
-        Raises:
-            CodecError: The result has a class that this side's machine does not declare.
-        """
+        """Decode a result, or raise `CodecError` if this side's machine does not declare its class."""
         result = self._results.decode(data)
         if isinstance(result, UnavailableResult):
             raise CodecError(f"the client cannot decode the result; {_REMEDY}")
@@ -76,11 +68,7 @@ class OutcomeCodec:
 
     @staticmethod
     def decode_error(data: bytes) -> MosaikError:
-        """Decode an error.
-
-        Raises:
-            CodecError: The bytes are not an encoded error.
-        """
+        """Decode an error, or raise `CodecError` if the bytes are not one."""
         name, message = _error_codec.decode(data)
         cls: Any = getattr(errors, name, None)
         try:

@@ -90,7 +90,6 @@ class Status(msgspec.Struct, frozen=True, array_like=True):
     """A member's view of the group. The member sends it whenever it changes.
 
     Attributes:
-        leader: The leader, if the member knows one.
         members: The member itself and the members that it is bonded with.
         problem: Why the member cannot serve commands now, or empty if it can.
         draining: The member is shutting down. It still answers the requests that it has.
@@ -103,16 +102,13 @@ class Status(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """The member's answer to an accepted `Hello`.
+    """The member's answer to an accepted `Hello`. Durations are the group's, in seconds.
 
     Attributes:
         proof: See `prove`.
         entry: The member's signed peer entry, with its tickets.
-        status: The member's current status.
         version: The newest machine version that both sides implement.
         schema: The member's `StateMachine.schema` for that version.
-        heartbeat_interval: The group's parameter of that name, in seconds.
-        election_timeout: The group's parameter of that name, in seconds.
         max_requests: The most unanswered requests that the client may have.
         max_bytes: The client may send a request only while its unanswered ones hold fewer bytes.
     """
@@ -138,11 +134,7 @@ class RefusalCause(IntEnum):
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The member's answer to a `Hello` that has a valid proof but is not accepted.
-
-    Attributes:
-        members: Other members that the client can try, if the cause is ``UNAVAILABLE``.
-    """
+    """The answer to a `Hello` with a valid proof. If ``UNAVAILABLE``, the client may try ``members``."""
 
     proof: _Short
     cause: RefusalCause
@@ -206,11 +198,7 @@ class Outcome(IntEnum):
 
 
 class Reply(msgspec.Struct, array_like=True, gc=False):
-    """The answer to one request.
-
-    Attributes:
-        index: The index at which the command was applied, or that of the state that the query read.
-    """
+    """The answer to a request. ``index`` is that of the command, or of the state that the query read."""
 
     id: _Count
     outcome: Outcome

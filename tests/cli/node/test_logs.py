@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from mosaik import GroupKey
-from mosaik.cli.node.logs import JsonFormatter
+from mosaik.cli.node.run import JsonFormatter
 
 
 def test_json_formatter_writes_one_line_with_fields_and_traceback() -> None:
