@@ -11,6 +11,7 @@ import pytest
 from hypothesis import strategies as st
 
 from mosaik.collections import Cell, Dict, Once, PriorityQueue, Set, Vec
+from mosaik.errors import Rejected
 
 KEYS = ["a", "b", "c", "d"]
 key = st.sampled_from(KEYS)
@@ -137,7 +138,7 @@ class VecModel:
 
     def truncate(self, length: int) -> int:
         if length < 0:
-            raise ValueError
+            raise Rejected("negative length")
         count = len(self.plain[length:])
         del self.plain[length:]
         return count

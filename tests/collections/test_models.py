@@ -88,7 +88,7 @@ async def check_write(real: Any, model: Any, name: str, arguments: tuple[Any, ..
     write = getattr(real, name)(*arguments[: len(arguments) - len(keywords)], **keywords)
     try:
         expected = getattr(model, name)(*arguments)
-    except (IndexError, ValueError) as error:
+    except (IndexError, ValueError, Rejected) as error:
         with pytest.raises(type(error)) as raised:
             await write
         assert isinstance(raised.value, Rejected)

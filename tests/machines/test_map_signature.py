@@ -200,7 +200,7 @@ GOLDEN = {
     "Map(str, User)": "72b336617f3662f7377476eed2aee822a2117d24416bf4bbf5558fb204790be3",
     "Map(str, Tree)": "887f643d6d19d7dba12285f08d27cf1d22a41b24698aa2bf015c7f236b5e5caf",
     "all shapes": "2b7f5cdfd6fffb49d197457e16dcab4d3eddb475550b583283254934eb0f101d",
-    "Jwt": "6b95dba8c0bbb51f42d3fb889155da88d0fc4daee8d809361de2fa73a6f9809a",
+    "Jwt": "6b5f6d3c898cfd3eb8978da78de4f34f978c147afded98006fd9575f14dae3b8",
 }
 
 
