@@ -36,7 +36,10 @@ class Unrecorded(V1):
     """Writes the log of a release that did not record schemas."""
 
     def _mosaik_internals(self) -> Internals:
-        return Internals(super()._mosaik_internals().required_version, schema=lambda _: {})
+        def schema(version: int) -> dict[str, str]:
+            return {}
+
+        return super()._mosaik_internals()._replace(schema=schema)
 
 
 def assert_names(error: BaseException | None, path: str) -> None:

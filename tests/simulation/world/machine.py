@@ -52,7 +52,11 @@ class RecordingMap(Map[str, int]):
 
     def _mosaik_internals(self) -> Internals:
         """Record no schema. Only a scenario with upgrades does."""
-        return Internals(super()._mosaik_internals().required_version, schema=lambda _: {})
+
+        def schema(version: int) -> dict[str, str]:
+            return {}
+
+        return super()._mosaik_internals()._replace(schema=schema)
 
     def reset(self) -> None:
         self.restored, self.contexts = ContextSummary(), []
