@@ -144,15 +144,6 @@ class Network:
         """
         return cls(config=Config.load(path))
 
-    @classmethod
-    def from_settings(cls, config: Config) -> Self:
-        """Create a node from settings that are already loaded.
-
-        Raises:
-            ConfigError: The settings contain no network name.
-        """
-        return cls(config=config)
-
     @property
     def identity(self) -> Identity:
         """The node's key and data directory."""

@@ -234,7 +234,7 @@ async def test_from_config_reads_the_file(tmp_path: Path) -> None:
         assert network.data_dir == tmp_path / "data"
         assert (tmp_path / "data" / "key").exists()
     settings = Config.load(tmp_path / "mosaik.toml")
-    assert Network.from_settings(settings).config is settings
+    assert Network(config=settings).config is settings
 
 
 async def test_incoming_link_goes_to_the_handler_of_its_protocol() -> None:

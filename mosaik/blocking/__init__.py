@@ -29,10 +29,9 @@ from mosaik.blocking.collections import (
     Vec,
     VecReader,
 )
-from mosaik.blocking.coordination import KV, Election, Lease, Lock, LockLease
+from mosaik.blocking.coordination import KV, Election, Lease, Lock, LockLease, Watch, watch
 from mosaik.blocking.group import Group, Session, When
 from mosaik.blocking.network import Network
-from mosaik.blocking.watching import Watch, watch
 
 __all__ = [
     "KV",

@@ -59,11 +59,6 @@ class Network(Closing[aio.Network]):
         """Create a node from a configuration file and the environment."""
         return cls(config=Config.load(path))
 
-    @classmethod
-    def from_settings(cls, config: Config) -> Self:
-        """Create a node from settings that are already loaded."""
-        return cls(config=config)
-
     name = Attribute[str]()
     network_id = Attribute[Digest]()
     config = Attribute[Config]()

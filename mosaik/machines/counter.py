@@ -9,8 +9,7 @@ import msgspec
 from blake3 import blake3
 
 from mosaik.errors import CodecError
-from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
-from mosaik.machines.subclasses import has_complete_snapshots
+from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine, has_complete_snapshots
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
 

@@ -107,7 +107,6 @@ class EventHistory:
     Both limits must be equal on all members. The newest event is always kept.
 
     Args:
-        max_events: The most events to keep.
         max_bytes: The most bytes of keys and values to keep.
         has_internal_keys: Hide the keys that start with NUL from requests for all keys.
 

@@ -13,8 +13,7 @@ from blake3 import blake3
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.segmented_dict import SegmentedDict
-from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
-from mosaik.machines.subclasses import has_complete_snapshots
+from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine, has_complete_snapshots
 from mosaik.primitives.encoding.canonical import may_hold_set
 from mosaik.primitives.encoding.chunks import decode_records, encode_records, require_end
 from mosaik.primitives.encoding.codec import Codec

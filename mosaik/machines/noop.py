@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from mosaik.machines.state_machine import ApplyContext, StateMachine
-from mosaik.machines.subclasses import has_complete_snapshots
+from mosaik.machines.state_machine import ApplyContext, StateMachine, has_complete_snapshots
 from mosaik.primitives.ids import Digest
 
 _SIGNATURE: Final = Digest("mosaik.machines.NoOp")

@@ -109,7 +109,6 @@ class SegmentedDict(MutableMapping[K, V]):
             segments.popitem()
 
     def copy(self) -> dict[K, V]:
-        """Return the items as a plain dict."""
         items: dict[K, V] = {}
         for segment in self._segments.values():
             items.update(segment)

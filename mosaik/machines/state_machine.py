@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache, partial
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from mosaik.errors import Rejected
 from mosaik.machines.events import EventHistory
@@ -19,6 +19,9 @@ from mosaik.primitives.position import Cursor
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
+
+#: A class that defines one of these may keep state that an inherited `snapshot` omits.
+_STATE_CHANGERS: Final = ("apply", "apply_batch", "reset")
 
 
 class ApplyContext(NamedTuple):
@@ -301,3 +304,18 @@ class StateMachine(ABC, Generic[C, Q, R]):
 def internals_of(machine: StateMachine[Any, Any, Any]) -> Internals:
     """Return the parts of a machine that only mosaik uses."""
     return machine._mosaik_internals()  # pyright: ignore[reportPrivateUsage]
+
+
+def has_complete_snapshots(machine: object, built_in: type, attributes: Collection[str]) -> bool:
+    """Return False if a subclass may have added state after `snapshot` was last overridden.
+
+    Args:
+        attributes: The instance attributes that `built_in` sets.
+    """
+    classes = type(machine).__mro__
+    provider = next(each for each in classes if "snapshot" in vars(each))
+    for each in classes[: classes.index(provider)]:
+        if vars(each).get("__slots__") or any(name in vars(each) for name in _STATE_CHANGERS):
+            return False
+    # `Map[str, int](...)` sets `__orig_class__`.
+    return provider is not built_in or vars(machine).keys() <= {*attributes, "__orig_class__"}

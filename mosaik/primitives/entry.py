@@ -32,7 +32,7 @@ violated.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from enum import IntEnum
 from typing import Any, Final, Generic, TypeVar
 from zlib import crc32
@@ -159,7 +159,6 @@ class Corruption(CodecError):
 
     Attributes:
         index: The expected index of the corrupt entry, if it is known.
-        reason: The check that failed.
     """
 
     def __init__(self, index: int, reason: str) -> None:
@@ -197,8 +196,6 @@ def unseal(
     """Decode and verify the entry that starts at `offset`.
 
     Args:
-        blob: One or more sealed entries.
-        offset: The position of the entry in `blob`, in bytes.
         expected: The index that the entry must have, or 0 for any index.
         decode: The function that `Entry.command` uses.
 
@@ -243,7 +240,6 @@ def split_sealed(
     times must not decrease.
 
     Args:
-        blob: The concatenated entries.
         first: The index that the first entry must have, or 0 for any index.
         decode: The function that `Entry.command` uses.
 
@@ -268,6 +264,6 @@ def split_sealed(
     return entries
 
 
-def join_sealed(entries: Sequence[Entry[Any]] | Iterable[Entry[Any]]) -> bytes:
+def join_sealed(entries: Iterable[Entry[Any]]) -> bytes:
     """Concatenate sealed entries for storage or transmission."""
     return b"".join([entry.sealed for entry in entries])

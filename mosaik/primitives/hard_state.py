@@ -7,11 +7,10 @@ share.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.membership import BootstrapProposal, Configuration, Replica
@@ -128,9 +127,6 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     acked_positions: tuple[tuple[Replica, Cursor], ...] = ()
 
 
-hard_state_codec: Codec[HardState] = Codec(HardState, limit=4 * 1024 * 1024)
-
-
 class WriteBatch(msgspec.Struct, Generic[C], frozen=True):
     """One atomic, synced change to a log. The fields take effect in the order listed.
 
@@ -162,7 +158,3 @@ class WriteBatch(msgspec.Struct, Generic[C], frozen=True):
             and self.prune_to is None
             and self.snapshot is None
         )
-
-
-#: For annotations where the command type does not matter.
-AnyBatch = WriteBatch[Any]

@@ -24,7 +24,6 @@ def next_store_id(previous: bytes, random: bytes) -> bytes:
     a deliberate one from a store that it finds by accident. Consensus only compares store ids for equality.
 
     Args:
-        previous: the store id that is replaced.
         random: at least 8 random bytes.
     """
     return random[:8] + ((int.from_bytes(previous[8:]) + 1) % (1 << 64)).to_bytes(8)
@@ -63,8 +62,6 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     """One replica in a configuration.
 
     Attributes:
-        replica: The member's identity.
-        role: Voter or learner.
         observer: True if the member must never be promoted to voter.
         volatile: True if the member loses its log when its process ends.
         reluctance: A factor for the member's election timeouts. Above 1 it is less likely to become
@@ -138,7 +135,6 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return not self.volatile and any(not voter.volatile for voter in voters)
 
     def find(self, replica: Replica) -> Member | None:
-        """Return the member with this replica id, or None."""
         for member in self.members:
             if member.replica == replica:
                 return member
@@ -153,17 +149,14 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property  # Every step of the core reads it several times.
     def voters(self) -> tuple[Replica, ...]:
-        """The replicas that form quorums."""
         return tuple(m.replica for m in self.members if m.role is Role.VOTER)
 
     @property
     def learners(self) -> tuple[Replica, ...]:
-        """The replicas that receive the log without voting."""
         return tuple(m.replica for m in self.members if m.role is Role.LEARNER)
 
     @property
     def majority(self) -> int:
-        """The number of voters in a quorum."""
         return len(self.voters) // 2 + 1
 
     def with_member(self, member: Member) -> Configuration:
@@ -173,7 +166,6 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return msgspec.structs.replace(self, members=members)
 
     def without(self, replica: Replica) -> Configuration:
-        """Return a copy without `replica`."""
         members = tuple(m for m in self.members if m.replica != replica)
         return msgspec.structs.replace(self, members=members)
 

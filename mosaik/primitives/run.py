@@ -77,11 +77,8 @@ class Run(msgspec.Struct, gc=False):
     Attributes:
         first: The index of the first entry.
         last: The index of the last entry.
-        term: The term of the leader that appended the entries.
-        kind: The type of the entries.
         time_ms: The log time at which they were sealed, in Unix milliseconds.
         previous: The checksum of the entry before the first.
-        payloads: The payload of each entry.
         checksums: The chained checksum of each entry.
         encoded: The record, as it is stored and sent.
         size: The size of the entries as single sealed entries, in bytes. Splitting preserves the sum.
@@ -307,8 +304,6 @@ def decode_run(blob: bytes, offset: int = 0, *, expected: int = 0) -> Run:
     """Decode and verify the record that starts at ``offset``.
 
     Args:
-        blob: One or more records.
-        offset: The position of the record in ``blob``, in bytes.
         expected: The index that the record's first entry must have, or 0 for any index.
 
     Raises:
@@ -363,7 +358,6 @@ def decode_runs(blob: bytes, *, first: int = 0) -> list[Run]:
     decrease.
 
     Args:
-        blob: The records.
         first: The index that the first entry must have, or 0 for any index.
 
     Raises:

@@ -57,10 +57,8 @@ class SessionHeader(NamedTuple):
     """The header that precedes a session's command.
 
     Attributes:
-        op: The operation.
         session: The session id, chosen by the client. A log index would not be unique across
             clusters.
-        sequence: The sequence number of the command.
         first_unanswered: The client has the results of all lower sequence numbers and will not
             retry them.
     """

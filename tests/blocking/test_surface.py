@@ -36,7 +36,7 @@ CONSTRUCTED: Final = {"Client", "Election", "KV", "Lock", "Network"}
 
 def pairs() -> dict[str, tuple[type[Any], type[Any]]]:
     found: dict[str, tuple[type[Any], type[Any]]] = {}
-    for part in ("client", "collections", "coordination", "group", "network", "watching"):
+    for part in ("client", "collections", "coordination", "group", "network"):
         module = import_module(f"mosaik.blocking.{part}")
         for name, cls in inspect.getmembers(module, inspect.isclass):
             if cls.__module__ == module.__name__ and Handle in cls.__mro__ and name[0] != "_":

@@ -31,7 +31,7 @@ from mosaik.primitives.entry import (
     split_sealed,
     unseal,
 )
-from mosaik.primitives.hard_state import HardState, LogId, hard_state_codec
+from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.run import Run, decode_run, decode_runs, join_runs, runs_of, seal_runs
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap, wrap
@@ -340,6 +340,7 @@ def keys(data: bytes) -> None:
             continue
 
 
+hard_state_codec: Final[Codec[HardState]] = Codec(HardState)
 SETTINGS: Final = b"""
 [network]
 name = "app"

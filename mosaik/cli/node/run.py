@@ -171,7 +171,7 @@ async def _serve(
 
         machine = trace_machine(machine, config.network.data_dir)
     gc.collect()  # takes 15 ms, so do it before any peer depends on this node
-    async with Network.from_settings(config) as network:
+    async with Network(config=config) as network:
         report("listening", peer=str(network.peer), addresses=list(network.addresses))
         builder = network.groups().with_key(key).with_state_machine(machine)
         async with builder.with_consensus_config(

@@ -145,7 +145,6 @@ class Queue(Contents):
     """Items with unique keys, ordered by priority and then by arrival.
 
     Args:
-        priorities: The codec of the priorities.
         capacity: The largest number of items, or None for no limit.
     """
 
@@ -162,7 +161,6 @@ class Queue(Contents):
         self.order: SortedList[Row] = SortedList()
 
     def find(self, key: bytes) -> Item | None:
-        """Return the item of a key, or None if it is absent."""
         row = self.rows.get(key)
         return None if row is None else row[2]
 
@@ -197,7 +195,6 @@ class Queue(Contents):
         self.has_changed = True
 
     def remove(self, key: bytes) -> Item | None:
-        """Remove a key and return its item, or return None if it is absent."""
         row = self.rows.pop(key, None)
         if row is None:
             return None

@@ -39,7 +39,6 @@ class SortedItems:
         return self._segments[number]
 
     def get(self, key: str) -> Item | None:
-        """Return a key's item, or None."""
         return self._segments[bisect_right(self._bounds, key) - 1].get(key)
 
     def put(self, item: Item) -> Item | None:

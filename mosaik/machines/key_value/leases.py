@@ -93,7 +93,6 @@ class LeaseTable:
         self._queues: Final[dict[str, OrderedDict[int, None]]] = {}
 
     def clear(self) -> None:
-        """Return to the empty state."""
         self.last_id = self.inherited = 0
         self.records.clear()
         self.timers.clear()
@@ -162,7 +161,6 @@ class LeaseTable:
             self._grant_lock(next(iter(queue)))
 
     def acquire(self, request: Acquire, at: Cursor) -> Claim | None:
-        """Apply an `Acquire`."""
         is_free = request.name not in self._queues
         if not is_free and not request.wait:
             return None
@@ -183,7 +181,6 @@ class LeaseTable:
         return Claim(id, self.records[id].token, self._history.revision)
 
     def lock_state(self, name: str) -> LockState:
-        """Return the state of a lock."""
         queue = self._queues.get(name)
         if queue is None:
             return LockState(None, 0, self._history.revision)

@@ -32,8 +32,13 @@ from mosaik.machines.key_value.requests import (
 )
 from mosaik.machines.key_value.results import Claim, Item, LockState, Page
 from mosaik.machines.key_value.store import Store
-from mosaik.machines.state_machine import ApplyContext, Hasher, Internals, StateMachine
-from mosaik.machines.subclasses import has_complete_snapshots
+from mosaik.machines.state_machine import (
+    ApplyContext,
+    Hasher,
+    Internals,
+    StateMachine,
+    has_complete_snapshots,
+)
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 

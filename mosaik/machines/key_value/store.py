@@ -18,13 +18,7 @@ _header_codec: Final[Codec[tuple[int, int, int, int]]] = Codec(tuple[int, int, i
 
 
 class Store:
-    """Items in the order of their keys. Every change is an event in the history.
-
-    Attributes:
-        history: The events. Its revision is the store's revision.
-        leases: The leases and locks.
-        items: The items.
-    """
+    """Items in the order of their keys. Every change is an event, and the history has the revision."""
 
     def __init__(self, history: EventHistory) -> None:
         self.history: Final = history
@@ -34,7 +28,6 @@ class Store:
         self._attached: Final[dict[int, tuple[str, ...]]] = {}
 
     def clear(self) -> None:
-        """Return to the empty state."""
         self.items.clear()
         self._attached.clear()
         self.leases.clear()
@@ -56,7 +49,6 @@ class Store:
         return Page(tuple(found), self.history.revision, more=False)
 
     def keys_of(self, lease: int) -> tuple[str, ...]:
-        """Return the keys that are attached to a lease."""
         return self._attached.get(lease, ())
 
     def add(self, item: Item) -> None:

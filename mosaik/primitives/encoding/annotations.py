@@ -139,7 +139,6 @@ def _children(part: Any, path: str) -> Iterator[tuple[str, Any]]:
 
 
 def _substituted(part: Any, bindings: _Bindings) -> Any:
-    """Replace the type variables in an annotation."""
     if isinstance(part, TypeVar):
         return bindings.get(part, part)
     variables = getattr(part, "__parameters__", ()) if get_origin(part) else ()

@@ -88,7 +88,6 @@ def _sorted_copy(value: Any, encode: Callable[[Any], bytes]) -> Any:
 
 
 def _fields(value: Any) -> tuple[str, ...]:
-    """Return the field names of a struct, dataclass or attrs instance."""
     if isinstance(value, msgspec.Struct):
         return value.__struct_fields__
     if is_dataclass(value):

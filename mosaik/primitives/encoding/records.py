@@ -39,7 +39,6 @@ class RecordField(NamedTuple):
 
     @property
     def has_default(self) -> bool:
-        """True if the field has a default or a default factory."""
         return self.default is not NODEFAULT or self.factory is not NODEFAULT
 
     def fixed_default(self) -> Any:

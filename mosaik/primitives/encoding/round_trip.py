@@ -150,5 +150,4 @@ def _change(before: type[object], after: type[object]) -> str:
 
 
 def _has_fields(cls: type[object]) -> bool:
-    """Return True if instances of the class are encoded field by field."""
     return issubclass(cls, msgspec.Struct) or is_object_class(cls)
