@@ -58,7 +58,9 @@ def decode_records(
     """
     codec: Codec[list[Any]] = Codec(list[of], limit=sys.maxsize, strict=strict)
     while count > 0:
-        records = codec.decode(next(chunks, b""))
+        if (chunk := next(chunks, None)) is None:
+            raise CodecError(f"the snapshot lacks {count} records")
+        records = codec.decode(chunk)
         count -= len(records)
         yield records
     if count:
