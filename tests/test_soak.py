@@ -77,7 +77,7 @@ def test_checksum_covers_only_modules_that_part_uses(
     shutil.copytree(soak.ROOT / "mosaik", tmp_path / "mosaik")
     monkeypatch.setattr(soak, "ROOT", tmp_path)
     before = code("mosaik"), code("mosaik.network")
-    _change(tmp_path / "mosaik/cli/log/backup.py")
+    _change(tmp_path / "mosaik/cli/log/transfer.py")
     tool = code("mosaik"), code("mosaik.network")
     assert tool[0] != before[0]
     assert tool[1] == before[1]

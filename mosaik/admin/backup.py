@@ -18,7 +18,7 @@ import msgspec
 
 from mosaik._version import __version__
 from mosaik.admin.copy import require_finished
-from mosaik.admin.progress import ProgressCallback, ProgressTracker, log_warning, no_progress
+from mosaik.admin.progress import ProgressCallback, ProgressTracker, no_progress, warn
 from mosaik.admin.snapshots import SnapshotFiles, run_blocking
 from mosaik.errors import (
     ConfigError,
@@ -42,8 +42,8 @@ from mosaik.storage.offline import open_offline
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.maintenance import (
     inspect_log,
+    list_groups,
     scan_inspected_log,
-    survey_logs,
 )
 from mosaik.storage.store.store import EngineStore
 
@@ -66,7 +66,6 @@ def back_up_store(
     snapshots: str | None = None,
     salvage: bool = False,
     progress: ProgressTracker = no_progress,
-    warn: Callable[[str], None] = log_warning,
 ) -> BackupResult:
     """Write all logs of a stopped node, with their snapshots, to a backup. Blocks.
 
@@ -79,7 +78,6 @@ def back_up_store(
         salvage: Back up a corrupt log up to its first corrupt entry, instead of failing. Later entries
             are omitted even if they were acknowledged.
         progress: Receives the phase "backing up".
-        warn: Called with each corruption and truncation while salvaging.
 
     Raises:
         ConfigError: The store has no logs.
@@ -92,12 +90,12 @@ def back_up_store(
         redacted = store.describe().url
         if salvage:
             engine = store.shared
-            logs = [_salvage(engine, group, files, warn) for group, _ in survey_logs(engine)]
+            logs = [_salvage(engine, group, files) for group in list_groups(engine)]
         else:
             logs = [(read_header(each, log := store.log(each)), log) for each in store.logs()]
             require_finished([header for header, _ in logs], redacted)
             logs = [
-                (msgspec.structs.replace(header, snapshot=files.find_usable(log, warn)), log)
+                (msgspec.structs.replace(header, snapshot=files.find_usable(log)), log)
                 for header, log in logs
             ]
         headers = [header for header, _ in logs]
@@ -132,7 +130,7 @@ def _inline_runner(advance: Callable[[int], None]) -> BlockingRunner:
 
 
 def _salvage(
-    store: EngineStore, group: bytes, files: SnapshotFiles, warn: Callable[[str], None]
+    store: EngineStore, group: bytes, files: SnapshotFiles
 ) -> tuple[LogHeader, GroupLog[Any]]:
     """Return a log, with a header that ends before its first corrupt entry.
 
@@ -153,7 +151,7 @@ def _salvage(
         )
     for finding in findings:
         warn(f"group {short(group)}: {finding}")
-    snapshot = files.find_usable(log, warn)
+    snapshot = files.find_usable(log)
     covered = snapshot.last_included.index if snapshot is not None else 0
     if snapshot is not None and any(0 < finding.first <= covered for finding in findings):
         inspected = inspect_log(store, group, after=snapshot.last_included)

@@ -17,7 +17,7 @@ is copied before any log is written.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import zip_longest
 from pathlib import Path
@@ -25,7 +25,13 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from mosaik.admin.progress import ProgressCallback, ProgressTracker, log_warning, no_progress
+from mosaik.admin.progress import (
+    ProgressCallback,
+    ProgressTracker,
+    ignore_progress,
+    no_progress,
+    warn,
+)
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry, StorageError, StorageFull, StorageMismatch
 from mosaik.primitives.entry import Entry
@@ -68,7 +74,9 @@ def require_finished(headers: Sequence[LogHeader], url: str) -> None:
         )
 
 
-def read_entries(log: GroupLog[Any], header: LogHeader) -> Iterator[Sequence[Entry[Any]]]:
+def read_entries(
+    log: GroupLog[Any], header: LogHeader, report: ProgressCallback = ignore_progress
+) -> Iterator[Sequence[Entry[Any]]]:
     """Yield the entries in a header's range, verified, in runs of about one megabyte.
 
     Raises:
@@ -79,22 +87,24 @@ def read_entries(log: GroupLog[Any], header: LogHeader) -> Iterator[Sequence[Ent
         run = log.get_range(previous.index + 1, header.last_id.index, limit=_SLICE)
         previous = verify_run(previous, run)
         yield run
+        report(len(run))
     if previous != header.last_id:
         raise CorruptEntry(previous.index, "it is not the log's expected last entry")
 
 
-def require_empty(store: Store) -> None:
-    """Refuse a destination store that has logs.
-
-    Raises:
-        StorageMismatch: The store has at least one log.
-    """
+def require_new_target(store: Store) -> None:
+    """Refuse a destination that is volatile (`ConfigError`) or has logs (`StorageMismatch`)."""
+    description = store.describe()
+    if Capability.KILL_SAFE not in description.capabilities:
+        raise ConfigError(
+            f"{description.url} does not outlive this process; choose a durable store"
+        )
     if existing := store.logs():
         groups = ", ".join(short(identity.group) for identity in existing)
         raise StorageMismatch(
             f"the destination already has logs ({groups}), and a log is never overwritten; "
             "use a new location, or remove that store first",
-            url=store.describe().url,
+            url=description.url,
         )
 
 
@@ -111,20 +121,6 @@ def begin_log(store: Store, header: LogHeader) -> GroupLog[Any]:
     )
     log.write(WriteBatch(hard_state=hard_state, reset_to=header.last_pruned))
     return log
-
-
-def fill_log(
-    log: GroupLog[Any], runs: Iterable[Sequence[Entry[Any]]], report: ProgressCallback | None = None
-) -> None:
-    """Append runs of entries to a log from `begin_log`, calling ``report`` with the length of each.
-
-    Raises:
-        StorageError: The entries do not continue the log, or the write failed.
-    """
-    for run in runs:
-        log.append(run)
-        if report is not None:
-            report(len(run))
 
 
 def complete_log(log: GroupLog[Any], header: LogHeader) -> None:
@@ -161,7 +157,7 @@ def copy_log(
     source: Store,
     destination: Store,
     identity: LogIdentity,
-    report: ProgressCallback | None = None,
+    report: ProgressCallback = ignore_progress,
 ) -> LogHeader:
     """Copy one log, keeping its replica id. The copy stays quarantined until `activate_logs`.
 
@@ -181,7 +177,8 @@ def copy_log(
     log = source.log(identity)
     header = read_header(identity, log)
     copy = begin_log(destination, header)
-    fill_log(copy, read_entries(log, header), report)
+    for run in read_entries(log, header, report):
+        copy.append(run)
     complete_log(copy, header)
     return header
 
@@ -190,7 +187,7 @@ def require_equal(
     source: Store,
     destination: Store,
     identity: LogIdentity,
-    report: ProgressCallback | None = None,
+    report: ProgressCallback = ignore_progress,
 ) -> None:
     """Compare a log in two stores: its identity, its hard state, and the bytes of every entry.
 
@@ -210,19 +207,12 @@ def require_equal(
                 identity, f"{name} is {one} in the source and {other} in the copy", destination
             )
     pairs = zip_longest(
-        (entry for run in read_entries(logs[0], headers[0]) for entry in run),
+        (entry for run in read_entries(logs[0], headers[0], report) for entry in run),
         (entry for run in read_entries(logs[1], headers[1]) for entry in run),
     )
-    done = 0
-    for one, other in pairs:
-        done += 1
+    for index, (one, other) in enumerate(pairs, headers[0].last_pruned.index + 1):
         if one is None or other is None or one.sealed != other.sealed:
-            index = headers[0].last_pruned.index + done
             raise _difference(identity, f"entry {index} differs", destination)
-        if report is not None and done % 4096 == 0:
-            report(4096)
-    if report is not None:
-        report(done % 4096)
 
 
 def _difference(identity: LogIdentity, detail: str, store: Store) -> StorageError:
@@ -252,7 +242,6 @@ def copy_store(
     snapshots: str | None = None,
     target_snapshots: str | None = None,
     progress: ProgressTracker = no_progress,
-    warn: Callable[[str], None] = log_warning,
 ) -> CopyResult:
     """Copy all logs of a stopped node to an empty store, then read both stores and compare them.
 
@@ -266,7 +255,6 @@ def copy_store(
         target_snapshots: The URL of a snapshot store to copy the snapshots to. Defaults to the source's,
             or to that of the target's own data directory if it has one.
         progress: Receives the phases "copying" and "comparing".
-        warn: Called with a message if a failure leaves an incomplete store behind.
 
     Raises:
         ConfigError: The source has no logs, or the target is the source or is not durable.
@@ -277,7 +265,7 @@ def copy_store(
     """
     with open_offline(source, data_dir=data_dir) as old:
         source_url = old.describe().url
-        if data_dir is None and _lacks_watermark(old):
+        if data_dir is None and old.shared.header is None:  # It is on a database server.
             raise ConfigError(
                 f"cannot tell whether {source_url} was rolled back without the watermark in the node's data "
                 "directory; pass --data-dir"
@@ -293,7 +281,7 @@ def copy_store(
         if not new_files.is_located and target_snapshots is None:
             new_files = files
         recorded = [header.identity for header in headers if header.snapshot is not None]
-        usable = [(each, files.find_usable(old.log(each), warn)) for each in recorded]
+        usable = [(each, files.find_usable(old.log(each))) for each in recorded]
         refs = [(identity, ref) for identity, ref in usable if ref is not None]
         for identity, _ in refs:
             new_files.require_writable(identity)
@@ -303,11 +291,10 @@ def copy_store(
             target_url = new.describe().url
             if new.key == old.key:
                 raise ConfigError(f"{target_url} is the source itself; choose another target")
-            require_durable(new)
-            require_empty(new)
+            require_new_target(new)
             for identity, ref in refs:
-                _copy_snapshot(files, new_files, identity, ref, warn)
-            with warn_if_incomplete(target_url, warn), progress("copying", total) as advance:
+                _copy_snapshot(files, new_files, identity, ref)
+            with warn_if_incomplete(target_url), progress("copying", total) as advance:
                 # Quarantine all logs first: a node that finds no log for a group creates an empty one.
                 for header in headers:
                     begin_log(new, header)
@@ -316,7 +303,7 @@ def copy_store(
 
         # Reopen the target, to compare what a node will actually find.
         with (
-            warn_if_incomplete(target_url, warn),
+            warn_if_incomplete(target_url),
             closing(open_storage(target, peer=peer, data_dir=data_dir)) as new,
             progress("comparing", total) as advance,
         ):
@@ -331,7 +318,6 @@ def _copy_snapshot(
     target: SnapshotFiles,
     identity: LogIdentity,
     ref: SnapshotRef,
-    warn: Callable[[str], None],
 ) -> None:
     # Different URLs can name the same place, so look for the file instead of comparing them.
     if not target.contains(identity, ref.name):
@@ -347,21 +333,8 @@ def _copy_snapshot(
         )
 
 
-def require_durable(store: Store) -> None:
-    """Reject a target store that does not outlive this process.
-
-    Raises:
-        ConfigError: The store is volatile.
-    """
-    description = store.describe()
-    if Capability.KILL_SAFE not in description.capabilities:
-        raise ConfigError(
-            f"{description.url} does not outlive this process; choose a durable store"
-        )
-
-
 @contextmanager
-def warn_if_incomplete(url: str, warn: Callable[[str], None]) -> Generator[None]:
+def warn_if_incomplete(url: str) -> Generator[None]:
     """Warn that a store is incomplete if the block that fills it fails or is interrupted."""
     try:
         yield
@@ -370,11 +343,3 @@ def warn_if_incomplete(url: str, warn: Callable[[str], None]) -> Generator[None]
             f"the store at {url} is incomplete: do not start a node on it. Remove it before you retry"
         )
         raise
-
-
-def _lacks_watermark(store: Store) -> bool:
-    """Return True if the store's watermark is not next to it, as with a database server."""
-    try:
-        return store.shared.header is None
-    except ConfigError:
-        return False  # a backend without an engine keeps no watermark in the data directory

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import msgspec
 
-from mosaik.errors import CorruptEntry
+from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.hard_state import LogId, SnapshotRef
+from mosaik.primitives.ids import short
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.offline import open_offline
 from mosaik.storage.registry import storage_size
@@ -216,3 +217,19 @@ def _visible_corruption(inspected: InspectedLog) -> str:
     if last < acknowledged:
         return f"the log ends at {last}, but {acknowledged} entries were acknowledged"
     return inspected.loss
+
+
+def select_groups(groups: list[bytes], prefix: str | None) -> list[bytes]:
+    """Return the one group whose hex id starts with a prefix, or all groups if the prefix is None.
+
+    Raises:
+        ConfigError: The prefix matches no group, or several.
+    """
+    if prefix is None:
+        return groups
+    matches = [group for group in groups if group.hex().startswith(prefix.lower())]
+    if len(matches) == 1:
+        return matches
+    problem = "several group ids start" if matches else "no group id starts"
+    available = ", ".join(short(group) for group in groups) or "none"
+    raise ConfigError(f"{problem} with {prefix!r}; available groups: {available}")

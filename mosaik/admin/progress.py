@@ -17,15 +17,7 @@ class ProgressTracker(Protocol):
     def __call__(
         self, label: str, total: int | None, unit: str = ..., /
     ) -> AbstractContextManager[ProgressCallback]:
-        """Return a context manager that spans one phase.
-
-        It yields a function that takes the number of units completed since the previous call.
-
-        Args:
-            label: The name of the phase, such as ``"copying"``.
-            total: The number of units in the phase, or None if that is not known in advance.
-            unit: What is counted. Defaults to log entries.
-        """
+        """Span one phase of ``total`` units, or None if unknown. The unit defaults to entries."""
         ...
 
 
@@ -56,6 +48,6 @@ def index_reporter(start: int, report: ProgressCallback) -> Callable[[int], None
     return reached
 
 
-def log_warning(message: str) -> None:
-    """Log a warning. This is the default for the ``warn`` argument of the operations."""
+def warn(message: str) -> None:
+    """Log a warning for the operator. The command line prints those of this logger."""
     logging.getLogger("mosaik.admin").warning("%s", message)

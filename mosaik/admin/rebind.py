@@ -11,14 +11,12 @@ to restore them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from mosaik.admin.progress import log_warning
-from mosaik.admin.selection import select_groups
+from mosaik.admin.inspect import select_groups
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.state_machine import StateMachine
@@ -121,7 +119,6 @@ def rebind_store(
     *,
     group: str | None = None,
     snapshots: str | None = None,
-    warn: Callable[[str], None] = log_warning,
 ) -> RebindResult:
     """Move a stopped node's log to a new identity, and update the node's manifest.
 
@@ -132,7 +129,6 @@ def rebind_store(
         machine: The state machine that will apply the log.
         group: As for `rebind`.
         snapshots: The URL of the node's snapshot store, if it is not the default.
-        warn: Called with a message if a snapshot is unusable or left behind.
 
     Raises:
         ConfigError: No log has this key, the machine cannot decode the log's recent commands, or the log
@@ -145,11 +141,7 @@ def rebind_store(
     # Open the store twice, because a log that was opened for reading cannot be moved.
     with open_offline(location, data_dir=data_dir) as store:
         old = _select(store, identity, group)
-        ref = (
-            _find_snapshot(store, old, machine, files, warn)
-            if old.group != identity.group
-            else None
-        )
+        ref = _find_snapshot(store, old, machine, files) if old.group != identity.group else None
         if old.machine != identity.machine:
             _require_decodable(store, old, machine)
     manifest = Manifest(data_dir)
@@ -160,7 +152,7 @@ def rebind_store(
         result = RebindResult(store.describe().url, rebind(store, identity, moved, group), identity)
     manifest.rebind(result.old, identity)
     if ref is not None:
-        files.discard(old, warn)
+        files.discard(old)
     return result
 
 
@@ -169,12 +161,11 @@ def _find_snapshot(
     old: LogIdentity,
     machine: StateMachine[Any, Any, Any],
     files: SnapshotFiles,
-    warn: Callable[[str], None],
 ) -> SnapshotRef | None:
     """Return the snapshot that must move with the log."""
     log = inspect_log(store.shared, old.group).log
     if machine.supports_snapshots:
-        return files.find_usable(log, warn)
+        return files.find_usable(log)
     if log.last_pruned.index:
         raise ConfigError(
             f"cannot rebind the log: it is pruned, and {type(machine).__name__} cannot restore its "

@@ -83,10 +83,8 @@ def repair_stores(
     unreadable: list[RepairResult] = []
     with ExitStack() as stack:
         for url in urls:
-            display_url, engine = (
-                StorageURL.parse(url).text(),
-                stack.enter_context(open_offline(url)).shared,
-            )
+            engine = stack.enter_context(open_offline(url)).shared
+            display_url = StorageURL.parse(url).text()
             for group, identity in survey_logs(engine):
                 if isinstance(identity, CorruptEntry):
                     unreadable.append(

@@ -9,13 +9,12 @@ A log's snapshots are deleted after the log, unless another store of the node ma
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from mosaik.admin.inspect import StoredLogReport, StoreReport, inspect_store
-from mosaik.admin.progress import log_warning
-from mosaik.admin.selection import select_groups
+from mosaik.admin.inspect import StoredLogReport, StoreReport, inspect_store, select_groups
+from mosaik.admin.progress import warn
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.ids import DIGEST_SIZE
@@ -95,14 +94,11 @@ def plan_reset(
     return ResetPlan(url, report.url, data_dir, logs, manifest, entries, files)
 
 
-def apply_reset(
-    plan: ResetPlan, warn: Callable[[str], None] = log_warning
-) -> Iterator[tuple[str, str | None]]:
+def apply_reset(plan: ResetPlan) -> Iterator[tuple[str, str | None]]:
     """Carry out a reset as the result is iterated. Exhaust the iterator to complete it.
 
     Args:
         plan: The result of `plan_reset`.
-        warn: Called with a message if snapshots are left behind.
 
     Yields:
         Each group's id once its log is discarded, with the new store id, both in hex. The store id is
@@ -116,7 +112,7 @@ def apply_reset(
             for log in plan.logs:
                 hard_state = reset_log(store.shared, bytes.fromhex(log.group))
                 if log.snapshot is not None:
-                    _discard_snapshots(plan, log, warn)
+                    _discard_snapshots(plan, log)
                 yield log.group, hard_state.store.hex() if hard_state is not None else None
     if plan.manifest is not None:
         for entry in plan.entries:
@@ -125,7 +121,7 @@ def apply_reset(
     yield from ((entry.group, None) for entry in plan.missing if entry.group not in emptied)
 
 
-def _discard_snapshots(plan: ResetPlan, log: StoredLogReport, warn: Callable[[str], None]) -> None:
+def _discard_snapshots(plan: ResetPlan, log: StoredLogReport) -> None:
     if (files := plan.files) is None:
         return
     for entry in Manifest(files.data_dir).entries() if files.data_dir is not None else ():
@@ -133,7 +129,7 @@ def _discard_snapshots(plan: ResetPlan, log: StoredLogReport, warn: Callable[[st
             warn(f"the snapshots of group {log.group[:10]} were kept for the log in {entry.url}")
             return
     group, peer, key = map(bytes.fromhex, (log.group, log.peer, log.key))
-    files.discard(LogIdentity(group=group, peer=peer, key=key, components=log.components), warn)
+    files.discard(LogIdentity(group=group, peer=peer, key=key, components=log.components))
 
 
 def _is_missing(url: str, data_dir: Path) -> bool:

@@ -29,7 +29,7 @@ configurations stay: like the entries that it replaces, they precede the new con
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -40,19 +40,17 @@ from mosaik.admin.copy import (
     activate_logs,
     begin_log,
     complete_log,
-    fill_log,
-    require_durable,
-    require_empty,
+    require_new_target,
     warn_if_incomplete,
 )
+from mosaik.admin.inspect import select_groups
 from mosaik.admin.progress import (
     ProgressCallback,
     ProgressTracker,
+    ignore_progress,
     index_reporter,
-    log_warning,
     no_progress,
 )
-from mosaik.admin.selection import select_groups
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, UnexpectedStore
 from mosaik.primitives.entry import Entry, EntryKind, seal
@@ -74,7 +72,6 @@ from mosaik.storage.backup import (
     read_snapshot,
     read_snapshot_chunks,
 )
-from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.store_check import StoreCheck
 from mosaik.storage.offline import require_file_owner
@@ -104,17 +101,10 @@ def as_new_replica(header: LogHeader, peer: bytes, replaces: bytes = b"") -> Log
     """
     old = header.hard_state
     store = next_store_id(replaces or old.store, os.urandom(STORE_ID_SIZE))
-    identity = LogIdentity(
-        group=header.identity.group,
-        peer=peer,
-        key=header.identity.key,
-        components=header.identity.components,
-    )
+    identity = msgspec.structs.replace(header.identity, peer=peer)
     if not is_bootstrapped(header):
         uninitialized = HardState(store=store, abandoned=old.abandoned)
-        return LogHeader(
-            identity=identity, hard_state=uninitialized, last_pruned=LogId(), last_id=LogId()
-        )
+        return LogHeader(identity, uninitialized, last_pruned=LogId(), last_id=LogId())
     hard_state = HardState(
         term=old.term,
         store=store,
@@ -216,7 +206,7 @@ def restore_log(
     *,
     new_cluster: bool = False,
     replaces: bytes = b"",
-    report: ProgressCallback | None = None,
+    report: ProgressCallback = ignore_progress,
 ) -> LogHeader:
     """Restore one log of a backup as a new replica. It stays quarantined until `activate_logs`.
 
@@ -242,7 +232,9 @@ def restore_log(
         force_new_cluster(restored, 0)  # a dry run, to fail before anything is written
     log = begin_log(store, restored)
     if restored.count:
-        fill_log(log, read_runs(backup, header), report)
+        for run in read_runs(backup, header):
+            log.append(run)
+            report(len(run))
     if new_cluster:
         settings = reconfigured_settings(log, restored.snapshot, restored)
         restored, entry = force_new_cluster(
@@ -309,7 +301,6 @@ def restore_store(
     new_clusters: Collection[bytes] = (),
     allow_group_access: bool = False,
     progress: ProgressTracker = no_progress,
-    warn: Callable[[str], None] = log_warning,
 ) -> RestoreResult:
     """Create a store from a backup, with a new replica id for each log, and verify it.
 
@@ -323,7 +314,6 @@ def restore_store(
         new_clusters: Groups that start a new cluster with this node as the only voter.
         allow_group_access: Accept a node key that its Unix group can access.
         progress: Receives the phases "restoring" and "verifying".
-        warn: Called with a message if a failure leaves an incomplete store behind.
 
     Raises:
         ConfigError: The store is not durable, or a log cannot start a new cluster.
@@ -339,14 +329,13 @@ def restore_store(
     peer = contents.header.peer if data_dir is None else _load_peer_id(data_dir, allow_group_access)
     with closing(open_storage(url, peer=peer, data_dir=data_dir)) as store:
         redacted = store.describe().url
-        require_durable(store)
-        require_empty(store)
+        require_new_target(store)
         for header in with_snapshot:
             # The node's previous store may still exist. Resetting it must not delete the new snapshot.
             if files.list_valid(identity := as_new_replica(header, peer).identity):
                 files.mark_shared(identity)
         total = sum(header.count for header in contents.logs)
-        with warn_if_incomplete(redacted, warn), progress("restoring", total) as advance:
+        with warn_if_incomplete(redacted), progress("restoring", total) as advance:
             # Quarantine all logs first: a node that finds no log for a group creates an empty one.
             for header in contents.logs:
                 begin_log(store, as_new_replica(header, peer))
@@ -366,7 +355,7 @@ def restore_store(
 
     # Reopen the store, to verify what a node will actually find.
     with (
-        warn_if_incomplete(redacted, warn),
+        warn_if_incomplete(redacted),
         closing(open_storage(url, peer=peer, data_dir=data_dir)) as store,
     ):
         with progress("verifying", sum(header.count for header in logs)) as advance:

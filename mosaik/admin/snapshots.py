@@ -17,6 +17,7 @@ from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from mosaik.admin.progress import warn
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -113,7 +114,7 @@ class SnapshotFiles:
         except SnapshotUnavailable:
             return []
 
-    def find_usable(self, log: GroupLog[Any], warn: Callable[[str], None]) -> SnapshotRef | None:
+    def find_usable(self, log: GroupLog[Any]) -> SnapshotRef | None:
         """Return a verified snapshot from which the log continues, as a starting node would.
 
         This is the recorded snapshot if it is valid, and otherwise another one whose later entries the
@@ -208,9 +209,7 @@ class SnapshotFiles:
 
         self._run(identity, put)
 
-    def discard(
-        self, identity: LogIdentity, warn: Callable[[str], None], keep: SnapshotRef | None = None
-    ) -> None:
+    def discard(self, identity: LogIdentity, keep: SnapshotRef | None = None) -> None:
         """Delete a log's snapshots except ``keep``, after the log has stopped referring to them.
 
         A failure only causes a warning, because the files do no harm.

@@ -1,15 +1,17 @@
-"""Reads and checks every entry and snapshot in a stopped node's store."""
+"""Read every entry of a stopped node's logs, past corrupt ones, to verify or to print them."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from mosaik.admin.progress import ProgressTracker, index_reporter, no_progress
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CorruptEntry
+from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import short
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import (
@@ -17,8 +19,9 @@ from mosaik.storage.store.maintenance import (
     scan_inspected_log,
     survey_logs,
 )
+from mosaik.storage.store.pool import Store
 from mosaik.storage.store.store import EngineStore
-from mosaik.storage.store.verify import Finding
+from mosaik.storage.store.verify import Finding, read_past_corruption
 from mosaik.storage.url import StorageURL
 
 _QUARANTINED: Final = (
@@ -110,3 +113,50 @@ def _verify_log(
         findings = (*findings, Finding(0, 0, problem))
     ref = inspected.log.snapshot
     return LogFindings(group.hex(), total, findings, ref.last_included.index if ref else 0)
+
+
+class PrunedRange(NamedTuple):
+    """The first and last index of pruned entries, and the name of the log's snapshot, if it has one."""
+
+    first: int
+    last: int
+    snapshot: str | None
+
+    def __str__(self) -> str:
+        replacement = f"snapshot {self.snapshot} replaces them" if self.snapshot else "no snapshot"
+        return f"entries {self.first} to {self.last} are pruned; {replacement}"
+
+
+def dump_log(
+    store: Store, group: bytes, first: int | None = None, last: int | None = None
+) -> Iterator[Entry[Any] | Finding | PrunedRange]:
+    """Yield a log's entries in order, with a `Finding` in place of those that are corrupt or missing.
+
+    If the range begins with pruned entries, a `PrunedRange` comes first.
+
+    Args:
+        store: A store that was opened with `mosaik.storage.offline.open_offline`.
+        group: The group id.
+        first: The first index to read. Defaults to the start of the log.
+        last: The last index to read. Defaults to the end of the log.
+    """
+    inspected = inspect_log(store.shared, group)
+    log, watermark = inspected.log, inspected.mark.index
+    start = max(first or 1, log.last_pruned.index + 1)
+    end = log.last_id.index if last is None else min(last, log.last_id.index)
+    pruned = log.last_pruned.index if last is None else min(last, log.last_pruned.index)
+    if (first or 1) <= pruned:
+        yield PrunedRange(first or 1, pruned, log.snapshot.name if log.snapshot else None)
+    for item in read_past_corruption(log, start, end):
+        if isinstance(item, Finding):
+            yield item
+        else:
+            yield from item
+    first_missing = max(start, log.last_id.index + 1)
+    acknowledged = watermark if last is None else min(last, watermark)
+    if inspected.error is not None:
+        yield Finding(0, 0, f"cannot read the end of the log: {inspected.error.reason}")
+    elif first_missing <= acknowledged:
+        yield Finding(first_missing, acknowledged, "acknowledged, but missing or corrupt")
+    if inspected.loss:
+        yield Finding(0, 0, inspected.loss)

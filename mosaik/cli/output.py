@@ -6,6 +6,7 @@ Results go to standard output and fit 80 columns. Prompts and progress go to sta
 from __future__ import annotations
 
 import json
+import logging
 import sys
 import time
 from collections.abc import Generator, Iterable, Mapping, Sequence
@@ -54,6 +55,18 @@ def print_result(value: object, text: str, *, as_json: bool) -> None:
 def print_warning(message: str) -> None:
     """Print a message to standard error, with the same prefix as an error."""
     click.echo(f"mosaik: {message}", err=True)
+
+
+class _WarningPrinter(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        print_warning(record.getMessage())
+
+
+def print_admin_warnings() -> None:
+    """Print the warnings of `mosaik.admin` until the current command ends."""
+    logger, handler = logging.getLogger("mosaik.admin"), _WarningPrinter()
+    logger.addHandler(handler)
+    click.get_current_context().call_on_close(lambda: logger.removeHandler(handler))
 
 
 def confirm(consequences: Iterable[str], word: str) -> None:

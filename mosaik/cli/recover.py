@@ -13,8 +13,8 @@ import click
 
 from mosaik.admin.force_new.apply import apply_plan, identify_store
 from mosaik.admin.force_new.plan import RecoveryPlan, make_plan, plan_from_bytes, plan_to_bytes
+from mosaik.admin.inspect import select_groups
 from mosaik.admin.repair import RepairResult, repair_stores
-from mosaik.admin.selection import select_groups
 from mosaik.cli.options import (
     group_option,
     json_option,
@@ -25,9 +25,9 @@ from mosaik.cli.options import (
 from mosaik.cli.output import (
     confirm,
     format_table,
+    print_admin_warnings,
     print_json,
     print_lines,
-    print_warning,
     progress_bar,
 )
 from mosaik.errors import ConfigError
@@ -54,6 +54,7 @@ def recover() -> None:
     If a majority of the voters is lost permanently, force a new cluster: run `plan` on all surviving
     stores, review the plan, and then run `apply` on each store.
     """
+    print_admin_warnings()
 
 
 @recover.command()
@@ -129,7 +130,7 @@ def apply(file: Path, url: str, snapshots: str | None, yes: bool, as_json: bool)
     if not yes:
         confirm(_consequences(recovery, is_chosen), "recover")
     with progress_bar("reading the log", None) as advance:
-        changed = apply_plan(recovery, url, advance, snapshots=snapshots, warn=print_warning)
+        changed = apply_plan(recovery, url, advance, snapshots=snapshots)
     if as_json:
         print_json({"url": redacted, "chosen": is_chosen, "already_applied": not changed})
     elif not changed:

@@ -334,15 +334,6 @@ class BackupContents(NamedTuple):
     size: int
 
 
-def is_backup(path: Path) -> bool:
-    """Return whether ``path`` is a readable file that starts with the magic bytes of a backup."""
-    try:
-        with path.open("rb") as file:
-            return file.read(len(_MAGIC)) == _MAGIC
-    except OSError:
-        return False
-
-
 def check_backup(path: Path, report: Callable[[int], None] | None = None) -> BackupContents:
     """Read and verify a whole backup.
 

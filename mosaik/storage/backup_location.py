@@ -42,26 +42,17 @@ def parse_location(location: str | os.PathLike[str]) -> Path | StorageURL:
     return Path(url.path)
 
 
-def backup_path(target: Path, peer: bytes, now: datetime | None = None) -> Path:
-    """Return the path of the backup file.
-
-    Args:
-        target: A file, which is returned unchanged, or a directory in which to choose a name.
-        peer: The node's peer id, for the name.
-        now: The time for the name. Defaults to the current time.
-
-    Raises:
-        ConfigError: The target is ``-``. Standard output is not supported.
-    """
+def backup_path(target: Path, peer: bytes) -> Path:
+    """Return ``target`` if it names a file, or a new name in it if it is a directory."""
     if target.name == "-":
         raise ConfigError(
             "a backup cannot be written to standard output; name a file or a directory"
         )
-    return target / _default_name(peer, now) if target.is_dir() else target
+    return target / _default_name(peer) if target.is_dir() else target
 
 
-def _default_name(peer: bytes, now: datetime | None = None) -> str:
-    timestamp = (now or datetime.now(UTC)).strftime("%Y%m%dT%H%M%SZ")
+def _default_name(peer: bytes) -> str:
+    timestamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
     return f"mosaik-{short(peer)}-{timestamp}.backup"
 
 

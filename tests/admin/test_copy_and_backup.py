@@ -17,8 +17,8 @@ from mosaik.admin.copy import (
     begin_log,
     copy_log,
     read_entries,
-    require_empty,
     require_equal,
+    require_new_target,
 )
 from mosaik.admin.restore import restore_log
 from mosaik.admin.snapshots import SnapshotFiles
@@ -38,7 +38,6 @@ from mosaik.storage.backup import (
     BackupHeader,
     LogHeader,
     check_backup,
-    is_backup,
     read_backup,
     read_header,
     stream_backup,
@@ -119,7 +118,7 @@ def test_copy_keeps_replica_id_and_is_quarantined_until_activated(
     for attempt in ("there", "reopened"):
         destination = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
         if attempt == "there":
-            require_empty(destination)
+            require_new_target(destination)
             done: list[int] = []
             header = copy_log(source, destination, IDENTITY, done.append)
             assert sum(done) == 998
@@ -134,7 +133,7 @@ def test_copy_keeps_replica_id_and_is_quarantined_until_activated(
         assert copy.snapshot == log.snapshot
         assert copy.term_starts == ((3, 2),)
         with pytest.raises(StorageMismatch, match="already has logs"):
-            require_empty(destination)
+            require_new_target(destination)
         destination.close()
 
 
@@ -187,7 +186,6 @@ async def test_backup_contains_header_and_all_entries(source: Store, tmp_path: P
     log = bootstrapped(source)
     path = tmp_path / "log.backup"
     header = await make_backup(source, path)
-    assert is_backup(path)
     assert path.stat().st_mode & 0o777 == 0o600
     found = check_backup(path)
     assert found.header == HEADER
@@ -262,8 +260,6 @@ async def test_check_backup_refuses_newer_format_and_other_files(
     path.write_bytes(b"something else")
     with pytest.raises(StorageUnavailable, match="not a backup"):
         check_backup(path)
-    assert not is_backup(path)
-    assert not is_backup(tmp_path / "nowhere")
 
 
 async def test_failed_backup_overwrites_nothing_and_leaves_no_file(

@@ -16,7 +16,7 @@ import zstandard
 from blake3 import blake3
 
 from mosaik.admin.force_new import plan as recovery
-from mosaik.cli.log.payload import format_payload
+from mosaik.cli.log.dump import format_payload
 from mosaik.config import Config
 from mosaik.errors import CodecError, MosaikError
 from mosaik.groups import ConsensusConfig, GroupKey
@@ -388,7 +388,7 @@ TARGETS: Final = {
         (read_run, read_run_resealed, session, in_segment),
         (
             *("mosaik.primitives.entry", "mosaik.primitives.session_header"),
-            *("mosaik.storage.store.format.segments", "mosaik.cli.log.payload"),
+            *("mosaik.storage.store.format.segments", "mosaik.cli.log.dump"),
         ),
     ),
     "runs": Target(

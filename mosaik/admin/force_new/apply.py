@@ -18,7 +18,6 @@ copies. A store that has changed since the plan was made is left untouched.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 
 import msgspec
@@ -30,14 +29,19 @@ from mosaik.admin.force_new.survey import (
     find_problem,
     find_snapshot,
 )
-from mosaik.admin.progress import ProgressCallback, ignore_progress, log_warning
+from mosaik.admin.progress import ProgressCallback, ignore_progress
 from mosaik.admin.restore import force_new_cluster, last_time_ms, reconfigured_settings
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.backup import intact_header, truncate_header
 from mosaik.storage.offline import open_offline
-from mosaik.storage.store.maintenance import inspect_log, reset_log, start_new_cluster, survey_logs
+from mosaik.storage.store.maintenance import (
+    inspect_log,
+    list_groups,
+    reset_log,
+    start_new_cluster,
+)
 from mosaik.storage.store.store import EngineStore
 
 
@@ -58,7 +62,6 @@ def apply_plan(
     report: ProgressCallback = ignore_progress,
     *,
     snapshots: str | None = None,
-    warn: Callable[[str], None] = log_warning,
 ) -> bool:
     """Apply the plan to one store: start the new cluster if it is the chosen one, and empty it
     otherwise.
@@ -68,7 +71,6 @@ def apply_plan(
         url: The store. Its node must be stopped.
         report: Called with the number of entries read since the last call.
         snapshots: The URL of the node's snapshot store, if it is not in the store's data directory.
-        warn: Called with a message if a snapshot is unusable or left behind.
 
     Returns:
         False if the plan had already been applied to this store.
@@ -91,14 +93,14 @@ def apply_plan(
         if recorded.store:
             _require_unchanged(engine, group, recorded)
         if not plan.is_chosen(recorded):
-            _empty_log(engine, group, files, warn)
+            _empty_log(engine, group, files)
             return True
         # Verify again: the plan may have read a copy, and all other logs are discarded for this
         # one.
         inspected = inspect_log(engine, group)
         if problem := find_problem(inspected) or find_corruption(inspected, report):
             raise CorruptEntry(0, f"{problem}; make a new plan", url=engine.url)
-        _start_new_cluster(engine, group, bytes.fromhex(plan.new_store), files, warn)
+        _start_new_cluster(engine, group, bytes.fromhex(plan.new_store), files)
     return True
 
 
@@ -134,7 +136,7 @@ def _read_store_id(engine: EngineStore, group: bytes) -> tuple[str | None, bool]
     The id is None if there is no such log. It is empty if the log is unreadable, as it is in the
     plan.
     """
-    if group not in {existing for existing, _ in survey_logs(engine)}:
+    if group not in list_groups(engine):
         return None, True
     try:
         hard_state = inspect_log(engine, group).log.hard_state
@@ -147,7 +149,7 @@ def _has_stale_watermark(engine: EngineStore, group: bytes) -> bool:
     """Return whether emptying the log was interrupted, so that the watermark still expects its old
     content.
     """
-    if group not in {existing for existing, _ in survey_logs(engine)}:
+    if group not in list_groups(engine):
         return False
     inspected = inspect_log(engine, group)
     return bool(inspected.mark.index or inspected.loss)
@@ -182,15 +184,13 @@ def _require_unchanged(engine: EngineStore, group: bytes, recorded: SurvivingSto
         )
 
 
-def _empty_log(
-    engine: EngineStore, group: bytes, files: SnapshotFiles, warn: Callable[[str], None]
-) -> None:
+def _empty_log(engine: EngineStore, group: bytes, files: SnapshotFiles) -> None:
     log = None
     with suppress(CorruptEntry):
         log = inspect_log(engine, group).log
     _ = reset_log(engine, group)
     if log is not None and log.snapshot is not None:
-        files.discard(log.identity, warn)
+        files.discard(log.identity)
 
 
 def _start_new_cluster(
@@ -198,19 +198,13 @@ def _start_new_cluster(
     group: bytes,
     store: bytes,
     files: SnapshotFiles,
-    warn: Callable[[str], None],
 ) -> None:
-    inspected = inspect_log(engine, group)
-    log = inspected.log
+    log = inspect_log(engine, group).log
     # Drop the hard state's references to entries in a suspect tail.
     header = truncate_header(intact_header(log.identity, log), log.last_id)
-    ref = find_snapshot(log, files, warn)
+    ref = find_snapshot(log, files)
     new_state = msgspec.structs.replace(
-        header.hard_state,
-        store=store,
-        incarnation=0,
-        voted_for=None,
-        bootstrap_proposal=None,
+        header.hard_state, store=store, incarnation=0, voted_for=None, bootstrap_proposal=None
     )
     replica_header = msgspec.structs.replace(header, hard_state=new_state)
     settings = reconfigured_settings(log, ref, header)
@@ -222,4 +216,4 @@ def _start_new_cluster(
         ref = files.rewrite(log.identity, ref, log.identity, metadata)
     start_new_cluster(engine, group, new_header.hard_state, entry, ref)
     if ref is not None:
-        files.discard(log.identity, warn, keep=ref)
+        files.discard(log.identity, keep=ref)

@@ -21,8 +21,8 @@ from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.maintenance import (
     InspectedLog,
     inspect_log,
+    list_groups,
     scan_inspected_log,
-    survey_logs,
 )
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
@@ -115,7 +115,7 @@ def survey_store(
     try:
         with open_offline(url) as store:
             engine = store.shared
-            groups = choose([group for group, _ in survey_logs(engine)])
+            groups = choose(list_groups(engine))
             if len(groups) != 1:
                 raise ConfigError(
                     f"{display_url} holds {len(groups)} logs; select one with --group"
@@ -125,7 +125,7 @@ def survey_store(
                 return surveyed
             log = inspect_log(engine, groups[0]).log
             try:
-                find_snapshot(log, search_snapshots(url, snapshots, log), lambda _: None)
+                find_snapshot(log, search_snapshots(url, snapshots, log))
             except (*SNAPSHOT_ERRORS, CorruptEntry) as error:
                 return surveyed._replace(snapshot_problem=str(error))
             return surveyed
@@ -188,15 +188,13 @@ def _read(
     )
 
 
-def find_snapshot(
-    log: GroupLog[Any], files: SnapshotFiles, warn: Callable[[str], None]
-) -> SnapshotRef | None:
+def find_snapshot(log: GroupLog[Any], files: SnapshotFiles) -> SnapshotRef | None:
     """Return the snapshot with which a log can start a new cluster; see `SnapshotFiles.find_usable`.
 
     Raises:
         CorruptEntry: The log's intact entries end before its snapshot.
     """
-    ref = files.find_usable(log, warn)
+    ref = files.find_usable(log)
     if ref is not None and ref.last_included.index > log.last_id.index:
         raise CorruptEntry(
             log.last_id.index + 1,

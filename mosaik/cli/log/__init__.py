@@ -7,20 +7,20 @@ from typing import Final
 import click
 
 from mosaik.cli.lazy import LazyCommand, LazyGroup
+from mosaik.cli.output import print_admin_warnings
 
-_SUMMARIES: Final = {
-    "inspect": "Summarize the logs in a store.",
-    "dump": "Print log entries, one per line.",
-    "verify": "Check every entry for corruption.",
-    "copy": "Copy a store to another location or backend.",
-    "backup": "Back up a store's logs to a file.",
-    "restore": "Create a store from a backup.",
-    "reset": "Discard logs, so that the node rejoins as a new replica.",
-    "rebind": "Keep a log across a change of the group's parameters.",
-}
 _COMMANDS: Final = {
-    name: LazyCommand(f"mosaik.cli.log.{name}:{name}", summary)
-    for name, summary in _SUMMARIES.items()
+    name: LazyCommand(f"mosaik.cli.log.{module}:{name}", summary)
+    for name, module, summary in (
+        ("inspect", "inspect", "Summarize the logs in a store."),
+        ("dump", "dump", "Print log entries, one per line."),
+        ("verify", "inspect", "Check every entry for corruption."),
+        ("copy", "transfer", "Copy a store to another location or backend."),
+        ("backup", "transfer", "Back up a store's logs to a file."),
+        ("restore", "transfer", "Create a store from a backup."),
+        ("reset", "reset", "Discard logs, so that the node rejoins as a new replica."),
+        ("rebind", "rebind", "Keep a log across a change of the group's parameters."),
+    )
 }
 
 
@@ -31,3 +31,4 @@ def log() -> None:
     Identify a store by its URL, such as sqlite:///var/lib/app/raft.db, or by a backend name with
     --data-dir, such as `sqlite --data-dir /var/lib/app`. For a running node, use `mosaik node`.
     """
+    print_admin_warnings()

@@ -1,4 +1,4 @@
-"""``mosaik log inspect``: summarize the logs in a store."""
+"""``mosaik log inspect`` and ``verify``: summarize and check the logs in a store."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from pathlib import Path
 import click
 
 from mosaik.admin.inspect import StoredLogReport, StoreReport, inspect_store
-from mosaik.cli.options import data_dir_option, json_option
+from mosaik.admin.verify import StoreFindings, verify_store
+from mosaik.cli.options import data_dir_option, json_option, snapshots_option
 from mosaik.cli.output import (
     QUARANTINED,
     format_components,
@@ -16,6 +17,7 @@ from mosaik.cli.output import (
     format_suspect,
     print_json,
     print_lines,
+    progress_bar,
 )
 
 _Fields = list[tuple[str, object]]
@@ -96,3 +98,37 @@ def _entry_range(log: StoredLogReport) -> str:
     if not log.entries or log.last_pruned is None or log.last is None:
         return "none"
     return f"{log.entries:,} ({log.last_pruned.index + 1} to {log.last.index})"
+
+
+@click.command()
+@click.argument("url")
+@data_dir_option
+@snapshots_option
+@json_option
+def verify(url: str, data_dir: Path | None, snapshots: str | None, as_json: bool) -> None:
+    """Check every entry and the snapshot of every log in the store at URL.
+
+    Changes no entry, term or vote, but the storage engine may run its crash recovery.
+
+    Lists every corrupt entry, and exits with status 1 if there is any problem.
+    """
+    result = verify_store(url, data_dir=data_dir, snapshots=snapshots, progress=progress_bar)
+    if as_json:
+        print_json(result)
+    else:
+        print_lines(_finding_lines(result))
+    if not result.ok:
+        raise click.exceptions.Exit(1)
+
+
+def _finding_lines(result: StoreFindings) -> list[str]:
+    if result.corruption:
+        return [f"{result.url}: {result.corruption}"]
+    lines: list[str] = []
+    for log in result.logs:
+        name = f"group {log.group[:10]}"
+        lines += [f"{name}: {finding}" for finding in log.findings]
+        if not log.findings:
+            snapshot = f" and the snapshot up to entry {log.snapshot}" if log.snapshot else ""
+            lines.append(f"{name}: {log.entries:,} entries{snapshot}, all intact")
+    return lines or [f"{result.url}: the store holds no logs"]

@@ -10,7 +10,7 @@ import click
 from mosaik.admin.rebind import RebindResult, rebind_store
 from mosaik.cli.config import load_config, load_key_and_machine
 from mosaik.cli.options import GROUP_ACCESS_HELP, config_option, group_option, json_option
-from mosaik.cli.output import print_json, print_warning
+from mosaik.cli.output import print_json
 from mosaik.discovery.node_tickets import build_validator
 from mosaik.errors import ConfigError
 from mosaik.groups import ConsensusConfig
@@ -84,7 +84,6 @@ def rebind(
             machine,
             group=group,
             snapshots=config.snapshots.url,
-            warn=print_warning,
         )
     _print_result(result, as_json)
 

@@ -16,7 +16,7 @@ from mosaik.cli.options import (
     snapshots_option,
     yes_option,
 )
-from mosaik.cli.output import confirm, print_json, print_warning
+from mosaik.cli.output import confirm, print_json
 
 
 @click.command()
@@ -47,7 +47,7 @@ def reset(
         confirm(_consequences(plan), "reset")
     store_ids: dict[str, str | None] = {}
     try:
-        store_ids.update(apply_reset(plan, print_warning))
+        store_ids.update(apply_reset(plan))
     finally:
         # Report the logs that were discarded even if a later one fails.
         _print_result(plan.redacted_url, store_ids, as_json)

@@ -59,6 +59,12 @@ class InspectedLog(NamedTuple):
     repair_end: int
 
 
+def list_groups(store: EngineStore) -> list[bytes]:
+    """Return the groups whose log the store holds or should hold, corrupt or not."""
+    with store.exclusive(), store.translate_errors():
+        return store.catalog.groups()
+
+
 def survey_logs(store: EngineStore) -> list[tuple[bytes, LogIdentity | CorruptEntry]]:
     """Return each group whose log the store holds or should hold, with its identity or its error."""
     logs: list[tuple[bytes, LogIdentity | CorruptEntry]] = []

@@ -185,7 +185,7 @@ def test_interrupt_during_verification_leaves_log_quarantined(
     def interrupting(what: str, _: int | None) -> Generator[Callable[[int], None]]:
         yield lambda _: signal.raise_signal(signal.SIGINT) if what == "verifying" else None
 
-    monkeypatch.setattr("mosaik.cli.log.restore.progress_bar", interrupting)
+    monkeypatch.setattr("mosaik.cli.log.transfer.progress_bar", interrupting)
     assert main(["log", "restore", str(file), target]) == 130
     assert "is incomplete" in capsys.readouterr().err
     (log,) = run_json(capsys, "log", "inspect", target, status=1)["logs"]
@@ -209,7 +209,7 @@ def test_sigterm_leaves_no_partial_backup(
         signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
         with monkeypatch.context() as patch:
-            patch.setattr("mosaik.cli.log.backup.progress_bar", ending)
+            patch.setattr("mosaik.cli.log.transfer.progress_bar", ending)
             assert main(["log", "backup", url, str(place / "file")]) == 130
         assert signal.getsignal(signal.SIGTERM) is signal.SIG_IGN
     finally:

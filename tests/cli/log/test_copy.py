@@ -195,7 +195,7 @@ def test_interrupted_copy_can_be_removed_and_retried(
         yield lambda _: signal.raise_signal(signal.SIGINT)
 
     with monkeypatch.context() as patch:
-        patch.setattr("mosaik.cli.log.copy.progress_bar", interrupting)
+        patch.setattr("mosaik.cli.log.transfer.progress_bar", interrupting)
         assert main(["log", "copy", source, target]) == 130
     assert "Remove it before you retry" in capsys.readouterr().err
     (log,) = run_json(capsys, "log", "inspect", target, status=1)["logs"]
@@ -220,7 +220,7 @@ def test_interrupt_in_any_phase_leaves_every_log_quarantined(
         # The first call comes after the first log is complete.
         yield lambda _: signal.raise_signal(signal.SIGINT) if what == phase else None
 
-    monkeypatch.setattr("mosaik.cli.log.copy.progress_bar", interrupting)
+    monkeypatch.setattr("mosaik.cli.log.transfer.progress_bar", interrupting)
     assert main(["log", "copy", source, target]) == 130
     assert "is incomplete: do not start a node on it" in capsys.readouterr().err
     logs = run_json(capsys, "log", "inspect", target, status=1)["logs"]

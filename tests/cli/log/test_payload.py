@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.cli.log.payload import entry_fields, format_payload
+from mosaik.cli.log.dump import entry_fields, format_payload
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 

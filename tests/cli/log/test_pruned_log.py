@@ -155,7 +155,7 @@ def test_backup_ignores_snapshot_that_leaves_a_gap(tmp_path: Path) -> None:
     node = Node(tmp_path / "node").fill(40, (39, 60))
     spoil("missing", node.files()[-1])
     with node.log() as log, pytest.raises(SnapshotUnavailable, match="exist only in its snapshot"):
-        SnapshotFiles(node.url).find_usable(log, print)
+        SnapshotFiles(node.url).find_usable(log)
 
 
 def test_backup_of_unpruned_log_needs_no_snapshot(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ import pytest
 
 from mosaik.admin.copy import begin_log
 from mosaik.cli import main
-from mosaik.cli.log.payload import decode_payload, format_payload
+from mosaik.cli.log.dump import decode_payload, format_payload
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.storage import open_storage
 from mosaik.storage.backup import read_header

@@ -25,7 +25,7 @@ from pydantic import (
     field_validator,
 )
 
-from mosaik.cli.log.payload import decode_payload
+from mosaik.cli.log.dump import decode_payload
 from mosaik.errors import CodecError
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.encoding.codec import Codec, decode_json

@@ -1,4 +1,4 @@
-"""``mosaik log restore``: create a store from a backup."""
+"""``mosaik log copy``, ``backup`` and ``restore``: move logs between stores and files."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from typing import Final
 
 import click
 
-from mosaik.admin.backup import local_backup
+from mosaik.admin.backup import back_up_store, local_backup
+from mosaik.admin.copy import copy_store
 from mosaik.admin.restore import RestoreResult, restore_store, select_new_clusters
 from mosaik.cli.options import (
     data_dir_option,
@@ -18,12 +19,112 @@ from mosaik.cli.options import (
     snapshots_option,
     yes_option,
 )
-from mosaik.cli.output import confirm, print_json, print_lines, print_warning, progress_bar
+from mosaik.cli.output import (
+    confirm,
+    format_count,
+    format_size,
+    print_json,
+    print_lines,
+    print_warning,
+    progress_bar,
+)
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import short
 from mosaik.storage.backup import check_backup
 from mosaik.storage.offline import require_file_owner
 from mosaik.transport.identity import KEY_NAME
+
+
+@click.command()
+@click.argument("source")
+@click.argument("target")
+@data_dir_option
+@snapshots_option
+@click.option("--to-snapshots", metavar="URL", help="Copy the snapshots to this snapshot store.")
+@json_option
+def copy(
+    source: str,
+    target: str,
+    data_dir: Path | None,
+    snapshots: str | None,
+    to_snapshots: str | None,
+    as_json: bool,
+) -> None:
+    """Copy the store at SOURCE to a new store at TARGET.
+
+    The two may use different backends. After copying, both are read and compared entry by entry.
+    Snapshots stay where they are, unless you pass --to-snapshots or TARGET is in another data directory.
+
+    The copy is the same replica as the source. Run only one of the two, and remove the other.
+    """
+    result = copy_store(
+        source,
+        target,
+        data_dir=data_dir,
+        snapshots=snapshots,
+        target_snapshots=to_snapshots,
+        progress=progress_bar,
+    )
+    entries = {log.identity.group.hex(): log.count for log in result.logs}
+    if as_json:
+        print_json(
+            {
+                "from": result.source,
+                "to": result.target,
+                "entries": entries,
+                "snapshots": result.snapshots or None,
+            }
+        )
+        return
+    click.echo(
+        f"{result.source} -> {result.target}: copied and verified {sum(entries.values()):,} entries in "
+        f"{format_count(len(entries), 'log')}"
+    )
+    if result.snapshots:
+        click.echo(f"The copy needs the snapshots in {result.snapshots}.")
+    click.echo("Both stores are the same replica. Run only one of them, and remove the other.")
+
+
+@click.command()
+@click.argument("url")
+@click.argument("file", type=click.Path())
+@data_dir_option
+@snapshots_option
+@click.option(
+    "--salvage", is_flag=True, help="Back up a corrupt log up to its first corrupt entry."
+)
+@json_option
+def backup(
+    url: str, file: str, data_dir: Path | None, snapshots: str | None, salvage: bool, as_json: bool
+) -> None:
+    """Back up all logs in the store at URL, with their snapshots, to FILE.
+
+    FILE must not exist. If it is a directory, a file named after the node and the time is created in it.
+    It can also be a URL, such as s3://bucket/app.backup, or s3://bucket/backups/ for such a name.
+    The backup contains every command unencrypted, and only you can read it. For a running node, use
+    `mosaik backup`.
+
+    Use --salvage only if the last copy of a log is corrupt. All entries from the first corrupt one on are
+    omitted, even acknowledged ones. Then use `mosaik log restore --new-cluster`.
+    """
+    path, size, logs = back_up_store(
+        url,
+        file,
+        data_dir=data_dir,
+        snapshots=snapshots,
+        salvage=salvage,
+        progress=progress_bar,
+    )
+    total = sum(log.count for log in logs)
+    included = sum(log.snapshot is not None for log in logs)
+    if as_json:
+        print_json({"file": str(path), "bytes": size, "entries": total, "snapshots": included})
+    else:
+        also = f" and {format_count(included, 'snapshot')}" if included else ""
+        click.echo(
+            f"{path}: {total:,} entries{also} in {format_count(len(logs), 'log')}, {format_size(size)}"
+        )
+
 
 _NEW_CLUSTER_WARNING: Final = (
     "This node will be the only voter. Do this only after permanent quorum loss:",
@@ -102,7 +203,6 @@ def restore(
         new_clusters=new_clusters,
         allow_group_access=allow_group_access,
         progress=progress_bar,
-        warn=print_warning,
     )
     if as_json:
         print_json(_as_json(result))
