@@ -4,11 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import (
-    Callable,
-    Generator,
-    Sequence,
-)
+from collections.abc import Callable, Generator, Sequence
 from contextlib import aclosing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -20,11 +16,7 @@ from mosaik._version import __version__
 from mosaik.admin.copy import require_finished
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, no_progress, warn
 from mosaik.admin.snapshots import SnapshotFiles, run_blocking
-from mosaik.errors import (
-    ConfigError,
-    CorruptEntry,
-    StorageUnavailable,
-)
+from mosaik.errors import ConfigError, CorruptEntry, StorageUnavailable
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import short
 from mosaik.storage.backup import (
@@ -40,11 +32,7 @@ from mosaik.storage.backup import (
 from mosaik.storage.backup_location import open_object, parse_location, save_backup
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.log import GroupLog
-from mosaik.storage.store.maintenance import (
-    inspect_log,
-    list_groups,
-    scan_inspected_log,
-)
+from mosaik.storage.store.maintenance import inspect_log, list_groups, scan_inspected_log
 from mosaik.storage.store.store import EngineStore
 
 T = TypeVar("T")
@@ -70,14 +58,10 @@ def back_up_store(
     """Write all logs of a stopped node, with their snapshots, to a backup. Blocks.
 
     Args:
-        url: A storage URL, or a bare backend name together with ``data_dir``.
         target: A file that does not exist yet, a directory in which to create one, or the URL of either
             in a snapshot store.
-        data_dir: The node's data directory.
-        snapshots: The URL of the node's snapshot store, if it is not the default.
         salvage: Back up a corrupt log up to its first corrupt entry, instead of failing. Later entries
             are omitted even if they were acknowledged.
-        progress: Receives the phase "backing up".
 
     Raises:
         ConfigError: The store has no logs.

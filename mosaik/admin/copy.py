@@ -109,8 +109,7 @@ def require_new_target(store: Store) -> None:
 
 
 def begin_log(store: Store, header: LogHeader) -> GroupLog[Any]:
-    """Create an empty, quarantined log for the replica in ``header``, or reset one that was begun
-    earlier.
+    """Create an empty, quarantined log for the replica in ``header``, or reset one that was begun earlier.
 
     Raises:
         StorageError: The write failed.
@@ -160,12 +159,6 @@ def copy_log(
     report: ProgressCallback = ignore_progress,
 ) -> LogHeader:
     """Copy one log, keeping its replica id. The copy stays quarantined until `activate_logs`.
-
-    Args:
-        source: The store to read.
-        destination: The store to write.
-        identity: The log to copy.
-        report: Called with the number of entries written since the last call.
 
     Returns:
         The header of the source log, to be passed to `activate_logs`.
@@ -248,13 +241,9 @@ def copy_store(
     The copy is the same replica as the source. Run only one of the two.
 
     Args:
-        source: The storage URL or backend name of the store to copy.
-        target: The storage URL or backend name of the new store. The backends may differ.
         data_dir: The node's data directory. Required if the source is on a database server.
-        snapshots: The URL of the node's snapshot store, if it is not the default.
         target_snapshots: The URL of a snapshot store to copy the snapshots to. Defaults to the source's,
             or to that of the target's own data directory if it has one.
-        progress: Receives the phases "copying" and "comparing".
 
     Raises:
         ConfigError: The source has no logs, or the target is the source or is not durable.

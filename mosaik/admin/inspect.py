@@ -13,11 +13,7 @@ from mosaik.primitives.ids import short
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.offline import open_offline
 from mosaik.storage.registry import storage_size
-from mosaik.storage.store.maintenance import (
-    InspectedLog,
-    inspect_log,
-    survey_logs,
-)
+from mosaik.storage.store.maintenance import InspectedLog, inspect_log, survey_logs
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
@@ -39,9 +35,6 @@ class StoredSnapshotReport(msgspec.Struct, frozen=True, kw_only=True):
     """The snapshot that a log records. Its file was not read.
 
     Attributes:
-        name: Its name in the snapshot store.
-        last_included: The last entry that it includes.
-        bytes: Its stored size.
         digest: The BLAKE3 hash of the file, in hex.
         machine_version: The machine version in force at its last entry.
     """
@@ -59,17 +52,10 @@ class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
     If the log's metadata is corrupt, only ``group`` and ``corruption`` are set.
 
     Attributes:
-        group: The group id.
-        peer: The peer id of the node that owns the log.
         key: The fingerprint of the group key.
         components: The other inputs of the group id.
-        store: The replica's store id.
-        incarnation: The replica's incarnation.
         cluster_id: The cluster id; empty before bootstrap.
-        term: The replica's current term.
         voted_for: Its vote in that term, as ``peer/store.incarnation``.
-        last_pruned: The last entry that was pruned from the front.
-        snapshot: The newest snapshot.
         last: The last intact entry.
         watermark: The last entry that is known to have been acknowledged.
         entries: The number of entries after ``last_pruned``, up to ``last``.
@@ -104,12 +90,6 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         url: The store's URL, without a password.
         bytes: The size of its files; 0 for a store on a database server.
-        peer: The peer id of the node that owns the store.
-        store: The store's id.
-        engine: The name and version of the storage engine.
-        capabilities: The capabilities that the backend declares.
-        settings: The engine's settings.
-        logs: The logs in the store.
         corruption: Why the store could not be opened; empty if it could.
     """
 
@@ -135,10 +115,6 @@ def inspect_store(url: str, *, data_dir: Path | None = None) -> StoreReport:
     """Summarize a stopped node's store. Corruption is reported, not raised.
 
     No entry, term or vote is changed, but the engine may run its own crash recovery.
-
-    Args:
-        url: A storage URL, or a bare backend name together with ``data_dir``.
-        data_dir: The node's data directory.
 
     Raises:
         StorageLocked: A process has the store open.

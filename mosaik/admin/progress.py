@@ -37,7 +37,6 @@ def index_reporter(start: int, report: ProgressCallback) -> Callable[[int], None
 
     Args:
         start: The index before the first entry.
-        report: Called with the number of entries since the last call.
     """
 
     def reached(index: int) -> None:

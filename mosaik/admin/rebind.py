@@ -50,8 +50,6 @@ def rebind(
     After a crash at any point, the log is complete under either the old or the new identity.
 
     Args:
-        store: The store, in which the log must not be open.
-        identity: The log's new identity.
         snapshot: The log's snapshot, already stored for the new identity. A pruned log needs one.
         group: A prefix of the log's hex id. By default, the key and the machine select the log.
 
@@ -123,12 +121,8 @@ def rebind_store(
     """Move a stopped node's log to a new identity, and update the node's manifest.
 
     Args:
-        url: The storage URL or backend name of the node's store.
         data_dir: The node's data directory. The caller should hold its lock.
         identity: The new identity. Its key selects the log.
-        machine: The state machine that will apply the log.
-        group: As for `rebind`.
-        snapshots: The URL of the node's snapshot store, if it is not the default.
 
     Raises:
         ConfigError: No log has this key, the machine cannot decode the log's recent commands, or the log
@@ -162,7 +156,6 @@ def _find_snapshot(
     machine: StateMachine[Any, Any, Any],
     files: SnapshotFiles,
 ) -> SnapshotRef | None:
-    """Return the snapshot that must move with the log."""
     log = inspect_log(store.shared, old.group).log
     if machine.supports_snapshots:
         return files.find_usable(log)

@@ -46,10 +46,7 @@ class RepairResult(NamedTuple):
     """The result of repairing one log.
 
     Attributes:
-        url: The URL of the log's store, without its password.
-        group: The group id.
         repaired: The number of corrupt entries that were replaced.
-        remaining: The corruption that could not be repaired.
         snapshot: The last index of a snapshot that the log took as a repair, or 0.
     """
 
@@ -66,8 +63,6 @@ def repair_stores(
     """Replace each corrupt entry in these stores with an intact copy from another of them.
 
     Args:
-        urls: The stores. Their nodes must be stopped.
-        report: Called with the number of entries read since the last call.
         snapshots: The URLs of snapshot stores to search besides the stores' data directories.
 
     Returns:

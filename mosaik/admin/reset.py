@@ -22,9 +22,7 @@ from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
 from mosaik.storage.offline import open_offline
 from mosaik.storage.registry import load_plugin, probe_storage
-from mosaik.storage.store.maintenance import (
-    reset_log,
-)
+from mosaik.storage.store.maintenance import reset_log
 from mosaik.storage.url import StorageURL, is_memory_url
 
 
@@ -34,9 +32,7 @@ class ResetPlan(NamedTuple):
     Attributes:
         url: The store's URL as passed by the caller, or None if the store is gone.
         redacted_url: The URL for display; empty if there is none.
-        data_dir: The data directory with which the store opens.
         logs: The logs to empty.
-        manifest: The node's manifest, if its data directory is known.
         entries: The manifest entries to mark as reset.
         files: The node's snapshot store, or None if the store is gone.
     """
@@ -71,9 +67,7 @@ def plan_reset(
     Args:
         url: A storage URL or a bare backend name. Pass None if the store is gone, to change only the
             manifest.
-        data_dir: The node's data directory.
         group: A prefix of the hex id of the only group to reset. Defaults to all groups.
-        snapshots: The URL of the node's snapshot store, if it is not the default.
 
     Raises:
         ConfigError: The arguments identify no store or no group.
@@ -96,9 +90,6 @@ def plan_reset(
 
 def apply_reset(plan: ResetPlan) -> Iterator[tuple[str, str | None]]:
     """Carry out a reset as the result is iterated. Exhaust the iterator to complete it.
-
-    Args:
-        plan: The result of `plan_reset`.
 
     Yields:
         Each group's id once its log is discarded, with the new store id, both in hex. The store id is

@@ -91,12 +91,9 @@ def is_bootstrapped(header: LogHeader) -> bool:
 
 
 def as_new_replica(header: LogHeader, peer: bytes, replaces: bytes = b"") -> LogHeader:
-    """Return the header that the log gets as a new replica. A log that is not bootstrapped becomes
-    empty.
+    """Return the header that the log gets as a new replica. A log that is not bootstrapped becomes empty.
 
     Args:
-        header: The header of the log in the backup.
-        peer: The peer id of the node that the new replica belongs to.
         replaces: The store id that the new one succeeds. Defaults to the one in ``header``.
     """
     old = header.hard_state
@@ -211,14 +208,9 @@ def restore_log(
     """Restore one log of a backup as a new replica. It stays quarantined until `activate_logs`.
 
     Args:
-        store: The destination, which must not have a log of this group.
-        backup: The backup file, already verified by `check_backup`.
         header: The header of the log in the backup.
-        peer: The peer id of the destination's node.
         files: That node's snapshot store.
-        new_cluster: Whether to start a new cluster with this replica as its only voter.
         replaces: See `as_new_replica`.
-        report: Called with the number of entries written since the last call.
 
     Returns:
         The header of the restored log, to be passed to `activate_logs`.
@@ -270,7 +262,6 @@ def select_new_clusters(contents: BackupContents, prefixes: Sequence[str]) -> li
     """Return the groups of a backup for which to force a new cluster.
 
     Args:
-        contents: The result of `check_backup`.
         prefixes: Prefixes of hex group ids. May be empty if the backup holds only one group.
 
     Raises:
@@ -305,15 +296,10 @@ def restore_store(
     """Create a store from a backup, with a new replica id for each log, and verify it.
 
     Args:
-        backup: The backup file.
         contents: The result of `check_backup` for that file.
-        url: The storage URL or backend name of the new store.
         data_dir: The data directory of the node that will own the store. A node key is created there if
             there is none. Without a directory, the store belongs to the node that was backed up.
-        snapshots: The URL of that node's snapshot store, if it is not the default.
         new_clusters: Groups that start a new cluster with this node as the only voter.
-        allow_group_access: Accept a node key that its Unix group can access.
-        progress: Receives the phases "restoring" and "verifying".
 
     Raises:
         ConfigError: The store is not durable, or a log cannot start a new cluster.

@@ -18,12 +18,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from mosaik.admin.progress import warn
-from mosaik.errors import (
-    ConfigError,
-    CorruptEntry,
-    SnapshotUnavailable,
-    StorageError,
-)
+from mosaik.errors import ConfigError, CorruptEntry, SnapshotUnavailable, StorageError
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.ids import short
 from mosaik.storage.backup import SNAPSHOT_ERRORS, no_snapshot_error
@@ -45,7 +40,6 @@ class SnapshotFiles:
     """Blocking access to a stopped node's snapshot store. Only the methods access it.
 
     Args:
-        store_url: The URL or backend name of the node's log store.
         data_dir: The node's data directory. Defaults to the one that contains the log store.
         url: The URL of the snapshot store. Defaults to ``snapshots`` in the data directory.
     """
@@ -58,7 +52,6 @@ class SnapshotFiles:
 
     @property
     def is_located(self) -> bool:
-        """True if it is known where the snapshots are."""
         return self.data_dir is not None or self._url != "file"
 
     @property
@@ -104,7 +97,6 @@ class SnapshotFiles:
         return ""
 
     def contains(self, identity: LogIdentity, name: str) -> bool:
-        """Return True if the store has an object of this name."""
         return name in self._run(identity, lambda archive: archive.store.names(name))
 
     def list_valid(self, identity: LogIdentity) -> list[SnapshotRef]:
@@ -246,9 +238,7 @@ def search_snapshots(store_url: str, urls: Sequence[str], log: GroupLog[Any]) ->
     """Return the place of a log's snapshots, for a tool that works on the stores of several nodes.
 
     Args:
-        store_url: The URL of the log's store.
         urls: Snapshot stores to search besides the data directory.
-        log: The log.
     """
     default = SnapshotFiles(store_url)
     places = [SnapshotFiles(store_url, url=url) for url in urls]

@@ -14,11 +14,7 @@ from mosaik.errors import CorruptEntry
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import short
 from mosaik.storage.offline import open_offline
-from mosaik.storage.store.maintenance import (
-    inspect_log,
-    scan_inspected_log,
-    survey_logs,
-)
+from mosaik.storage.store.maintenance import inspect_log, scan_inspected_log, survey_logs
 from mosaik.storage.store.pool import Store
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.store.verify import Finding, read_past_corruption
@@ -34,9 +30,6 @@ class LogFindings(msgspec.Struct, frozen=True):
     """The result of verifying one log.
 
     Attributes:
-        group: The group id, in hex.
-        entries: The number of entries that were checked.
-        findings: The problems; empty if the log is intact.
         snapshot: The index of the last entry in the snapshot that was checked, or 0.
     """
 
@@ -50,9 +43,6 @@ class StoreFindings(msgspec.Struct, frozen=True):
     """The result of verifying a store.
 
     Attributes:
-        url: The store's URL, without a password.
-        ok: Whether the store and all its logs are intact.
-        logs: The result for each log.
         corruption: Why the store could not be opened; empty if it could.
     """
 
@@ -70,12 +60,6 @@ def verify_store(
     progress: ProgressTracker = no_progress,
 ) -> StoreFindings:
     """Check all entries and snapshots of a stopped node's logs. Corruption is reported, not raised.
-
-    Args:
-        url: A storage URL, or a bare backend name together with ``data_dir``.
-        data_dir: The node's data directory.
-        snapshots: The URL of the node's snapshot store, if it is not the default.
-        progress: Receives one phase per log.
 
     Raises:
         StorageLocked: A process has the store open.
@@ -133,12 +117,6 @@ def dump_log(
     """Yield a log's entries in order, with a `Finding` in place of those that are corrupt or missing.
 
     If the range begins with pruned entries, a `PrunedRange` comes first.
-
-    Args:
-        store: A store that was opened with `mosaik.storage.offline.open_offline`.
-        group: The group id.
-        first: The first index to read. Defaults to the start of the log.
-        last: The last index to read. Defaults to the end of the log.
     """
     inspected = inspect_log(store.shared, group)
     log, watermark = inspected.log, inspected.mark.index

@@ -77,9 +77,6 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         made_ms: The creation time, in milliseconds since the Unix epoch.
-        version: The version of mosaik that wrote the backup.
-        url: The URL of the source store.
-        peer: The peer id of the store's node.
         hot: Whether the node was running. If so, the backup holds only committed entries.
     """
 
@@ -94,7 +91,6 @@ class BackupTrailer(msgspec.Struct, frozen=True, array_like=True):
     """The last frame of a backup.
 
     Attributes:
-        entries: The total number of entries in all logs.
         digest: The BLAKE3 hash of the file up to this frame.
     """
 
@@ -106,10 +102,6 @@ class LogHeader(msgspec.Struct, frozen=True, array_like=True):
     """Everything about a log except its entries.
 
     Attributes:
-        identity: The group and node that the log belongs to.
-        hard_state: The replica's persistent state.
-        last_pruned: The id of the entry before the first one.
-        last_id: The id of the last entry.
         term_starts: The first index and the term of each run of entries with the same term.
         snapshot: The latest snapshot. Its file is not part of the store.
     """
@@ -123,7 +115,6 @@ class LogHeader(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def count(self) -> int:
-        """The number of entries in the log."""
         return self.last_id.index - self.last_pruned.index
 
 
@@ -213,8 +204,7 @@ def start_at_snapshot(header: LogHeader, snapshot: SnapshotRef) -> LogHeader:
 
 
 def verify_run(previous: LogId, run: Sequence[Entry[Any]]) -> LogId:
-    """Verify that ``run`` directly follows the entry ``previous``, and return the id of its last
-    entry.
+    """Verify that ``run`` directly follows the entry ``previous``, and return the id of its last entry.
 
     Raises:
         CorruptEntry: The run is empty, or has the wrong index, term or chained checksum.
@@ -252,7 +242,6 @@ async def stream_backup(
     """Yield the content of a backup, one frame at a time.
 
     Args:
-        header: The backup's header.
         logs: Each log to include, with a header that says which range of it to read.
         call: Runs the blocking reads.
         open_archive: Opens the archive of a log whose header names a snapshot.
@@ -321,13 +310,7 @@ Piece = BackupHeader | LogHeader | bytes | list[Entry[Any]] | BackupTrailer
 
 
 class BackupContents(NamedTuple):
-    """A summary of a backup that was verified completely.
-
-    Attributes:
-        header: The backup's header.
-        logs: The header of each log.
-        size: The size of the file in bytes.
-    """
+    """A summary of a backup that was verified completely."""
 
     header: BackupHeader
     logs: tuple[LogHeader, ...]
@@ -335,11 +318,7 @@ class BackupContents(NamedTuple):
 
 
 def check_backup(path: Path, report: Callable[[int], None] | None = None) -> BackupContents:
-    """Read and verify a whole backup.
-
-    Args:
-        path: The backup file.
-        report: Called with the number of entries read since the last call.
+    """Read and verify a whole backup, and ``report`` the number of entries in each run.
 
     Raises:
         CorruptEntry: The backup is corrupt or truncated.

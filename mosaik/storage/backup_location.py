@@ -77,13 +77,10 @@ async def save_backup(
 async def write_backup(
     path: Path, pieces: AsyncIterator[bytes], report: Callable[[int], None] | None = None
 ) -> int:
-    """Write a backup to a new file with mode 0600. The file appears complete and synced, or not at
-    all.
+    """Write a backup to a new file with mode 0600. The file appears complete and synced, or not at all.
 
     Args:
         path: The file to create. Until it is complete, its name has the suffix ``.part``.
-        pieces: The content, usually from `stream_backup`. An exception from it propagates.
-        report: Called with the number of bytes written since the last call.
 
     Returns:
         The size of the file in bytes.
@@ -165,9 +162,6 @@ async def upload_backup(
 
     Args:
         url: The object. If its path is empty or ends with a slash, ``default_name`` is appended.
-        default_name: See ``url``.
-        pieces: The content. An exception from it propagates.
-        report: Called with the number of bytes written since the last call.
 
     Returns:
         The object's URL without credentials, and its size in bytes.

@@ -36,12 +36,7 @@ from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.backup import intact_header, truncate_header
 from mosaik.storage.offline import open_offline
-from mosaik.storage.store.maintenance import (
-    inspect_log,
-    list_groups,
-    reset_log,
-    start_new_cluster,
-)
+from mosaik.storage.store.maintenance import inspect_log, list_groups, reset_log, start_new_cluster
 from mosaik.storage.store.store import EngineStore
 
 
@@ -63,14 +58,7 @@ def apply_plan(
     *,
     snapshots: str | None = None,
 ) -> bool:
-    """Apply the plan to one store: start the new cluster if it is the chosen one, and empty it
-    otherwise.
-
-    Args:
-        plan: The plan from `make_plan`.
-        url: The store. Its node must be stopped.
-        report: Called with the number of entries read since the last call.
-        snapshots: The URL of the node's snapshot store, if it is not in the store's data directory.
+    """Apply the plan to one store: start the new cluster if it is the chosen one, and empty it otherwise.
 
     Returns:
         False if the plan had already been applied to this store.

@@ -56,9 +56,6 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """A recovery plan, as stored in a plan file. All ids are in hex.
 
     Attributes:
-        version: The version of the plan format.
-        group: The group id.
-        cluster_id: The id of the cluster that lost its quorum.
         peer: The peer id of the chosen replica, whose log continues.
         store: The store id of the chosen replica.
         chosen: The URL of the chosen store, for display only. It has no password, so it may not be
@@ -87,7 +84,6 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     complete: bool
 
     def is_chosen(self, store: SurvivingStore) -> bool:
-        """Return whether this is the store whose log continues."""
         return (store.peer, store.store) == (self.peer, self.store)
 
 
@@ -126,9 +122,7 @@ def make_plan(
     """Read all surviving stores and choose the log that continues. No log is changed.
 
     Args:
-        urls: The surviving stores. Their nodes must be stopped.
         choose: Given the group ids in a store, returns the one to recover, as a list.
-        report: Called with the number of entries read since the last call.
         rolled_back: Whether the stores on a database server were rolled back, so that their nodes
             refuse to start on them.
         snapshots: The URLs of snapshot stores to search besides the stores' data directories.

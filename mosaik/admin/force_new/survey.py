@@ -38,10 +38,6 @@ class SurvivingStore(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 
     Attributes:
         url: The URL at which the store was read, without its password.
-        peer: The replica's peer id, in hex.
-        store: The replica's store id, in hex.
-        incarnation: The replica's incarnation.
-        term: The replica's current term.
         last_term: The term of the last intact entry.
         last_index: The index of the last intact entry.
         checksum: The checksum of the last intact entry, in hex.
@@ -72,7 +68,6 @@ class SurvivingStore(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 
     @property
     def id(self) -> ReplicaId:
-        """The replica id."""
         return self.peer, self.store, self.incarnation
 
 
@@ -80,9 +75,6 @@ class SurveyedLog(NamedTuple):
     """What the survey learned about the group's log in one store.
 
     Attributes:
-        record: The plan's record of the store.
-        group: The group id; empty if it cannot be read.
-        cluster_id: The cluster id; empty if it cannot be read.
         configurations: The latest two, since the newer one may be uncommitted. Empty if the log is
             unusable.
         has_lost_config: Whether one of those two is in the suspect tail, so that its members are

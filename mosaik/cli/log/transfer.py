@@ -134,8 +134,6 @@ _NEW_CLUSTER_WARNING: Final = (
 
 
 class _FileOrURL(click.Path):
-    """A path that is checked as usual, or a URL."""
-
     def convert(
         self, value: str | PathLike[str], param: click.Parameter | None, ctx: click.Context | None
     ) -> str | bytes | PathLike[str]:

@@ -23,7 +23,6 @@ class FreeSpace:
     """The free space of the disk that holds ``path``.
 
     Args:
-        path: A file or directory on the disk.
         reserve: The bytes to keep free. None selects the default.
     """
 

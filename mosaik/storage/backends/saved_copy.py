@@ -67,12 +67,9 @@ class SavedCopy(ABC):
 
 
 class SavedDirectory(SavedCopy):
-    """A saved copy of several files, in a subdirectory of their directory.
+    """A saved copy of the files that match glob patterns, in a subdirectory of their directory.
 
     Hard links are enough only if the engine never modifies the files of an earlier open, as with RocksDB.
-
-    Args:
-        patterns: Glob patterns that select the files to save.
     """
 
     def __init__(self, patterns: Sequence[str], path: Path, staging: Path) -> None:

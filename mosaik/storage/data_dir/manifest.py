@@ -20,12 +20,7 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from mosaik._util.fs import make_directory, sync_directory
-from mosaik.errors import (
-    ConfigError,
-    StorageFull,
-    StorageUnavailable,
-    UnexpectedStore,
-)
+from mosaik.errors import ConfigError, StorageFull, StorageUnavailable, UnexpectedStore
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.url import StorageURL
@@ -48,12 +43,9 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     """The record of which store holds one log. The field names are the keys of the JSON file.
 
     Attributes:
-        format: The version of this file.
-        group: The group id, in hex.
         key: The group key's fingerprint, in hex.
         machine: The state machine's signature.
         url: The URL at which the store was last opened, without secrets.
-        store: The log's store id, in hex.
         progress: A lower bound on the log's incarnation, its term, and its last index in that term.
         reset: The log was reset or the node left the group, so any store is accepted at the next
             join.

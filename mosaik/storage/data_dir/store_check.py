@@ -86,13 +86,7 @@ def open_unrecorded(where: str | Storage[Any], *, peer: bytes) -> Store:
 
 
 class StoreCheck:
-    """The check of one log against the manifest. It also keeps the log's entry current while it is
-    open.
-
-    Args:
-        data_dir: The node's data directory.
-        identity: The log to open.
-    """
+    """The check of one log against the manifest. It also keeps the log's entry current while it is open."""
 
     def __init__(self, data_dir: Path, identity: LogIdentity) -> None:
         self._manifest: Final = Manifest(data_dir)

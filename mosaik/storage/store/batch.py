@@ -58,8 +58,6 @@ class BatchPlan(NamedTuple):
     """The effect of a valid batch.
 
     Attributes:
-        change: The change for the engine.
-        new_state: The log's state after the commit.
         lowered_mark: If the batch removes entries from the end, the mark to write before the
             commit: the last entry that remains, with the record's current revision. Otherwise None.
     """
@@ -229,7 +227,6 @@ class _Draft:
         self.suspect = None
 
     def append(self, entries: Sequence[Entry[Any]]) -> None:
-        """Append entries that continue the log."""
         runs = runs_of(entries)
         last = runs[-1]
         last_id = LogId(last.term, last.last, last.checksums[-1])
@@ -294,7 +291,6 @@ class _Draft:
     # -- The result --------------------------------------------------------------------------------
 
     def state(self) -> LogState:
-        """Return the log's state after the commit."""
         return LogState(
             hard_state=self.hard_state,
             last_pruned=self.last_pruned,
@@ -310,7 +306,6 @@ class _Draft:
         )
 
     def change(self, log: bytes, meta: bytes | None) -> Change:
-        """Return the change for the engine."""
         return Change(
             log=log,
             drop=self._drop,

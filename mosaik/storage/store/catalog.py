@@ -35,13 +35,7 @@ from mosaik.storage.store.state import LogSlot, LogState, term_at
 
 
 class LogCatalog:
-    """The logs of one store.
-
-    Args:
-        engine: The store's engine.
-        watermark: The store's watermark, or None if it has none.
-        url: The store's URL, for messages.
-    """
+    """The logs of one store."""
 
     def __init__(self, engine: Engine, watermark: Watermark | None, url: str) -> None:
         self.engine = engine
@@ -113,14 +107,12 @@ class LogCatalog:
                 groups.append(bytes(identity.group))
 
     def segments(self, group: bytes) -> ReadSegments:
-        """Return a reader of a log's segments."""
         return partial(self.engine.segments, group)
 
     def state(self, record: LogRecord, *, unchecked: bool = False) -> LogState:
         """Recover a log's state; see `mosaik.storage.store.crash_recovery`.
 
         Args:
-            record: The log's record.
             unchecked: Ignore the watermark and any entry that is marked faulty.
         """
         group = record.identity.group

@@ -229,8 +229,7 @@ def is_corrupt(segments: ReadSegments, index: int) -> bool:
 
 
 def has_other_voters(record: LogRecord, segments: ReadSegments) -> bool:
-    """Return True if the group certainly has another voter, judging by the last readable
-    configuration.
+    """Return True if the group certainly has another voter, judging by the last readable configuration.
 
     Only a leader can supply a faulty entry. A sole voter would wait for one forever, or truncate
     its own log.

@@ -43,7 +43,6 @@ class ForkSafeLock:
         _locks.add(self)
 
     def reset(self) -> None:
-        """Replace the lock with an unlocked one."""
         self._lock = RLock()
 
     def __enter__(self) -> None:
@@ -76,7 +75,6 @@ def store_file_matcher(
     """Return a predicate for the resolved paths of a store's files; see `mosaik._util.descriptors`.
 
     Args:
-        store: The store's file or directory, or None if it has no files.
         patterns: The names of the engine's files in a directory, which may also hold the
             application's.
     """

@@ -129,7 +129,6 @@ def scan_inspected_log(
     This extends the view ``inspected.log`` to the last acknowledged index.
 
     Args:
-        inspected: The result of `inspect_log`.
         report: Called periodically with the index reached.
     """
     log, mark = inspected.log, inspected.mark
@@ -257,9 +256,6 @@ def start_new_cluster(
     """Make the valid part of a log the beginning of a new cluster; see `mosaik.admin.force_new`.
 
     Args:
-        store: The store.
-        group: The log's group id.
-        hard_state: The replica's hard state in the new cluster.
         entry: The entry to append after the last valid one.
         snapshot: The log's snapshot, already stored with the new cluster id.
 

@@ -25,19 +25,12 @@ from typing import Final, NamedTuple
 from mosaik._util.descriptors import track_files
 from mosaik._util.file_lock import FileLock, LockHeld
 from mosaik._util.fs import make_directory, sync_directory
-from mosaik.errors import (
-    MosaikError,
-    StorageFull,
-    StorageLocked,
-    StorageUnavailable,
-)
+from mosaik.errors import MosaikError, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.storage.engine import Engine, Fenced, Layout, Probe, SavesCopy
 from mosaik.storage.store.crash_recovery import is_complete
 from mosaik.storage.store.fork_safety import close_engine, register_engine
 from mosaik.storage.store.format.watermark import Watermark
-from mosaik.storage.store.ownership import (
-    claim,
-)
+from mosaik.storage.store.ownership import claim
 from mosaik.storage.store.rollback import claim_remote_store
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
@@ -50,9 +43,6 @@ _inherited_locks: Final[set[Path]] = set()
 
 class StoreLock(FileLock):
     """The exclusive lock on a store. The constructor acquires it.
-
-    Args:
-        path: The lock file, which is created if necessary.
 
     Raises:
         StorageLocked: The lock is held already.
@@ -223,10 +213,6 @@ def open_engine_store(
 
     Args:
         connect: Opens the engine. It is called once the lock is held.
-        key: See `Store.key`.
-        url: The store's URL, for messages.
-        peer: The node's id.
-        sidecars: The paths of the lock and the watermark, or None for a store without files.
         remote_watermark: The local path of a remote store's watermark, or None to keep none.
         is_engine_file: Recognizes the engine's files by their resolved paths, so that forked
             children do not keep them open.

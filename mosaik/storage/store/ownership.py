@@ -16,23 +16,14 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from mosaik.errors import (
-    CorruptEntry,
-    StorageMismatch,
-    StorageUnavailable,
-)
+from mosaik.errors import CorruptEntry, StorageMismatch, StorageUnavailable
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.ids import DIGEST_SIZE, short
 from mosaik.primitives.membership import Timeouts, next_store_id
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change, Engine
 from mosaik.storage.store.batch import STORE_ID_SIZE
-from mosaik.storage.store.format.metadata import (
-    STORE_KEY,
-    LogRecord,
-    StoreRecord,
-    store_record,
-)
+from mosaik.storage.store.format.metadata import STORE_KEY, LogRecord, StoreRecord, store_record
 from mosaik.storage.store.format.watermark import Header, Watermark
 
 

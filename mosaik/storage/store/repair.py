@@ -45,8 +45,6 @@ def splice(
     """Return the segments that restore corrupt entries, or None if the copies are not provably right.
 
     Args:
-        segments: A reader of the log's segments.
-        last_pruned: The entry after which the log begins.
         mark: The last acknowledged entry according to the watermark.
         entries: The copies, starting at the first corrupt entry.
     """
@@ -85,7 +83,7 @@ def overwrite_entries(segments: ReadSegments, entries: Sequence[Entry[Any]]) -> 
     """Return the segments that overwrite the entries at these indices and keep all later ones.
 
     Each old segment is replaced by one with the same first index, so that none has to be deleted.
-    The entries are stored singly, which is valid in every format.
+    The entries are stored singly, as in an expanded segment.
     """
     first, last = entries[0].index, entries[-1].index
     result: list[Segment] = []
@@ -151,8 +149,6 @@ def pruned_record(record: LogRecord, last_included: LogId, max_index: int) -> Lo
     """Return a log's record after a prune up to its snapshot.
 
     Args:
-        record: The current record.
-        last_included: The snapshot's last entry.
         max_index: The highest index that the log may have held.
     """
     following, starts = last_included.index + 1, record.term_starts

@@ -226,12 +226,6 @@ def successor_store(
 ) -> tuple[bytes, StoreRecord]:
     """Choose the store id for a log that is being replaced.
 
-    Args:
-        engine: The store's engine.
-        record: The store's own record.
-        group: The log's group id.
-        url: The store's URL, for messages.
-
     Returns:
         The store id for the log's new record, and the store's own record from then on. The store
         adopts the new id with its last log.

@@ -21,8 +21,6 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a log between two batches.
 
     Attributes:
-        hard_state, last_pruned, last_id, term_starts, snapshot, suspect, suspect_term: See
-        `GroupLog`.
         last_time_ms: The timestamp of the last entry on its leader's clock, or 0 if it is unknown.
         has_corrupt_tail: The segments still hold corrupt bytes after ``last_id``. The next append
             removes or overwrites them.
@@ -77,8 +75,6 @@ class LogSlot:
     """The mutable state of an open log, shared by all of its `GroupLog` handles.
 
     Attributes:
-        identity: The group and node that the log belongs to.
-        state: The state after the last commit.
         deleted: The log was deleted, so its handles are unusable.
         read_only: The log is only being inspected, and accepts no batches.
         released: The group that opened the log last has stopped.

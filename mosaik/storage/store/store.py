@@ -76,15 +76,7 @@ class EngineStore:
 
     Args:
         engine: The engine. The store closes it.
-        key: See `Store.key`.
-        url: The store's URL, for messages.
-        record: The store's own record.
-        watermark: The store's watermark, or None if it has none.
         released: Called once after the engine is closed.
-
-    Attributes:
-        record: The store's own record, which holds its id and its owner.
-        catalog: Read access to the records of the store's logs.
     """
 
     def __init__(
@@ -269,7 +261,6 @@ class EngineStore:
 
     @property
     def header(self) -> Header | None:
-        """The watermark's header, or None if the store has no watermark."""
         return self._watermark.header if self._watermark is not None else None
 
     def check(self) -> None:
@@ -337,7 +328,6 @@ class EngineStore:
             yield self.catalog.segments(slot.identity.group)
 
     def delete_log(self, slot: LogSlot) -> None:
-        """See `GroupLog.delete`."""
         with self._lock:
             engine = self._require_usable(slot)
             group = slot.identity.group
@@ -401,7 +391,6 @@ class EngineStore:
         a running group has it open.
 
         Args:
-            identity: The new identity.
             require: Called with the old log before the move. It raises to prevent the move.
         """
         with self._lock:

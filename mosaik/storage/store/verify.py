@@ -81,10 +81,7 @@ def scan_entries(
     """Yield each run of corrupt entries up to the index ``last``.
 
     Args:
-        log: The log.
-        last: The last index to read.
         last_known_term: The last index for which the log's record has the term.
-        report: Called periodically with the index reached.
     """
     return _merge_adjacent(_scan(log, last, last_known_term, report))
 
@@ -150,7 +147,6 @@ def _attribute_error(
 
 
 def _merge_adjacent(findings: Iterator[Finding]) -> Iterator[Finding]:
-    """Merge consecutive findings that have the same reason."""
     run: Finding | None = None
     for finding in findings:
         if run is not None and finding.first == run.last + 1 and finding.reason == run.reason:

@@ -176,7 +176,6 @@ class RocksdbEngine:
 
     @contextmanager
     def _translate_errors(self) -> Generator[None]:
-        """Translate RocksDB's errors into `StorageError`."""
         try:
             yield
         except StorageError:

@@ -18,9 +18,7 @@ class Reclaimer:
     """Compacts deleted ranges in the background. Only the engine's thread calls it.
 
     Args:
-        db: The open database.
         threshold: A range is compacted once the files that overlap it have this many bytes.
-        url: The store's URL, for messages.
     """
 
     def __init__(self, db: Any, threshold: int, url: str) -> None:

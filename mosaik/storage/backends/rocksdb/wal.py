@@ -44,10 +44,8 @@ class _Record(NamedTuple):
     """A record, or a span of bytes that is not a valid one.
 
     Attributes:
-        offset: The position of the header in the file.
         end: The position after the last byte.
         type: The type in the header; `_UNWRITTEN` if the header's checksum was never written.
-        valid: Whether the record passed the parser's checks.
     """
 
     offset: int

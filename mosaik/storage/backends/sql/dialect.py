@@ -31,8 +31,6 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The durability settings that a server reports.
 
     Attributes:
-        engine: The server's name and version.
-        values: The settings that durability depends on, by name.
         kill_safe: Whether a commit survives a kill of the server's processes.
         power_safe: Whether a commit survives a power failure of the server's machine.
     """

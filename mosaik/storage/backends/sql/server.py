@@ -36,13 +36,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from mosaik._util.descriptors import fork_count, track_socket
-from mosaik.errors import (
-    ConfigError,
-    StorageFull,
-    StorageLocked,
-    StorageLost,
-    StorageUnavailable,
-)
+from mosaik.errors import ConfigError, StorageFull, StorageLocked, StorageLost, StorageUnavailable
 from mosaik.primitives.ids import short
 from mosaik.storage.backends.sql.dialect import Dialect, ServerOptions
 from mosaik.storage.contract import Capability, Description
@@ -79,8 +73,6 @@ _NO_DATABASE: Final = re.compile(r'database ".*" does not exist|no such database
 
 
 class _Statements:
-    """The statements that the engine runs on the store with the given number."""
-
     def __init__(self, dialect: Dialect, number: int) -> None:
         from sqlalchemy import bindparam, func, select, update
 
@@ -106,12 +98,6 @@ class _Statements:
 
 class ServerEngine:
     """An `Engine` for one store on a database server. Also implements `Fenced`.
-
-    Args:
-        dialect: The kind of server.
-        url: The URL of the database.
-        options: The URL's options.
-        create: Whether to create the store if it does not exist.
 
     Raises:
         StorageUnavailable: The server cannot be reached, or the store does not exist.
@@ -153,8 +139,7 @@ class ServerEngine:
     # -- opening ------------------------------------------------------------------------------------
 
     def _connect(self) -> None:
-        """Open a session whose socket no forked child holds, since that would keep the store's lock
-        alive.
+        """Open a session whose socket no forked child holds, since that would keep the store's lock alive.
 
         The socket can be tracked only after the driver has connected. If the process forked in the
         meantime, the child may have inherited it, so the session is closed and a new one is opened.
@@ -327,7 +312,6 @@ class ServerEngine:
 
     @contextmanager
     def _transaction(self) -> Generator[None]:
-        """Run the block in a transaction: commit on success, and roll back on an exception."""
         execute = self._connection.exec_driver_sql
         execute("BEGIN")
         try:
@@ -411,7 +395,6 @@ def _driver_message(error: SQLAlchemyError) -> str:
 
 
 def _unavailable(error: SQLAlchemyError, url: str) -> StorageUnavailable:
-    """Wrap a driver error in `StorageUnavailable`."""
     return StorageUnavailable(f"database error: {_driver_message(error)}", url=url)
 
 
@@ -462,11 +445,8 @@ class ServerPlugin(EnginePlugin[Any]):
         remote: Always true: the store has no default location in the data directory.
 
     Args:
-        scheme: The URL scheme.
-        options: The type of the URL's options.
         dialect: Creates the `Dialect` for one connection.
         drivers: The modules that must be importable, besides SQLAlchemy and Alembic.
-        install: The command that installs the drivers.
     """
 
     remote: Final = True
@@ -500,7 +480,6 @@ class ServerPlugin(EnginePlugin[Any]):
         return super().open(url, options, data_dir=data_dir, peer=peer)
 
     def probe(self, url: StorageURL, options: Any, *, data_dir: Path | None, peer: bytes) -> Probe:
-        """See `EnginePlugin.probe`."""
         with require_driver(self, url.text()):
             url, options = self._with_store_name(url, options, short(peer))
             # A store that is already open needs no second connection, and a pooler may have none to

@@ -38,13 +38,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from mosaik._util.fs import rewrite_and_sync, sync_directory
-from mosaik.errors import (
-    CorruptEntry,
-    StorageError,
-    StorageFull,
-    StorageLocked,
-    StorageUnavailable,
-)
+from mosaik.errors import CorruptEntry, StorageError, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
 from mosaik.storage.backends.sql.sqlite_wal import SavedWal, require_database
 from mosaik.storage.contract import Capability, Description
@@ -200,7 +194,6 @@ class SqliteEngine:
 
     @contextmanager
     def _translate_errors(self) -> Generator[None]:
-        """Translate SQLite's errors into `StorageError`."""
         try:
             yield
         except StorageError:
@@ -399,7 +392,6 @@ def _is_full(error: sqlite3.Error) -> bool:
 
 
 def _is_one_insert(changes: Sequence[Change]) -> bool:
-    """Return True if the changes do nothing but store one segment."""
     if len(changes) != 1 or len(changes[0].segments) != 1:
         return False
     return changes[0] == Change(log=changes[0].log, segments=changes[0].segments)

@@ -63,8 +63,6 @@ def expand(blob: bytes, offset: int, first: int, last: int) -> bytes:
     Args:
         blob: The segment. Its head, and anything that cannot be parsed, are copied unchanged.
         offset: The position of the first record.
-        first: The segment's first index.
-        last: The segment's last index.
     """
     parts, index = [blob[:offset]], first
     while index <= last and offset + HEADER_SIZE <= len(blob):

@@ -39,9 +39,7 @@ class StoreRecord(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         store: The store's id: 16 random bytes, chosen when it is created.
-        peer: The id of the node that owns it.
         url: The URL at which it was created. This is only informational.
-        format: The store's format.
     """
 
     store: bytes
@@ -51,7 +49,6 @@ class StoreRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def new(cls, store: bytes, peer: bytes, url: str) -> StoreRecord:
-        """Return the record of a new store, which has the current format."""
         return cls(store, peer, url, FORMAT)
 
 
@@ -60,11 +57,7 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         store: The id of the store in which the record was written.
-        identity: The group and node that the log belongs to.
-        hard_state: The replica's hard state.
-        last_pruned: The entry after which the log begins.
         term_starts: The ``(first index, term)`` of each run of entries with the same term.
-        snapshot: The most recent snapshot.
         suspect: The last index of a corrupt tail that is not yet fully overwritten, or 0.
         suspect_term: The highest term that an entry of that tail may have had.
         revision: The number of times that the record has been written. The watermark uses it to

@@ -25,22 +25,9 @@ from itertools import accumulate
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-from mosaik.primitives.entry import (
-    HEADER_SIZE,
-    Corruption,
-    Entry,
-    split_sealed,
-    unseal,
-)
+from mosaik.primitives.entry import HEADER_SIZE, Corruption, Entry, split_sealed, unseal
 from mosaik.primitives.hard_state import LogId
-from mosaik.primitives.run import (
-    MAX_RUN_ENTRIES,
-    RUN_VERSION,
-    Entries,
-    Run,
-    decode_run,
-    runs_of,
-)
+from mosaik.primitives.run import MAX_RUN_ENTRIES, RUN_VERSION, Entries, Run, decode_run, runs_of
 from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.store.format.expansion import expand
 
@@ -77,10 +64,8 @@ class EntryLocation(NamedTuple):
     """An entry and its position in a segment.
 
     Attributes:
-        first: The segment's first index.
         blob: The segment's bytes, expanded.
         end: The offset at which the entry ends.
-        entry: The verified entry.
     """
 
     first: int
@@ -123,9 +108,7 @@ def segment_suffix(first: int, blob: bytes, after: LogId, offset: int) -> Segmen
     """Return the rest of a segment as a segment of its own, without verifying it.
 
     Args:
-        first: The segment's first index.
         blob: The segment's bytes, expanded.
-        after: The entry after which the rest begins.
         offset: Where the rest is assumed to begin if its first entry cannot be found.
 
     Returns:
@@ -193,7 +176,6 @@ def pack(runs: Sequence[Run], *, as_runs: bool = True) -> list[Segment]:
     """Pack consecutive runs into segments, each of which fits `SEGMENT_SIZE` even when it is expanded.
 
     Args:
-        runs: At least one run.
         as_runs: Store run records. Otherwise store single entries, as in an expanded segment.
     """
     segments: list[Segment] = []
@@ -377,8 +359,6 @@ def valid_prefix(first: int, blob: bytes, pruned: int = 0) -> tuple[Entry[Any] |
     """Find the last valid entry of a segment.
 
     Args:
-        first: The segment's first index.
-        blob: The segment's bytes.
         pruned: The last pruned index. Corruption up to this entry is ignored.
 
     Returns:

@@ -31,12 +31,7 @@ from typing import Final, NamedTuple, Self
 from zlib import crc32
 
 from mosaik._util.fs import sync_directory
-from mosaik.errors import (
-    CorruptEntry,
-    StorageFull,
-    StorageMismatch,
-    StorageUnavailable,
-)
+from mosaik.errors import CorruptEntry, StorageFull, StorageMismatch, StorageUnavailable
 from mosaik.primitives.hard_state import LogId
 
 #: The version of the watermark's own format.
@@ -79,12 +74,7 @@ class Header(NamedTuple):
 
 
 class Mark(NamedTuple):
-    """What is known to have been acknowledged of one log. The default is nothing.
-
-    Attributes:
-        last_id: The last acknowledged entry.
-        revision: The acknowledged revision of the log's record.
-    """
+    """The last entry and record revision of a log that are known to have been acknowledged."""
 
     last_id: LogId = LogId()
     revision: int = 0
@@ -115,11 +105,7 @@ class _Pair:
 
 
 class Watermark:
-    """An open watermark file. Only one thread at a time may use it.
-
-    Attributes:
-        header: The current header.
-    """
+    """An open watermark file. Only one thread at a time may use it."""
 
     def __init__(self, path: Path, descriptor: int, pairs: list[_Pair], header: Header) -> None:
         self._path = path
@@ -224,7 +210,6 @@ class Watermark:
 
     @property
     def logs(self) -> list[bytes]:
-        """The keys of the logs that have a mark."""
         return list(self._marks)
 
     def mark(self, log: bytes) -> Mark:
@@ -273,7 +258,6 @@ class Watermark:
         """Lower a log's mark durably. Call this before removing entries that the mark covers.
 
         Args:
-            log: The log's key.
             to: The last entry that will remain, with the record's current revision. The next
                 revision would cause a false alarm if the transaction never commits.
 
