@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Generator, Sequence
 from contextlib import aclosing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple
 
 import msgspec
 
-from mosaik._version import __version__
 from mosaik.admin.copy import require_finished
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, no_progress, warn
 from mosaik.admin.snapshots import SnapshotFiles, run_blocking
 from mosaik.errors import ConfigError, CorruptEntry, StorageUnavailable
-from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import short
 from mosaik.storage.backup import (
     BackupHeader,
@@ -33,9 +31,8 @@ from mosaik.storage.backup_location import open_object, parse_location, save_bac
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.maintenance import inspect_log, list_groups, scan_inspected_log
+from mosaik.storage.store.state import log_id_of
 from mosaik.storage.store.store import EngineStore
-
-T = TypeVar("T")
 
 
 class BackupResult(NamedTuple):
@@ -87,13 +84,7 @@ def back_up_store(
             raise ConfigError(f"{redacted} holds no logs")
         require_finished(headers, redacted)
         peer = headers[0].identity.peer
-        backup_header = BackupHeader(
-            made_ms=time.time_ns() // 1_000_000,
-            version=__version__,
-            url=redacted,
-            peer=peer,
-            hot=False,
-        )
+        backup_header = BackupHeader.now(redacted, peer, hot=False)
         with progress("backing up", sum(header.count for header in headers)) as advance:
             chunks = stream_backup(backup_header, logs, _inline_runner(advance), files.open)
             path, size = run_blocking(lambda: save_backup(target, peer, chunks))
@@ -103,12 +94,10 @@ def back_up_store(
 def _inline_runner(advance: Callable[[int], None]) -> BlockingRunner:
     """Return a runner that reads on the event loop, which has no other work, and counts the entries."""
 
-    async def run(work: Callable[[], T]) -> T:
-        result = work()
-        entries: object = result
-        if isinstance(entries, Sequence):
-            advance(len(cast("Sequence[object]", entries)))
-        return result
+    async def run(read: Callable[[], Sequence[Entry[Any]]]) -> Sequence[Entry[Any]]:
+        entries = read()
+        advance(len(entries))
+        return entries
 
     return run
 
@@ -145,9 +134,7 @@ def _salvage(
     end = header.last_id
     if 0 < first_corrupt <= end.index:
         last = log.get(first_corrupt - 1)
-        end = (
-            LogId(last.term, last.index, last.checksum) if last is not None else header.last_pruned
-        )
+        end = log_id_of(last) if last is not None else header.last_pruned
     # Truncate in any case: the hard state may refer to entries beyond the intact end.
     header = msgspec.structs.replace(truncate_header(header, end), snapshot=snapshot)
     if snapshot is not None and (first_corrupt or end.index <= covered):

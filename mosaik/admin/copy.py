@@ -303,10 +303,7 @@ def copy_store(
 
 
 def _copy_snapshot(
-    source: SnapshotFiles,
-    target: SnapshotFiles,
-    identity: LogIdentity,
-    ref: SnapshotRef,
+    source: SnapshotFiles, target: SnapshotFiles, identity: LogIdentity, ref: SnapshotRef
 ) -> None:
     # Different URLs can name the same place, so look for the file instead of comparing them.
     if not target.contains(identity, ref.name):

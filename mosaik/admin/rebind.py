@@ -151,10 +151,7 @@ def rebind_store(
 
 
 def _find_snapshot(
-    store: Store,
-    old: LogIdentity,
-    machine: StateMachine[Any, Any, Any],
-    files: SnapshotFiles,
+    store: Store, old: LogIdentity, machine: StateMachine[Any, Any, Any], files: SnapshotFiles
 ) -> SnapshotRef | None:
     log = inspect_log(store.shared, old.group).log
     if machine.supports_snapshots:

@@ -27,16 +27,18 @@ from __future__ import annotations
 
 import functools
 import struct
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 from zlib import crc32
 
 import msgspec
 from blake3 import blake3
 
 from mosaik._util.threads import run_in_thread
+from mosaik._version import __version__
 from mosaik.errors import (
     CodecError,
     CorruptEntry,
@@ -86,6 +88,10 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     peer: bytes
     hot: bool
 
+    @classmethod
+    def now(cls, url: str, peer: bytes, *, hot: bool) -> BackupHeader:
+        return cls(time.time_ns() // 1_000_000, __version__, url, peer, hot)
+
 
 class BackupTrailer(msgspec.Struct, frozen=True, array_like=True):
     """The last frame of a backup.
@@ -123,10 +129,8 @@ _log_codec: Final[Codec[LogHeader]] = Codec(LogHeader, limit=_MAX_FRAME)
 _trailer_codec: Final[Codec[BackupTrailer]] = Codec(BackupTrailer, limit=1024)
 
 
-class BlockingRunner(Protocol):
-    """A function that runs blocking work off the event loop, for example on the store's own thread."""
-
-    def __call__(self, work: Callable[[], T], /) -> Awaitable[T]: ...
+#: Runs a blocking read of entries, for example on the store's own thread.
+BlockingRunner = Callable[[Callable[[], Sequence[Entry[Any]]]], Awaitable[Sequence[Entry[Any]]]]
 
 
 # -- log headers -----------------------------------------------------------------------------------
@@ -243,7 +247,6 @@ async def stream_backup(
 
     Args:
         logs: Each log to include, with a header that says which range of it to read.
-        call: Runs the blocking reads.
         open_archive: Opens the archive of a log whose header names a snapshot.
 
     Raises:
@@ -273,7 +276,8 @@ async def stream_backup(
                 decoder.finish()
         previous = log_header.last_pruned
         while previous.index < log_header.last_id.index:
-            run = await call(_slice_reader(log, previous.index + 1, log_header.last_id.index))
+            first, last = previous.index + 1, log_header.last_id.index
+            run = await call(functools.partial(log.get_range, first, last, limit=_SLICE))
             previous = verify_run(previous, run)
             count += len(run)
             yield hashed(_frame(_ENTRIES, join_sealed(run)))
@@ -297,10 +301,6 @@ def _decode_block(decoder: Decoder, block: bytes) -> None:
     decoder.feed(block)
     while decoder.has_record():
         decoder.record()
-
-
-def _slice_reader(log: GroupLog[Any], first: int, last: int) -> Callable[[], Sequence[Entry[Any]]]:
-    return lambda: log.get_range(first, last, limit=_SLICE)
 
 
 # -- decoding --------------------------------------------------------------------------------------

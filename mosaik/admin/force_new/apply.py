@@ -33,10 +33,10 @@ from mosaik.admin.progress import ProgressCallback, ignore_progress
 from mosaik.admin.restore import force_new_cluster, last_time_ms, reconfigured_settings
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
-from mosaik.primitives.hard_state import LogId
 from mosaik.storage.backup import intact_header, truncate_header
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import inspect_log, list_groups, reset_log, start_new_cluster
+from mosaik.storage.store.state import log_id_of
 from mosaik.storage.store.store import EngineStore
 
 
@@ -182,10 +182,7 @@ def _empty_log(engine: EngineStore, group: bytes, files: SnapshotFiles) -> None:
 
 
 def _start_new_cluster(
-    engine: EngineStore,
-    group: bytes,
-    store: bytes,
-    files: SnapshotFiles,
+    engine: EngineStore, group: bytes, store: bytes, files: SnapshotFiles
 ) -> None:
     log = inspect_log(engine, group).log
     # Drop the hard state's references to entries in a suspect tail.
@@ -197,7 +194,7 @@ def _start_new_cluster(
     replica_header = msgspec.structs.replace(header, hard_state=new_state)
     settings = reconfigured_settings(log, ref, header)
     new_header, entry = force_new_cluster(replica_header, last_time_ms(log, ref), settings)
-    assert new_header.last_id == LogId(entry.term, entry.index, entry.checksum)
+    assert new_header.last_id == log_id_of(entry)
     if ref is not None:
         cluster_id = new_header.hard_state.cluster_id
         metadata = msgspec.structs.replace(ref.metadata, cluster_id=cluster_id)

@@ -10,13 +10,11 @@ while they are read. A pin holds back only a bounded amount of log, so a very sl
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, nullcontext
 
 import msgspec
 
-from mosaik._version import __version__
 from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.open import OpenedLog
@@ -68,13 +66,7 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
     committed = (
         view.last_index if lost else max(view.applicable_index, running.host.applier.applied)
     )
-    head = BackupHeader(
-        made_ms=time.time_ns() // 1_000_000,
-        version=__version__,
-        url=opened.describe().url,
-        peer=bytes(running.node.peer),
-        hot=True,
-    )
+    head = BackupHeader.now(opened.describe().url, bytes(running.node.peer), hot=True)
     manager = running.snapshots
     inventory = manager.inventory
     with nullcontext() if inventory is None else inventory.pin_newest(committed) as snapshot:

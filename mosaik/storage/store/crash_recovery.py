@@ -31,7 +31,7 @@ from mosaik.storage.engine import Engine
 from mosaik.storage.store.format.metadata import LogRecord, log_record
 from mosaik.storage.store.format.segments import ReadSegments, find, read, read_valid, valid_prefix
 from mosaik.storage.store.format.watermark import Mark, Watermark
-from mosaik.storage.store.state import LogState, TermStarts, starts_before
+from mosaik.storage.store.state import LogState, TermStarts, log_id_of, starts_before
 
 _REMEDY: Final = (
     "or, if the group still works without this node, rejoin as a new member with `mosaik "
@@ -86,7 +86,7 @@ def recover(
         # A corrupt tail has become readable again, but a batch has since removed its terms from the
         # record.
         end = _end_before(segments, end.last.index, last_pruned, end.max_index)
-    last_id = _log_id(end.last) if end.last else last_pruned
+    last_id = log_id_of(end.last) if end.last else last_pruned
     # Every term start in the record proves that an entry existed at that index.
     max_index = max(end.max_index, record.suspect, _last_start(record))
     if not record.faulty_index:
@@ -145,10 +145,6 @@ def _last_start(record: LogRecord) -> int:
 def last_term(record: LogRecord) -> int:
     """Return the term of the last acknowledged entry. A term's first entry is written with the record."""
     return record.term_starts[-1][1] if record.term_starts else record.last_pruned.term
-
-
-def _log_id(entry: Entry[Any]) -> LogId:
-    return LogId(entry.term, entry.index, entry.checksum)
 
 
 def _find_end(
@@ -271,7 +267,7 @@ def _check_end(
     stored = last_pruned if mark.index == last_pruned.index else last_id
     if mark.index != stored.index:
         try:
-            stored = _log_id(find(segments, mark.index).entry)
+            stored = log_id_of(find(segments, mark.index).entry)
         except Corruption as corruption:
             raise CorruptEntry(corruption.index, corruption.reason, url=url) from corruption
     if stored != mark:

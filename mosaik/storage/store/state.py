@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
+from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.position import IndexRange
 from mosaik.storage.contract import LogIdentity
@@ -111,3 +112,8 @@ def starts_from(starts: TermStarts, index: int) -> TermStarts:
     """Return the term starts of the entries from ``index`` on. There must be at least one such entry."""
     position = bisect_right(starts, (index, _MAX)) - 1
     return ((index, starts[position][1]), *starts[position + 1 :])
+
+
+def log_id_of(entry: Entry[Any]) -> LogId:
+    """Return the term, index and checksum of an entry."""
+    return LogId(entry.term, entry.index, entry.checksum)

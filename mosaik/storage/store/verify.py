@@ -16,6 +16,7 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.run import runs_of
 from mosaik.storage.store.log import GroupLog
+from mosaik.storage.store.state import log_id_of
 
 #: Bytes to read at a time.
 _CHUNK_SIZE: Final = 1 << 20
@@ -61,7 +62,7 @@ def verify(log: GroupLog[Any], url: str, report: _Report | None = None) -> None:
             raise CorruptEntry(index, _BROKEN_CHAIN, url=url)
         for finding in _check_entries(log, entries, end.index):
             raise CorruptEntry(finding.first, finding.reason, url=url)
-        previous = _log_id(entries[-1])
+        previous = log_id_of(entries[-1])
         index = previous.index + 1
         if report is not None:
             report(previous.index)
@@ -99,7 +100,7 @@ def _scan(
             if previous is not None and not _continues(run[0], previous):
                 yield Finding(run[0].index, run[0].index, _BROKEN_CHAIN)
             yield from _check_entries(log, run, last_known_term)
-            reached, previous = run[-1].index, _log_id(run[-1])
+            reached, previous = run[-1].index, log_id_of(run[-1])
         if report is not None:
             report(reached)
 
@@ -179,7 +180,3 @@ def _check_entries(
         for index in indices:
             if (term := log.term_at(index)) != run.term:
                 yield Finding(index, index, f"it has term {run.term}, the log's record says {term}")
-
-
-def _log_id(entry: Entry[Any]) -> LogId:
-    return LogId(entry.term, entry.index, entry.checksum)
