@@ -21,11 +21,12 @@ install it.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import count
 from pathlib import Path
-from typing import Any, Final, Generic, Protocol, TypeVar, runtime_checkable
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
@@ -59,54 +60,82 @@ _memory_store_numbers: Final = count(1)
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 
 
-@runtime_checkable
-class Plugin(Protocol[O]):
-    """What an entry point registers: an `EnginePlugin`, a `Storage` class or a fault wrapper."""
+class Plugin(ABC, Generic[O]):
+    """What an entry point registers: the plugin of an engine, a `Storage` class or a fault wrapper.
 
-    @property
-    def scheme(self) -> str:
-        """The URL scheme. It must equal the entry point's name."""
-        ...
+    Attributes:
+        scheme: The URL scheme. It must equal the entry point's name.
+        options: A frozen msgspec struct with the names, types and defaults of the URL's options.
+        api_version: The `API_VERSION` that the plugin was written for.
+        capabilities, drivers, install: See `EnginePlugin`.
+        delegates, remote, wraps: See `mosaik.storage.Backend`.
+    """
 
-    @property
-    def options(self) -> type[O]:
-        """A frozen msgspec struct with the names, types and defaults of the URL's query options."""
-        ...
+    capabilities: frozenset[Capability] = frozenset()
+    drivers: Sequence[str] = ()
+    install = ""
+    api_version = API_VERSION
+    delegates = False
+    remote = False
+    wraps = False
 
-    @property
-    def capabilities(self) -> frozenset[Capability]:
-        """The guarantees that the backend declares with its default options."""
-        ...
+    def __init__(self, scheme: str, options: type[O]) -> None:
+        self.scheme: Final = scheme
+        self.options: Final = options
 
-    @property
-    def drivers(self) -> Sequence[str]:
-        """The names of the modules that the backend needs."""
-        ...
-
-    @property
-    def install(self) -> str:
-        """The shell command that installs the drivers, or an empty string if there are none."""
-        ...
-
-    @property
-    def api_version(self) -> int:
-        """The `API_VERSION` that the plugin was written for."""
-        ...
-
+    @abstractmethod
     def open(self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes) -> Store:
-        """Open the store, and create it if it does not exist.
+        """Open the store, and create it if it does not exist. See `mosaik.storage.open_storage`."""
 
-        Args:
-            url: The store's URL. If it has only a scheme, the store belongs in ``data_dir``.
-            options: The URL's query options, validated.
-            data_dir: The node's data directory, if it has one.
-            peer: The node's id, 32 bytes.
+    def probe(
+        self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes
+    ) -> Probe | None:
+        """Find out whether the store exists, without creating anything.
+
+        Returns:
+            The result, or None if only opening the store can tell.
+
+        Raises:
+            StorageUnavailable: The store's location cannot be read.
         """
-        ...
+        del url, options, data_dir, peer
+        return None
+
+    def examine(self, url: StorageURL, *, data_dir: Path | None) -> None:
+        """Check a closed store's files without opening it, if there is such a check and a store.
+
+        Raises:
+            CorruptEntry: The engine's own structures are corrupt.
+            StorageLocked: The store is open.
+        """
+        del url, data_dir
+
+    def owner(self, url: StorageURL, options: O, *, data_dir: Path | None) -> bytes:
+        """Return the id of the node that a closed store belongs to. Does not create the store.
+
+        Raises:
+            StorageUnavailable: There is no store.
+            StorageLocked: The store is open.
+            CorruptEntry: The store's own record is missing or corrupt.
+        """
+        del options, data_dir
+        raise StorageUnavailable(
+            f"the backend {self.scheme!r} cannot report which node owns a store, so "
+            "only that node can open it",
+            url=str(url),
+        )
+
+    def size(self, url: StorageURL, *, data_dir: Path | None) -> int:
+        """Return the disk space that the store's files use, in bytes. It is 0 if that is unknown."""
+        del url, data_dir
+        return 0
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.scheme!r})"
 
 
-class EnginePlugin(Generic[O]):
-    """A `Plugin` for an `Engine`. The framework adds locking, the watermark and all validation.
+class EnginePlugin(Plugin[O]):
+    """The backend of an `Engine`. The framework adds locking, the watermark and all validation.
 
     Args:
         scheme: The URL scheme. It is also the store's name within a data directory.
@@ -138,28 +167,17 @@ class EnginePlugin(Generic[O]):
         files: Sequence[str] = ("*",),
         inspect: Callable[[Location], None] | None = None,
     ) -> None:
-        self.scheme: Final = scheme
-        self.options: Final = options
+        super().__init__(scheme, options)
         self.connect: Final = connect
         self.layout: Final = layout
-        self.capabilities: Final = capabilities
-        self.drivers: Final = tuple(drivers)
-        self.install: Final = install
+        self.capabilities = capabilities
+        self.drivers = tuple(drivers)
+        self.install = install
         self.suffix: Final = suffix
         self.files: Final = tuple(files)
         self.inspect: Final = inspect
-        self.api_version: Final = API_VERSION
 
     def open(self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes) -> Store:
-        """Open the store, or share it if this process has it open already. See `Plugin.open`.
-
-        Raises:
-            ConfigError: There is neither a path nor a data directory, or this process has the store
-                open with other options.
-            StorageLocked: Another process has the store open.
-            StorageUnavailable: Permission is denied, or the engine cannot be opened.
-            StorageMismatch: The store belongs to another node.
-        """
         files, remote_watermark = self._files(url, data_dir), self.watermark_path(url, data_dir)
         if files is not None:
             located = StorageURL.from_path(self.scheme, files.path, url.query)
@@ -192,25 +210,11 @@ class EnginePlugin(Generic[O]):
     def probe(
         self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes
     ) -> Probe | None:
-        """Find out whether the store exists, without creating anything.
-
-        Returns:
-            The result, or None if only opening the store can tell.
-
-        Raises:
-            StorageUnavailable: The store's location cannot be read.
-        """
         del options, peer
         files = self._files(url, data_dir)
         return files.probe(url) if files is not None else None
 
     def examine(self, url: StorageURL, *, data_dir: Path | None) -> None:
-        """Run the ``inspect`` check on a closed store. Does nothing if there is no check or no store.
-
-        Raises:
-            CorruptEntry: The engine's own structures are corrupt.
-            StorageLocked: The store is open.
-        """
         if self.inspect is None or (files := self._files(url, data_dir)) is None:
             return
         if files.path.exists() and files.sidecars.exists:
@@ -219,13 +223,6 @@ class EnginePlugin(Generic[O]):
                 self.inspect(Location(url=url, path=files.path))
 
     def owner(self, url: StorageURL, options: O, *, data_dir: Path | None) -> bytes:
-        """Return the id of the node that a closed store belongs to. Does not create the store.
-
-        Raises:
-            StorageUnavailable: There is no store.
-            StorageLocked: The store is open.
-            CorruptEntry: The store's own record is missing or corrupt.
-        """
         files = self._files(url, data_dir)
         location = Location(url=url, path=files.path if files is not None else None)
         display_url = files.url if files is not None else url.text()
@@ -238,7 +235,6 @@ class EnginePlugin(Generic[O]):
             return read_owner(engine, display_url)
 
     def size(self, url: StorageURL, *, data_dir: Path | None) -> int:
-        """Return the disk space that the store's files use, in bytes. It is 0 if there are none."""
         files = self._files(url, data_dir)
         return files.size() if files is not None else 0
 
@@ -273,16 +269,9 @@ class EnginePlugin(Generic[O]):
         with require_driver(self, display_url):
             return self.connect(location, options)
 
-    def __repr__(self) -> str:
-        return f"EnginePlugin({self.scheme!r})"
-
-
-#: A plugin with any type of options.
-AnyPlugin = Plugin[Any]
-
 
 @contextmanager
-def require_driver(plugin: AnyPlugin, display_url: str) -> Generator[None]:
+def require_driver(plugin: Plugin[Any], display_url: str) -> Generator[None]:
     """Convert an ``ImportError`` in the block into a `StorageUnavailable` with an installation hint."""
     try:
         yield

@@ -28,7 +28,7 @@ from mosaik.storage.backends.user.plugin import (
     probe_instance,
 )
 from mosaik.storage.engine import Probe
-from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, AnyPlugin
+from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, Plugin
 from mosaik.storage.protocol import Storage
 from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL, check_option_names, option_names, read_options
@@ -104,36 +104,20 @@ def open_storage(
     """
     if len(peer) != DIGEST_SIZE:
         raise ConfigError(f"a node's id has {DIGEST_SIZE} bytes, not {len(peer)}")
-    directory = Path(data_dir).absolute() if data_dir is not None else None
     if not isinstance(where, str | StorageURL):
-        return open_instance(where, peer=bytes(peer), data_dir=directory)
-    url = StorageURL.parse(where) if isinstance(where, str) else where
-    plugin, url, options = _resolve(url)
-    return plugin.open(url, options, data_dir=directory, peer=bytes(peer))
+        return open_instance(where, peer=bytes(peer), data_dir=_absolute(data_dir))
+    plugin, url, options = _resolve(where)
+    return plugin.open(url, options, data_dir=_absolute(data_dir), peer=bytes(peer))
 
 
 def probe_storage(
     where: str | StorageURL | Storage[Any], *, peer: bytes, data_dir: Path | None
 ) -> Probe | None:
-    """Find out whether a store exists, without creating anything. Blocks.
-
-    Returns:
-        The result, or None if the backend cannot tell.
-
-    Raises:
-        StorageError, ConfigError, StorageUnavailable: As for `open_storage`.
-    """
+    """Find out whether a store exists, without creating it; None if the backend cannot tell. Blocks."""
     if not isinstance(where, str | StorageURL):
         return probe_instance(where, instance_url(where), peer=peer, data_dir=data_dir)
-    plugin, url, options = _resolve(StorageURL.parse(where) if isinstance(where, str) else where)
-    if _is_wrapper(plugin):
-        return probe_storage(url, peer=peer, data_dir=data_dir)
-    probe = getattr(plugin, "probe", None)
-    if probe is None:
-        return None
-    directory = data_dir.absolute() if data_dir is not None else None
-    result: Probe | None = probe(url, options, data_dir=directory, peer=bytes(peer))
-    return result
+    plugin, url, options = _resolve_backend(where)
+    return plugin.probe(url, options, data_dir=_absolute(data_dir), peer=bytes(peer))
 
 
 def examine_storage(
@@ -152,13 +136,8 @@ def examine_storage(
         StorageLocked: The store is open.
         StorageError, ConfigError, StorageUnavailable: As for `open_storage`.
     """
-    url = StorageURL.parse(where) if isinstance(where, str) else where
-    plugin, url, _ = _resolve(url)
-    if _is_wrapper(plugin):
-        return examine_storage(url, data_dir=data_dir)
-    examine = getattr(plugin, "examine", None)
-    if examine is not None:
-        examine(url, data_dir=Path(data_dir).absolute() if data_dir is not None else None)
+    plugin, url, _ = _resolve_backend(where)
+    plugin.examine(url, data_dir=_absolute(data_dir))
 
 
 def open_existing(
@@ -177,40 +156,15 @@ def open_existing(
         StorageLocked: A process has the store open.
         MosaikError: Otherwise as for `open_storage`.
     """
-    directory = Path(data_dir).absolute() if data_dir is not None else None
-    url = StorageURL.parse(where) if isinstance(where, str) else where
-    return open_storage(url, peer=_owner(url, directory), data_dir=directory)
-
-
-def _owner(url: StorageURL, data_dir: Path | None) -> bytes:
-    plugin, url, options = _resolve(url)
-    if _is_wrapper(plugin):
-        return _owner(url, data_dir)
-    owner = getattr(plugin, "owner", None)
-    if owner is None:
-        raise StorageUnavailable(
-            f"the backend {plugin.scheme!r} cannot report which node owns a store, so "
-            "only that node can open it",
-            url=str(url),
-        )
-    result: bytes = owner(url, options, data_dir=data_dir)
-    return result
+    plugin, url, options = _resolve_backend(where)
+    owner = plugin.owner(url, options, data_dir=_absolute(data_dir))
+    return open_storage(where, peer=owner, data_dir=data_dir)
 
 
 def storage_size(where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None) -> int:
-    """Return the disk space that a store's files use in bytes, or 0 if that is unknown. Blocks.
-
-    Raises:
-        StorageError, ConfigError, StorageUnavailable: As for `open_storage`.
-    """
-    plugin, url, _ = _resolve(StorageURL.parse(where) if isinstance(where, str) else where)
-    if _is_wrapper(plugin):
-        return storage_size(url, data_dir=data_dir)
-    size = getattr(plugin, "size", None)
-    if size is None:
-        return 0
-    result: int = size(url, data_dir=Path(data_dir).absolute() if data_dir is not None else None)
-    return result
+    """Return the disk space that a store's files use in bytes, or 0 if that is unknown. Blocks."""
+    plugin, url, _ = _resolve_backend(where)
+    return plugin.size(url, data_dir=_absolute(data_dir))
 
 
 def list_backends() -> list[Backend]:
@@ -219,7 +173,17 @@ def list_backends() -> list[Backend]:
     return [_describe(point) for point in result]
 
 
-def _resolve(url: StorageURL) -> tuple[AnyPlugin, StorageURL, msgspec.Struct]:
+def _absolute(data_dir: str | os.PathLike[str] | None) -> Path | None:
+    return Path(data_dir).absolute() if data_dir is not None else None
+
+
+def _resolve_backend(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.Struct]:
+    """Like `_resolve`, but for the backend below all wrappers."""
+    plugin, url, options = _resolve(where)
+    return _resolve_backend(url) if plugin.wraps else (plugin, url, options)
+
+
+def _resolve(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.Struct]:
     """Return the plugin that a URL names, the URL to pass to it, and its options.
 
     ``slow+lmdb:///path`` names a wrapper and the store that it wraps. The wrapper receives the URL
@@ -228,22 +192,23 @@ def _resolve(url: StorageURL) -> tuple[AnyPlugin, StorageURL, msgspec.Struct]:
     Raises:
         ConfigError: A wrapper is last, a plain backend is not last, or an option is invalid.
     """
+    url = StorageURL.parse(where) if isinstance(where, str) else where
     schemes = url.scheme.split("+")
     plugins = [load_plugin(scheme) for scheme in schemes if scheme]
     for at, plugin in enumerate(plugins):
         wrapped = schemes[at + 1 :]
-        if _is_wrapper(plugin) and not any(wrapped):
+        if plugin.wraps and not any(wrapped):
             raise ConfigError(
                 f"{plugin.scheme} storage wraps another backend; name that one too, as in "
                 f"{plugin.scheme}+sqlite:///var/lib/app/raft.db"
             )
-        if wrapped and not _is_wrapper(plugin):
+        if wrapped and not plugin.wraps:
             raise ConfigError(
                 f"{plugin.scheme} storage wraps no other backend, so no plus sign may follow it"
             )
     check_option_names(url, [plugin.options for plugin in plugins])
     plugin = plugins[0]
-    if not _is_wrapper(plugin):
+    if not plugin.wraps:
         return plugin, url, read_options(url, plugin.options)
     own = option_names(plugin.options)
     own_query = {name: value for name, value in url.query.items() if name in own}
@@ -254,7 +219,7 @@ def _resolve(url: StorageURL) -> tuple[AnyPlugin, StorageURL, msgspec.Struct]:
     return plugin, inner, options
 
 
-def load_plugin(scheme: str) -> AnyPlugin:
+def load_plugin(scheme: str) -> Plugin[Any]:
     """Return the plugin of a single scheme.
 
     Scanning the installed packages takes several milliseconds, which is longer than opening most
@@ -267,7 +232,7 @@ def load_plugin(scheme: str) -> AnyPlugin:
 
 
 @cache
-def _load_plugin(scheme: str, _path: tuple[str, ...]) -> AnyPlugin:
+def _load_plugin(scheme: str, _path: tuple[str, ...]) -> Plugin[Any]:
     return _load(_find(scheme))
 
 
@@ -304,7 +269,7 @@ def _registered(scheme: str | None = None) -> Sequence[EntryPoint]:
     return [point for point in result if scheme in (None, point.name)]
 
 
-def _load(point: EntryPoint) -> AnyPlugin:
+def _load(point: EntryPoint) -> Plugin[Any]:
     """Import the plugin of an entry point.
 
     Raises:
@@ -326,25 +291,18 @@ def _load(point: EntryPoint) -> AnyPlugin:
             f"the storage backend {point.name!r} of {source} cannot be loaded from {point.value}: "
             f"{error}{hint}"
         ) from error
-    missing = [name for name in _MEMBERS if not hasattr(plugin, name)]
-    if missing:
+    if not isinstance(plugin, Plugin):
         raise StorageUnavailable(
-            f"{point.value} of {source} is not a storage plugin: it lacks {', '.join(missing)}"
+            f"{point.value} of {source} is not a storage plugin: it is neither an EnginePlugin nor "
+            "a Storage class"
         )
-    loaded: AnyPlugin = plugin
+    loaded: Plugin[Any] = plugin  # pyright: ignore[reportUnknownVariableType]
     if loaded.api_version != API_VERSION or loaded.scheme != point.name:
         raise StorageUnavailable(
             f"the storage backend {point.name!r} of {source} says that it is {loaded.scheme!r} for "
             f"version {loaded.api_version} of the storage interface; this is version {API_VERSION}"
         )
     return loaded
-
-
-_MEMBERS: Final = ("scheme", "options", "capabilities", "drivers", "install", "api_version", "open")
-
-
-def _is_wrapper(plugin: AnyPlugin) -> bool:
-    return bool(getattr(plugin, "wraps", False))
 
 
 def _source(point: EntryPoint) -> str:
@@ -357,8 +315,8 @@ def _describe(point: EntryPoint) -> Backend:
     delegates = wraps = remote = False
     try:
         plugin = _load(point)
-        wraps, remote = _is_wrapper(plugin), bool(getattr(plugin, "remote", False))
-        delegates = isinstance(plugin, ClassPlugin) and plugin.delegates
+        wraps, remote = plugin.wraps, plugin.remote
+        delegates = plugin.delegates
         declares = tuple(sorted(plugin.capabilities))
         missing = [name for name in plugin.drivers if not _is_importable(name)]
         if missing:

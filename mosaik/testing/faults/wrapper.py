@@ -16,8 +16,8 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 
 from mosaik.errors import ConfigError
-from mosaik.storage import Capability, Change, Description, Engine, StorageURL, Store, open_storage
-from mosaik.storage.plugin import API_VERSION
+from mosaik.storage import Change, Description, Engine, StorageURL, Store, open_storage
+from mosaik.storage.plugin import Plugin
 from mosaik.storage.store.fork_safety import close_engine
 
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
@@ -78,7 +78,7 @@ class WrappedEngine(Generic[O]):
         close_engine(self.inner)
 
 
-class Wrapper(Generic[O]):
+class Wrapper(Plugin[O]):
     """The plugin of a fault wrapper.
 
     Args:
@@ -88,11 +88,7 @@ class Wrapper(Generic[O]):
         wrap: A subclass of `WrappedEngine`.
     """
 
-    wraps: Final = True
-    capabilities: Final[frozenset[Capability]] = frozenset()
-    drivers: Final[Sequence[str]] = ()
-    install: Final = ""
-    api_version: Final = API_VERSION
+    wraps = True
 
     def __init__(
         self,
@@ -100,8 +96,7 @@ class Wrapper(Generic[O]):
         options: type[O],
         wrap: Callable[[Engine, str, O, Path | None], WrappedEngine[O]],
     ) -> None:
-        self.scheme: Final = scheme
-        self.options: Final = options
+        super().__init__(scheme, options)
         self._wrap = wrap
 
     def open(self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes) -> Store:
@@ -128,6 +123,3 @@ class Wrapper(Generic[O]):
         while isinstance(engine, WrappedEngine) and engine.scheme != self.scheme:
             engine = engine.inner
         return engine if isinstance(engine, WrappedEngine) else None  # pyright: ignore[reportUnknownVariableType]
-
-    def __repr__(self) -> str:
-        return f"Wrapper({self.scheme!r})"

@@ -213,7 +213,7 @@ def test_wrapped_bare_scheme_uses_data_directory(opened: Opener, tmp_path: Path)
     ("url", "message"),
     [
         ("faulty+sqlite:///x.db?fail_sink_at=1", r"faulty\+sqlite .*did you mean fail_sync_at"),
-        ("faulty+sqlite:///x.db?synk=os", r"faulty\+sqlite .*did you mean sync"),
+        ("faulty+lmdb:///x?map_sise=1", r"faulty\+lmdb .*did you mean map_size"),
         ("faulty+sqlite:///x.db?fail_sync_at=soon", "is invalid"),
         ("faulty+sqlite:///x.db?fail_sync_at=-1", "is invalid"),
         ("faulty+sqlite:///x.db?sync=os", "every write is synced"),

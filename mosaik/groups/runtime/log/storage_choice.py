@@ -14,7 +14,7 @@ from mosaik.storage import (
     Storage,
     Store,
 )
-from mosaik.storage.backends.user.builtin import native_url
+from mosaik.storage.backends.user.builtin import is_native
 from mosaik.storage.backends.user.plugin import instance_url
 from mosaik.storage.protocol import require_storage
 from mosaik.storage.url import StorageURL, is_memory_url
@@ -63,8 +63,8 @@ class StorageChoice:
             return cls(storage, allow_volatile=allow_volatile)
         _require_instance(storage)
         require_storage(storage)
-        if (url := native_url(storage)) is not None:
-            storage = url.text() if storage.durable else MEMORY
+        if is_native(storage):
+            storage = storage.url.text() if storage.durable else MEMORY
         return cls(storage, allow_volatile=allow_volatile)
 
     def resolve(self, node: HostNode) -> StorageChoice:

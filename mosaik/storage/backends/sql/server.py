@@ -449,7 +449,7 @@ class ServerPlugin(EnginePlugin[Any]):
         drivers: The modules that must be importable, besides SQLAlchemy and Alembic.
     """
 
-    remote: Final = True
+    remote = True
 
     def __init__(
         self,

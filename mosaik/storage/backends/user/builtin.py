@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-mosaik normally bypasses these methods and opens an instance through its URL (`native_url`). They
+mosaik normally bypasses these methods and opens an instance through its URL (`is_native`). They
 run only if an application wraps an instance, overrides a method in a subclass, or calls them
 itself. They keep the caller's opaque entries and state record in the backend's engine, under
 reserved log keys. That differs from the layout that the URL produces, so each way of opening
@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from importlib import import_module
 from pathlib import Path
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, TypeGuard
 
 from mosaik._util.descriptors import track_files
 from mosaik._util.fs import make_directory
@@ -62,6 +62,11 @@ class LogStore:
         plugin: EnginePlugin[Any] = getattr(import_module(module), name)
         return plugin
 
+    @property
+    def options(self) -> Any:
+        """The options in `url`, as the backend's struct."""
+        return read_options(self.url, self.plugin.options)
+
     def open(self) -> None:
         """See `Storage.open`.
 
@@ -82,11 +87,9 @@ class LogStore:
             self._engine, self._resources = engine, resources.pop_all()
 
     def state(self) -> bytes | None:
-        """See `Storage.state`."""
         return self._require_open().meta(_STATE_KEY)
 
     def read(self, first: int, last: int) -> list[tuple[int, bytes]]:
-        """See `Storage.read`."""
         engine = self._require_open()
         return [
             (index, data)
@@ -96,7 +99,6 @@ class LogStore:
         ]
 
     def write(self, batch: Batch) -> None:
-        """See `Storage.write`."""
         deletions = [
             self._deletion(*window, batch.delete)
             for first, last in batch.delete
@@ -109,7 +111,6 @@ class LogStore:
         self._require_open().commit([*deletions, *puts, Change(log=_STATE_KEY, meta=batch.state)])
 
     def close(self) -> None:
-        """See `Storage.close`."""
         self._engine = None
         self._resources.close()
 
@@ -120,9 +121,8 @@ class LogStore:
         make_directory(lock.parent)
         resources.callback(StoreLock(lock).release)
         resources.callback(track_files(store_file_matcher(path, plugin.files)))
-        options = read_options(self.url, plugin.options)
         with require_driver(plugin, self.url.text()):
-            engine = plugin.connect(Location(url=self.url, path=path), options)
+            engine = plugin.connect(Location(url=self.url, path=path), self.options)
         resources.callback(engine.close)
         return engine
 
@@ -153,14 +153,12 @@ class LogStore:
         return f"<{type(self).__name__} {self.url}>"
 
 
-def native_url(store: object) -> StorageURL | None:
-    """Return the URL of a built-in store, or None for other stores and if a method is overridden."""
-    if isinstance(store, LogStore) and all(
+def is_native(store: object) -> TypeGuard[LogStore]:
+    """Return True for a built-in store in which no method is overridden. Its URL opens it."""
+    return isinstance(store, LogStore) and all(
         getattr(getattr(store, name), "__func__", None) is getattr(LogStore, name)
         for name in METHODS
-    ):
-        return store.url
-    return None
+    )
 
 
 def _key(window: int) -> bytes:

@@ -26,18 +26,17 @@ import msgspec
 from mosaik._util.fs import make_directory
 from mosaik.errors import ConfigError, MosaikError, StorageUnavailable
 from mosaik.storage.backends.user.adapter import RemoteStorageEngine, StorageEngine
-from mosaik.storage.backends.user.builtin import LogStore, native_url
+from mosaik.storage.backends.user.builtin import is_native
 from mosaik.storage.backends.user.thread import StoreMethodError
-from mosaik.storage.contract import Capability
 from mosaik.storage.engine import Layout, Probe
-from mosaik.storage.plugin import API_VERSION
+from mosaik.storage.plugin import Plugin
 from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage
 from mosaik.storage.store.fork_safety import store_file_matcher
 from mosaik.storage.store.open import SidecarFiles, StoreLock, open_engine_store, probe_missing_path
 from mosaik.storage.store.ownership import read_owner
 from mosaik.storage.store.pool import Store, share
 from mosaik.storage.store.store import EngineStore
-from mosaik.storage.url import StorageURL, read_options
+from mosaik.storage.url import StorageURL
 
 _PYTHON: Final = "python"
 
@@ -91,10 +90,8 @@ def opens_by_url(url: StorageURL) -> bool:
 def open_instance(store: Storage[Any], *, peer: bytes, data_dir: Path | None) -> Store:
     """Open a `Storage` instance, or share it if it is already open. See `open_storage`."""
     require_storage(store)
-    if native_url(store) is not None:
-        assert isinstance(store, LogStore)
-        options = read_options(store.url, store.plugin.options)
-        return store.plugin.open(store.url, options, data_dir=data_dir, peer=peer)
+    if is_native(store):
+        return store.plugin.open(store.url, store.options, data_dir=data_dir, peer=peer)
     # The key is not the path: two instances with one path may differ in an argument that selects
     # the data.
     key, url = f"{type(store).__qualname__}#{id(store):x}", instance_url(store)
@@ -103,10 +100,10 @@ def open_instance(store: Storage[Any], *, peer: bytes, data_dir: Path | None) ->
 
 def probe_instance(store: Storage[Any], url: str, *, peer: bytes, data_dir: Path | None) -> Probe:
     """Check whether a store's files exist, without opening it. A store without a path is assumed to exist."""
-    if native_url(store) is not None:
-        assert isinstance(store, LogStore)
-        options = read_options(store.url, store.plugin.options)
-        return store.plugin.probe(store.url, options, data_dir=data_dir, peer=peer) or Probe(url)
+    if is_native(store):
+        return store.plugin.probe(store.url, store.options, data_dir=data_dir, peer=peer) or Probe(
+            url
+        )
     with _typed_errors(store, url):
         path, sidecars = path_of(store), _sidecars_of(store)
         if path is None or sidecars is None:
@@ -121,7 +118,7 @@ def probe_instance(store: Storage[Any], url: str, *, peer: bytes, data_dir: Path
         return probe if files or path.exists() else probe_missing_path(probe, path)
 
 
-class ClassPlugin:
+class ClassPlugin(Plugin[Any]):
     """The `Plugin` for a `Storage` class.
 
     The constructor's first argument is the URL's path, or the whole URL if it names a host. Its
@@ -136,26 +133,18 @@ class ClassPlugin:
     """
 
     def __init__(self, scheme: str, cls: type | None = None) -> None:
-        self.scheme: Final = scheme
-        self.drivers: Final = ()
-        self.install: Final = ""
-        self.api_version: Final = API_VERSION
-        self._cls = cls
-        self.options: type[msgspec.Struct] = _PythonOptions
-        self.capabilities = frozenset[Capability]()
-        self.delegates: Final = cls is None
-        """Whether the capabilities depend on the class that a URL names."""
         if cls is not None:
             require_storage(cls)
-            self.options = _options_of(cls)
             self.capabilities = capabilities_of(cls)
+        super().__init__(scheme, _PythonOptions if cls is None else _options_of(cls))
+        self._cls = cls
+        self.delegates = cls is None
 
     def open(
         self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None, peer: bytes
     ) -> Store:
-        """See `Plugin.open`."""
         store = self._construct(url, options, data_dir)
-        if native_url(store) is not None:
+        if is_native(store):
             return open_instance(store, peer=peer, data_dir=data_dir)
         display_url = self._display_url(url, store)
         key = f"{type(store).__qualname__}:{display_url}"
@@ -168,17 +157,13 @@ class ClassPlugin:
     def probe(
         self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None, peer: bytes
     ) -> Probe:
-        """See `EnginePlugin.probe`."""
         store = self._construct(url, options, data_dir)
         return probe_instance(store, self._display_url(url, store), peer=peer, data_dir=data_dir)
 
     def owner(self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None) -> bytes:
-        """See `EnginePlugin.owner`."""
         store = self._construct(url, options, data_dir)
-        if native_url(store) is not None:
-            assert isinstance(store, LogStore)
-            native = read_options(store.url, store.plugin.options)
-            return store.plugin.owner(store.url, native, data_dir=data_dir)
+        if is_native(store):
+            return store.plugin.owner(store.url, store.options, data_dir=data_dir)
         display_url = self._display_url(url, store)
         with _typed_errors(store, display_url), ExitStack() as stack:
             if (sidecars := _sidecars_of(store)) is not None:
@@ -222,9 +207,6 @@ class ClassPlugin:
             ) from error
         require_storage(store)
         return store
-
-    def __repr__(self) -> str:
-        return f"ClassPlugin({self.scheme!r})"
 
 
 def _import_class(name: str) -> type:
