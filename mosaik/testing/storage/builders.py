@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -53,6 +54,13 @@ def make_entries(
         entries.append(entry)
         previous = entry.checksum
     return entries
+
+
+def last_id_of(entries: Sequence[Entry[Any]], default: LogId | None = None) -> LogId:
+    """Return the id of the last entry. If there is none, return `default` or the id of index 0."""
+    if not entries:
+        return default or LogId()
+    return LogId(entries[-1].term, entries[-1].index, entries[-1].checksum)
 
 
 def make_hard_state(log: GroupLog[Any], **changes: Any) -> HardState:

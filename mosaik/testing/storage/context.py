@@ -5,15 +5,14 @@ from __future__ import annotations
 import contextlib
 import os
 import tempfile
-from collections.abc import Sequence
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Final, Self
 from weakref import WeakKeyDictionary
 
 from mosaik.storage import GroupLog, Store
 from mosaik.testing.storage.backend import PEER, BackendUnderTest
 from mosaik.testing.storage.builders import make_entries, make_identity
+from mosaik.testing.storage.errors import NotApplicable, NotVerifiable
 from mosaik.testing.storage.worker.client import WorkerProcess, start_worker
 
 #: A tmpfs mount, and the free space that it needs before the kit uses it.
@@ -127,7 +126,7 @@ class RuleContext:
         """Return True if a worker can open a new store below `parent`."""
         directory = self._make_scratch(parent, "try")
         opener = self.start_worker()
-        opener.send("open", self.backend.url(directory), str(directory))
+        opener.send("open", *opener.place(directory))
         reply = opener.receive()
         opener.close()
         return reply == "opened"
@@ -137,6 +136,17 @@ class RuleContext:
         worker = start_worker(self.backend)
         self._stack.callback(worker.close)
         return worker
+
+    def open_in_worker(self, directory: Path) -> WorkerProcess:
+        """Start a worker process, and open the store for a directory in it."""
+        worker = self.start_worker()
+        worker.open(directory)
+        return worker
+
+    def require_files(self, directory: Path, error: type[NotVerifiable] = NotApplicable) -> None:
+        """Raise `error` if the store for a directory, which must have been created, has no files."""
+        if not self.backend.files(directory):
+            raise error("the store has no local files, which this rule needs")
 
     def make_filled_log(self, count: int, *, size: int = 16) -> GroupLog[Any]:
         """Open the default log and fill it to `count` entries of `size` bytes, ten per commit."""
@@ -148,18 +158,11 @@ class RuleContext:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         try:
-            self._stack.__exit__(kind, error, trace)
+            self._stack.close()
         finally:
-            for directory in self._directories():
-                self.backend.remove(directory)
+            for path in self.directory.parent.iterdir():
+                if path.is_dir():
+                    self.backend.remove(path)
             self._scratch.cleanup()
-
-    def _directories(self) -> Sequence[Path]:
-        return [path for path in self.directory.parent.iterdir() if path.is_dir()]

@@ -1,6 +1,6 @@
 """The definition and the registry of conformance rules.
 
-A rule is a function with an id and a one-sentence statement. The pytest class,
+A rule is a function with an id, whose docstring states the requirement. The pytest class,
 `mosaik storage check` and the reference page are all generated from the registry, so they always
 list the same rules.
 """
@@ -63,14 +63,13 @@ _ID: Final = re.compile(r"[A-Z]+-\d\d")
 _registry: Final[dict[str, Rule]] = {}
 
 
-def rule(
-    id_: str, statement: str, guarantee: Guarantee = Guarantee.FUNCTIONAL
-) -> Callable[[_Check], _Check]:
+def rule(id_: str, guarantee: Guarantee = Guarantee.FUNCTIONAL) -> Callable[[_Check], _Check]:
     """Return a decorator that registers a function as a conformance rule.
+
+    The function's docstring is the requirement, as the report card and the reference page show it.
 
     Args:
         id_: A unique id: capital letters, a hyphen and two digits, as in `LOG-07`.
-        statement: The requirement, as the report card and the reference page show it.
         guarantee: The guarantee that the rule belongs to.
 
     Raises:
@@ -82,6 +81,7 @@ def rule(
         )
 
     def register(check: _Check) -> _Check:
+        statement = " ".join((check.__doc__ or "").split())
         _registry[id_] = Rule(id_, statement, guarantee, check)
         return check
 

@@ -12,7 +12,9 @@ lone vote, a truncation and a reset, none of which makes a log longer.
 
 from __future__ import annotations
 
+import pickle
 import random
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from hashlib import blake2s
 from typing import Any, Final, NamedTuple
@@ -24,7 +26,8 @@ from mosaik.primitives.entry import Entry, join_sealed, unseal
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import Replica
 from mosaik.storage import GroupLog, Store
-from mosaik.testing.storage.builders import make_entries, make_identity
+from mosaik.testing.storage.builders import last_id_of, make_entries, make_identity
+from mosaik.testing.storage.errors import RuleViolation
 
 #: The names of the workload's logs.
 LOG_NAMES: Final = ("a", "b")
@@ -46,10 +49,7 @@ class LogView(NamedTuple):
     @property
     def last_id(self) -> LogId:
         """The id of the last entry, or `last_pruned` if the log is empty."""
-        if not self.entries:
-            return self.last_pruned
-        last = self.entries[-1]
-        return LogId(last.term, last.index, last.checksum)
+        return last_id_of(self.entries, self.last_pruned)
 
     def __str__(self) -> str:
         vote = self.voted_for[:4].decode("ascii", "replace") if self.voted_for else "none"
@@ -97,33 +97,22 @@ class BatchSpec(NamedTuple):
             entries = tuple(entry for entry in entries if entry.index < self.truncate_from)
         entries += self.entries
         if self.prune_to is not None:
-            last_pruned = LogView(
-                last_pruned=last_pruned,
-                entries=tuple(e for e in entries if e.index <= self.prune_to),
-            ).last_id
+            last_pruned = last_id_of([e for e in entries if e.index <= self.prune_to], last_pruned)
             entries = tuple(entry for entry in entries if entry.index > self.prune_to)
         return LogView(term, vote, last_pruned, entries)
 
 
 def encode_spec(spec: BatchSpec) -> str:
-    """Encode a batch spec as JSON, for a worker process."""
+    """Encode a batch spec as text, for a worker process."""
     sealed = [entry.sealed for entry in spec.entries]
-    return msgspec.json.encode(spec._replace(entries=())._asdict() | {"entries": sealed}).decode()
+    return b64encode(pickle.dumps((spec._replace(entries=()), sealed))).decode()
 
 
 def decode_spec(text: str) -> BatchSpec:
     """Decode the output of `encode_spec`."""
-    wire = msgspec.json.decode(text, type=_WireSpec)
-    run = tuple(unseal(sealed) for sealed in wire.entries)
-    return BatchSpec(wire.vote, wire.reset_to, wire.truncate_from, run, wire.prune_to)
-
-
-class _WireSpec(msgspec.Struct, frozen=True):
-    vote: bytes
-    reset_to: LogId | None
-    truncate_from: int | None
-    entries: tuple[bytes, ...]
-    prune_to: int | None
+    spec: BatchSpec
+    spec, sealed = pickle.loads(b64decode(text))  # noqa: S301  # The kit's own process wrote it.
+    return spec._replace(entries=tuple(map(unseal, sealed)))
 
 
 def fingerprint(view: LogView) -> str:
@@ -221,9 +210,8 @@ class Workload:
         return spec._replace(entries=self._make_entries(spec.apply_to(view)))
 
     def prune(self, view: LogView) -> BatchSpec:
-        first = (
-            view.last_pruned.index + 1
-        )  # Always prune at least one entry: a store may skip the write for a no-op.
+        # Always prune at least one entry: a store may skip the write for a no-op.
+        first = view.last_pruned.index + 1
         return BatchSpec(prune_to=max(first, view.last_id.index - _ENTRIES_AFTER_PRUNE))
 
 
@@ -294,12 +282,20 @@ class Observation(msgspec.Struct, frozen=True):
     store_ids: tuple[str, ...] = ()
     log_steps: tuple[int, ...] = ()
 
+    def has_state_of(self, other: Observation) -> bool:
+        """Return True if both have the same outcome, step and store ids."""
+        return (self.outcome, self.step, self.store_ids) == (
+            other.outcome,
+            other.step,
+            other.store_ids,
+        )
+
     def __str__(self) -> str:
         summary = _SUMMARIES[self.outcome].format(step=self.step)
         return f"{summary}: {self.detail}" if self.detail else summary
 
 
-class InconsistentLog(Exception):
+class InconsistentLog(RuleViolation):
     """Two ways of reading the same log gave contradictory results."""
 
 

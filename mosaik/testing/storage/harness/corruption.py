@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 import msgspec
 
 from mosaik.testing.storage.context import RuleContext
-from mosaik.testing.storage.errors import NotApplicable
 from mosaik.testing.storage.harness.crash_states import write_tree
 from mosaik.testing.storage.harness.disk import SECTOR, FileTree
 from mosaik.testing.storage.harness.reopen import Reopener, read_tree
@@ -52,11 +51,9 @@ class StoreImage(NamedTuple):
 
     Attributes:
         name: A description of that point, for messages.
-        tree: The files.
         before: The files before the last batch was written.
         last: The last step that the image contains.
         is_watermarked: Whether the watermark covers the last batch.
-        store_ids: The store id of each log.
     """
 
     name: str
@@ -139,14 +136,11 @@ def build_images(context: RuleContext) -> StoreImages:
         NotApplicable: The store has no local files.
     """
     directory = context.make_fast_directory("corruption")
-    url = context.backend.url(directory)
-    worker = context.start_worker()
-    worker.call("open", url, str(directory))
-    if not context.backend.files(directory):
-        raise NotApplicable("the store has no local files")
+    worker = context.open_in_worker(directory)
+    context.require_files(directory)
     worker.run(SEED, 1, LAST_STEP // 2)
     worker.call("close")
-    worker.call("open", url, str(directory))
+    worker.open(directory)
     worker.run(SEED, LAST_STEP // 2 + 1, LAST_STEP - LAST_STEP // 2 - 2)
     before = read_tree(directory)
     worker.run(SEED, LAST_STEP - 1, 1)
@@ -154,10 +148,10 @@ def build_images(context: RuleContext) -> StoreImages:
     killed = read_tree(directory)
     worker.run(SEED, LAST_STEP, 1)
     unwatermarked = read_tree(directory)
-    store_ids = worker.read(SEED, LAST_STEP, url, directory).store_ids
+    store_ids = worker.read(SEED, LAST_STEP, directory).store_ids
     worker.call("close")
     closed = read_tree(directory)
-    worker.call("open", url, str(directory))
+    worker.open(directory)
     metadata_only: list[StoreImage] = []
     for step, what in enumerate(("vote", "truncation", "reset"), LAST_STEP + 1):
         previous = read_tree(directory)
@@ -234,7 +228,7 @@ def _verify(context: RuleContext, directory: Path, tree: FileTree) -> str:
     """Verify `tree` in a new process, and return the final reply or the reason why there was none."""
     write_tree(tree, directory)
     worker = context.start_worker()
-    worker.send("verify", context.backend.url(directory), str(directory))
+    worker.send("verify", *worker.place(directory))
     try:
         return worker.receive_until("verified", "refused", "untyped")[-1]
     except (WorkerDied, WorkerTimeout) as error:

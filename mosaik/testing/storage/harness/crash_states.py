@@ -21,7 +21,6 @@ class CrashState(NamedTuple):
     """A crash point, and the unsynced changes that had reached the disk when the power failed.
 
     Attributes:
-        point: The crash point.
         persisted: The numbers of the changes that reached the disk.
         torn: For each torn write among them, the sectors that reached the disk.
         holes: Whether a file's length may reach the disk before its data. See `CrashPoint.tree`.
@@ -87,13 +86,7 @@ def prefix_states(points: Sequence[CrashPoint]) -> list[CrashState]:
 def crash_states(
     points: Sequence[CrashPoint], rng: random.Random, *, holes: bool = False
 ) -> Iterator[CrashState]:
-    """Yield crash states for subsets of the unsynced changes, with and without a torn write.
-
-    Args:
-        points: The crash points.
-        rng: The source of random subsets and tears.
-        holes: See `CrashPoint.feasible_subset`.
-    """
+    """Yield crash states for subsets of the unsynced changes, with and without a torn write."""
     for point in points:
         seen: set[tuple[frozenset[int], tuple[tuple[int, frozenset[int]], ...]]] = set()
         for chosen in _subsets(point.unsynced, rng):

@@ -307,41 +307,35 @@ class DiskModel:
     """A directory tree that starts empty, and every change made to it.
 
     Attributes:
+        nodes: Every inode ever created, by number.
         acknowledged: The last acknowledged step, copied into each new crash point.
-        points: The crash points so far, in order.
     """
 
     def __init__(self) -> None:
-        self._nodes = [Inode(0, directory=True)]
+        self.nodes = [Inode(0, directory=True)]
         self._numbers = 0
         self.acknowledged = -1
         self.points: list[CrashPoint] = []
 
     def add_crash_point(self, before: str, reply: str = "") -> CrashPoint:
         """Record the current state as a crash point, and return it."""
-        point = CrashPoint(self._nodes, self.acknowledged, before, reply)
+        point = CrashPoint(self.nodes, self.acknowledged, before, reply)
         self.points.append(point)
         return point
 
-    @property
-    def nodes(self) -> Sequence[Inode]:
-        """Every inode ever created, by number."""
-        return self._nodes
-
     def find(self, path: str) -> Inode | None:
         """Return the inode that processes see at a path relative to the root, or None."""
-        node = self._nodes[0]
+        node = self.nodes[0]
         for name in PurePosixPath(path).parts:
             number = node.entries().get(name)
             if number is None:
                 return None
-            node = self._nodes[number]
+            node = self.nodes[number]
         return node
 
     def create(self, path: str, call: str, ended: int, *, directory: bool) -> Inode:
-        """Create a file or directory."""
-        node = Inode(len(self._nodes), directory=directory)
-        self._nodes.append(node)
+        node = Inode(len(self.nodes), directory=directory)
+        self.nodes.append(node)
         self.name([(path, node.number)], call, ended)
         return node
 
@@ -361,7 +355,6 @@ class DiskModel:
         self._add(DiskChange(self._numbers, nodes, call, names=tuple(changed)), ended)
 
     def write(self, node: Inode, at: int, data: bytes, call: str, ended: int) -> DiskChange:
-        """Write bytes to a file."""
         grows = at + len(data) > node.size
         node.size = max(node.size, at + len(data))
         change = DiskChange(self._numbers, (node.number,), call, at, data, grows=grows)
@@ -377,13 +370,12 @@ class DiskModel:
     def _add(self, change: DiskChange, ended: int) -> None:
         self._numbers += 1
         for number in change.nodes:
-            self._nodes[number].changes.append(_TrackedChange(change, SyncState.PENDING, ended))
+            self.nodes[number].changes.append(_TrackedChange(change, SyncState.PENDING, ended))
 
     def sync(self, synced: Sequence[Inode], began: int, state: SyncState) -> None:
         """Record a sync of some inodes.
 
         Args:
-            synced: The inodes.
             began: The position in the trace at which the sync began. It covers only earlier
                 changes.
             state: `DURABLE` if the sync succeeded, `DOUBTFUL` if it failed.
@@ -400,7 +392,6 @@ class DiskModel:
             node.is_synced = True
 
     def set_state(self, numbers: Collection[int], state: SyncState) -> None:
-        """Set the sync state of the changes with the given numbers."""
-        for node in self._nodes:  # A rename may belong to two directories.
+        for node in self.nodes:  # A rename may belong to two directories.
             if any(tracked.change.number in numbers for tracked in node.changes):
                 node.set_state(numbers, state)

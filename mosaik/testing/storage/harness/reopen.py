@@ -43,9 +43,7 @@ class Reopener:
     One worker is reused while the store opens successfully. After any failure a new one is started.
 
     Args:
-        context: The rule's context.
         directory: The directory that identifies the store. Its contents are replaced.
-        seed: The seed of the workload that was written.
         limit: The last workload step that the store may hold.
         isolated: Use a new worker for every observation.
     """
@@ -61,7 +59,6 @@ class Reopener:
     ) -> None:
         self._context = context
         self._directory = directory
-        self._url = context.backend.url(directory)
         self._seed = seed
         self._limit = limit
         self._isolated = isolated
@@ -75,10 +72,7 @@ class Reopener:
 
     def observe_after_kill(self) -> Observation:
         """Open and read the files that killing the worker now would leave."""
-        tree = read_tree(self._directory)
-        self.close()
-        write_tree(tree, self._directory)
-        return self._read()
+        return self.observe(read_tree(self._directory))
 
     def reopen(self) -> Observation:
         """Close the store cleanly, then open and read it again."""
@@ -86,7 +80,6 @@ class Reopener:
         return self._read()
 
     def close(self) -> None:
-        """Close the store."""
         if self._worker is not None and self._worker.request("close") != "closed":
             self._discard_worker()
 
@@ -100,7 +93,7 @@ class Reopener:
             self._worker = self._context.start_worker()
         try:
             observation = self._worker.read(
-                self._seed, self._limit, self._url, self._directory, timeout=_READ_TIMEOUT
+                self._seed, self._limit, self._directory, timeout=_READ_TIMEOUT
             )
         except WorkerDied as error:
             observation = Observation("crashed", detail=str(error))

@@ -38,9 +38,6 @@ class SyscallReplay:
 
     Args:
         root: The directory to model. It must have been empty at the start.
-
-    Attributes:
-        disk: The model.
     """
 
     def __init__(self, root: Path) -> None:
@@ -62,7 +59,6 @@ class SyscallReplay:
         """Replay more calls of the current process.
 
         Args:
-            calls: The calls.
             unnoticed_failure: One of the calls, to be treated as a sync that failed just before the
                 process died, so that the process could not react.
         """

@@ -67,8 +67,6 @@ class Syscall(NamedTuple):
     """A completed system call.
 
     Attributes:
-        thread: The id of the calling thread.
-        name: The name of the call.
         text: The arguments as strace printed them.
         result: The return value, negative on failure.
         opened: The descriptor that the call returned, if any.
@@ -165,15 +163,8 @@ def call_numbers(
 ) -> Mapping[tuple[str, str], Sequence[int]]:
     """Return the `when=` numbers with which strace can inject faults into calls on a store's files.
 
-    strace counts calls per thread and call name, whatever file they act on.
-
-    Args:
-        calls: The calls of a run without faults.
-        names: The call names of interest.
-        directory: The store's directory.
-
-    Returns:
-        The numbers, by call name and path.
+    strace counts calls per thread and call name, whatever file they act on. The numbers are
+    listed by call name and path. `calls` must come from a run without faults.
     """
     counts: Counter[tuple[int, str]] = Counter()
     numbers: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
@@ -201,11 +192,7 @@ def _unavailable_reason() -> str:
 
 
 def require_strace() -> None:
-    """Check that strace is available.
-
-    Raises:
-        NotVerifiable: strace is not installed or is not permitted to trace.
-    """
+    """Raise `NotVerifiable` if strace is not installed or is not permitted to trace."""
     if missing := _unavailable_reason():
         raise NotVerifiable(missing)
 
@@ -217,7 +204,6 @@ def trace_syscalls(
     """Trace all threads of a worker for the duration of a `with` block.
 
     Args:
-        worker: The process to trace.
         *inject: strace fault specifications, such as `fdatasync:error=EIO:when=1`. Calls are
             counted per thread from the start of the block.
         content: Record the written data too. This is slow for large writes.
@@ -234,16 +220,8 @@ def trace_syscalls(
     with tempfile.NamedTemporaryFile("r", prefix="mosaik-trace-") as report:
         # Print strings in hexadecimal. Print `read` without its buffer, since only the length
         # matters.
-        command = [
-            "strace",
-            "-f",
-            "-y",
-            "-xx",
-            "-s",
-            str(_MAX_RECORDED_BYTES if content else _MAX_REPLY_BYTES),
-            "-o",
-            report.name,
-        ]
+        size = _MAX_RECORDED_BYTES if content else _MAX_REPLY_BYTES
+        command = ["strace", "-f", "-y", "-xx", "-s", str(size), "-o", report.name]
         command += ["-e", f"trace={','.join(_TRACED)}", "-e", "raw=read,readv"]
         command += [f"--inject={each}" for each in inject]
         with subprocess.Popen(

@@ -3,40 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from importlib import import_module
+from pkgutil import iter_modules
 
 from mosaik.testing.storage.rule import Guarantee, Rule, registered_rules
-from mosaik.testing.storage.rulebook import (
-    batch,
-    corruption,
-    errors,
-    fork,
-    group,
-    hard_state,
-    identity,
-    kill,
-    log,
-    model,
-    power,
-    read,
-    space,
-)
 
-__all__ = [
-    "batch",
-    "corruption",
-    "errors",
-    "fork",
-    "group",
-    "hard_state",
-    "identity",
-    "kill",
-    "log",
-    "model",
-    "power",
-    "read",
-    "rules",
-    "space",
-]
+__all__ = ["rules"]
+
+for _module in iter_modules(__path__):
+    import_module(f"{__name__}.{_module.name}")
 
 
 def rules(guarantee: Guarantee | None = None) -> Sequence[Rule]:

@@ -4,21 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, TypeVar
 
 from mosaik.errors import InvalidBatch
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import GroupLog
 from mosaik.testing.storage.errors import RuleViolation
-from mosaik.testing.storage.workload import InconsistentLog, LogView, read_view
+from mosaik.testing.storage.workload import LogView, read_view
 
+E = TypeVar("E", bound=Exception)
 ORIGIN = LogId()
-
-
-def last_id_of(run: Sequence[Entry[Any]], default: LogId = ORIGIN) -> LogId:
-    """Return the id of the last entry, or `default` if there is none."""
-    return LogId(run[-1].term, run[-1].index, run[-1].checksum) if run else default
 
 
 def term_starts_of(expected: Sequence[Entry[Any]]) -> list[tuple[int, int]]:
@@ -30,43 +26,25 @@ def term_starts_of(expected: Sequence[Entry[Any]]) -> list[tuple[int, int]]:
     return starts
 
 
-def view_of(log: GroupLog[Any]) -> LogView:
-    """Return the contents of a log.
-
-    Raises:
-        RuleViolation: The log's accessors contradict each other.
-    """
-    try:
-        return read_view(log)
-    except InconsistentLog as error:
-        raise RuleViolation(str(error)) from error
+def assert_equal(observed: object, expected: object, what: str) -> None:
+    """Assert that two values are equal. `what` precedes the observed one in the failure message."""
+    if observed != expected:
+        raise RuleViolation(f"{what} {observed}, expected {expected}")
 
 
 def assert_entries(
     log: GroupLog[Any], expected: Sequence[Entry[Any]], when: str, last_pruned: LogId = ORIGIN
 ) -> None:
-    """Assert that every accessor of a log reports exactly the expected entries.
-
-    Args:
-        log: The log to check.
-        expected: The entries that it must hold.
-        when: A description of the situation, which starts the failure message.
-        last_pruned: The id that must precede the first entry.
-
-    Raises:
-        RuleViolation: The log holds or reports something else.
-    """
-    view = view_of(log)
+    """Assert that every accessor of a log reports these entries. `when` starts the failure message."""
+    view = read_view(log)
     if (view.last_pruned, [e.sealed for e in view.entries]) != (
         last_pruned,
         [e.sealed for e in expected],
     ):
         wanted = LogView(view.term, view.voted_for, last_pruned, tuple(expected))
         raise RuleViolation(f"{when}: expected the log to hold {wanted}, observed {view}")
-    if list(log.term_starts) != term_starts_of(expected):
-        raise RuleViolation(
-            f"{when}: expected term_starts {term_starts_of(expected)}, observed {log.term_starts}"
-        )
+    if list(log.term_starts) != (starts := term_starts_of(expected)):
+        raise RuleViolation(f"{when}: expected term_starts {starts}, observed {log.term_starts}")
     around = {
         last_pruned.index: last_pruned.term,
         last_pruned.index - 1: None,
@@ -83,11 +61,13 @@ def assert_entries(
 
 
 @contextmanager
-def assert_raises(kind: type[Exception], what: str) -> Generator[None]:
-    """Assert that the block raises `kind`. `what` describes the operation in the failure message."""
+def assert_raises(kind: type[E], what: str) -> Generator[list[E]]:
+    """Assert that the block `what` raises `kind`. The yielded list then holds the exception."""
+    raised: list[E] = []
     try:
-        yield
-    except kind:
+        yield raised
+    except kind as error:
+        raised.append(error)
         return
     except Exception as error:  # Any other exception is a violation.
         raise RuleViolation(
@@ -97,13 +77,9 @@ def assert_raises(kind: type[Exception], what: str) -> Generator[None]:
 
 
 def assert_rejected(log: GroupLog[Any], batch: WriteBatch[Any], what: str) -> None:
-    """Assert that writing a batch raises `InvalidBatch` and leaves the log unchanged.
-
-    Raises:
-        RuleViolation: The batch was accepted, or changed the log.
-    """
-    before = (view_of(log), log.hard_state)
+    """Assert that writing a batch raises `InvalidBatch` and leaves the log unchanged."""
+    before = (read_view(log), log.hard_state)
     with assert_raises(InvalidBatch, f"a batch with {what}"):
         log.write(batch)
-    if (view_of(log), log.hard_state) != before:
+    if (read_view(log), log.hard_state) != before:
         raise RuleViolation(f"a batch with {what} was rejected, but changed the log")

@@ -7,27 +7,25 @@ from typing import Any, Final
 from mosaik.errors import InvalidBatch
 from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.storage import Capability, GroupLog
-from mosaik.testing.storage.builders import make_entries, make_hard_state, make_identity
+from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.strace import SYNCS, trace_syscalls
 from mosaik.testing.storage.rule import rule
 from mosaik.testing.storage.rulebook.assertions import (
     assert_entries,
+    assert_equal,
     assert_raises,
-    last_id_of,
-    view_of,
 )
+from mosaik.testing.storage.workload import read_view
 
 #: The number of commits over which syncs are counted.
 _COUNTED_COMMITS: Final = 6
 
 
-@rule(
-    "BATCH-01",
-    "The parts of a batch are applied in this order: hard state, truncation, entries, pruning.",
-)
+@rule("BATCH-01")
 def order_of_parts(context: RuleContext) -> None:
+    """The parts of a batch are applied in this order: hard state, truncation, entries, pruning."""
     log, expected = context.open_log(), make_entries(10)
     log.append(expected)
     tail = make_entries(6, last_id_of(expected[:4]), term=2)
@@ -44,11 +42,7 @@ def order_of_parts(context: RuleContext) -> None:
     assert_entries(
         log, [expected[3], *tail], "after a batch with all parts", last_id_of(expected[:3])
     )
-    if (log.hard_state.term, log.snapshot) != (2, ref):
-        raise RuleViolation(
-            f"after a batch with all parts: observed term {log.hard_state.term} and snapshot "
-            f"{log.snapshot}, expected term 2 and {ref}"
-        )
+    assert_equal((log.hard_state.term, log.snapshot), (2, ref), "a batch with all parts left")
     more = make_entries(4, log.last_id, term=2)
     # A batch can prune its own entries.
     log.write(WriteBatch(entries=more, prune_to=more[1].index))
@@ -63,18 +57,16 @@ def order_of_parts(context: RuleContext) -> None:
     )
 
 
-@rule(
-    "BATCH-02",
-    "A commit of batches for several logs is atomic: if one batch is invalid, no log changes.",
-)
+@rule("BATCH-02")
 def atomic_commit(context: RuleContext) -> None:
+    """A commit of batches for several logs is atomic: if one batch is invalid, no log changes."""
     store = context.open()
     logs = [store.log(make_identity(name)) for name in "abc"]
     runs = [make_entries(5, tag=name) for name in "abc"]
     store.commit([(log, WriteBatch(entries=run)) for log, run in zip(logs, runs, strict=True)])
     for log, run in zip(logs, runs, strict=True):
         assert_entries(log, run, "after a commit of three logs")
-    before = [view_of(log) for log in logs]
+    before = [read_view(log) for log in logs]
     gap = make_entries(2, last_id_of(runs[2]))[1:]
     with assert_raises(InvalidBatch, "a commit of two valid batches and one with a gap"):
         store.commit(
@@ -84,18 +76,15 @@ def atomic_commit(context: RuleContext) -> None:
                 (logs[2], WriteBatch(entries=gap)),
             ]
         )
-    if [view_of(log) for log in logs] != before:
+    if [read_view(log) for log in logs] != before:
         raise RuleViolation("a commit was rejected because of one batch, but changed a log")
 
 
-@rule(
-    "BATCH-03",
-    (
-        "A commit raises `InvalidBatch` if it has two batches for one log, or a batch for "
-        "another store's log."
-    ),
-)
+@rule("BATCH-03")
 def invalid_commit(context: RuleContext) -> None:
+    """A commit raises `InvalidBatch` if it has two batches for one log, or a batch for another
+    store's log.
+    """
     store = context.open()
     log, run = store.log(make_identity()), make_entries(2)
     with assert_raises(InvalidBatch, "a commit of two batches for one log"):
@@ -108,8 +97,9 @@ def invalid_commit(context: RuleContext) -> None:
     assert_entries(other, [], "the other store's log, after a rejected commit")
 
 
-@rule("BATCH-04", "An empty batch and an empty commit succeed and change nothing.")
+@rule("BATCH-04")
 def empty_commit(context: RuleContext) -> None:
+    """An empty batch and an empty commit succeed and change nothing."""
     log, expected = context.open_log(), make_entries(3)
     log.append(expected)
     log.append([])
@@ -118,14 +108,11 @@ def empty_commit(context: RuleContext) -> None:
     assert_entries(log, expected, "after empty batches")
 
 
-@rule(
-    "BATCH-05",
-    (
-        "A backend that syncs declares `shared-sync` if and only if a commit to several logs "
-        "needs no more syncs than a commit to one log."
-    ),
-)
+@rule("BATCH-05")
 def shared_sync(context: RuleContext) -> None:
+    """A backend that syncs declares `shared-sync` if and only if a commit to several logs needs no
+    more syncs than a commit to one log.
+    """
     try:
         syncs = _count_syncs(context)
     # This rule is only about performance, so it must not leave the guarantee unverified.
@@ -143,16 +130,10 @@ def shared_sync(context: RuleContext) -> None:
 
 
 def _count_syncs(context: RuleContext) -> dict[int, int]:
-    """Return the number of syncs for a fixed number of commits, by the number of logs per commit.
-
-    Raises:
-        NotVerifiable: The syncs cannot be traced.
-    """
+    """Return the number of syncs for a fixed number of commits, by the number of logs per commit."""
     directory = context.make_fast_directory("sync")
-    worker = context.start_worker()
-    worker.call("open", context.backend.url(directory), str(directory))
-    if not context.backend.files(directory):
-        raise NotVerifiable("the store has no local files, so its syncs cannot be counted")
+    worker = context.open_in_worker(directory)
+    context.require_files(directory, NotVerifiable)
     worker.run(context.seed, 1, 1)
     syncs: dict[int, int] = {}
     for logs in (1, 2):

@@ -28,6 +28,7 @@ from mosaik.testing.storage.harness.crash_states import write_tree
 from mosaik.testing.storage.harness.reopen import Reopener, read_tree
 from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.worker.client import WorkerDied, WorkerTimeout
+from mosaik.testing.storage.workload import Observation
 
 #: The number of trials per store image.
 _TRIALS: Final = 50
@@ -36,15 +37,11 @@ _END_TRIALS: Final = 8
 _SERVER_TRIALS: Final = 3
 
 
-@rule(
-    "CORR-01",
-    (
-        "Corruption of acknowledged data, in any file, is either detected or harmless. The "
-        "store never returns different data and never omits any."
-    ),
-    Guarantee.CORRUPTION_DETECTING,
-)
+@rule("CORR-01", Guarantee.CORRUPTION_DETECTING)
 def corrupt_data(context: RuleContext) -> None:
+    """Corruption of acknowledged data, in any file, is either detected or harmless. The store never
+    returns different data and never omits any.
+    """
     images = build_images(context)
     rng = random.Random(context.seed)
     for image in (images.killed, images.closed):
@@ -71,16 +68,12 @@ def check_corruption(
     return outcome
 
 
-@rule(
-    "CORR-02",
-    (
-        "Corruption of the most recent batch is never served. It is detected, harmless, or "
-        "reported as a suspect tail that stays suspect until it is overwritten. Until the "
-        "watermark covers the batch, a log may instead lose its whole share of the batch."
-    ),
-    Guarantee.CORRUPTION_DETECTING,
-)
+@rule("CORR-02", Guarantee.CORRUPTION_DETECTING)
 def corrupt_last_batch(context: RuleContext) -> None:
+    """Corruption of the most recent batch is never served. It is detected, harmless, or reported as
+    a suspect tail that stays suspect until it is overwritten. Until the watermark covers the batch,
+    a log may instead lose its whole share of the batch.
+    """
     images = build_images(context)
     image, rng = images.unwatermarked, random.Random(context.seed)
     changed = [(path, at) for path in image.contents for at in image.changed_offsets(path)]
@@ -98,7 +91,6 @@ def _check_suspect_range(
     context: RuleContext, directory: Path, image: StoreImage, corruption: FileCorruption
 ) -> None:
     """Check that a suspect tail survives reopening and is cleared by overwriting it."""
-    url = context.backend.url(directory)
     reopener = Reopener(context, directory, SEED, LAST_STEP, isolated=True)
     first = reopener.observe(corruption.apply_to(image.tree))
     second = reopener.observe_after_kill()
@@ -106,10 +98,9 @@ def _check_suspect_range(
         raise RuleViolation(
             f"{corruption}: the first open gave {first}, but the second gave {second}"
         )
-    worker = context.start_worker()
-    worker.call("open", url, str(directory))
+    worker = context.open_in_worker(directory)
     worker.call("repair", SEED, LAST_STEP)
-    repaired = worker.read(SEED, LAST_STEP, url, directory)
+    repaired = worker.read(SEED, LAST_STEP, directory)
     worker.call("close")
     for observed in (repaired, reopener.reopen()):
         if (observed.outcome, observed.step) != ("state", LAST_STEP):
@@ -118,15 +109,11 @@ def _check_suspect_range(
             )
 
 
-@rule(
-    "CORR-03",
-    (
-        "A missing file is detected, unless no data depended on it or the store comes back "
-        "empty with new store ids."
-    ),
-    Guarantee.CORRUPTION_DETECTING,
-)
+@rule("CORR-03", Guarantee.CORRUPTION_DETECTING)
 def missing_file(context: RuleContext) -> None:
+    """A missing file is detected, unless no data depended on it or the store comes back empty with
+    new store ids.
+    """
     images = build_images(context)
     for image in (images.killed, images.closed):
         for missing in image.contents:
@@ -139,17 +126,12 @@ def missing_file(context: RuleContext) -> None:
                 raise RuleViolation(f"{image.name}, with {missing} deleted: observed {observed}")
 
 
-@rule(
-    "CORR-04",
-    "Corruption of data on a server is detected.",
-    Guarantee.CORRUPTION_DETECTING,
-)
+@rule("CORR-04", Guarantee.CORRUPTION_DETECTING)
 def corrupt_server(context: RuleContext) -> None:
+    """Corruption of data on a server is detected."""
     for number in range(_SERVER_TRIALS):
         directory = context.make_directory(f"server{number}")
-        url = context.backend.url(directory)
-        worker = context.start_worker()
-        worker.call("open", url, str(directory))
+        worker = context.open_in_worker(directory)
         if context.backend.files(directory):
             raise NotApplicable("the store has local files, which the other CORR rules cover")
         worker.run(SEED, 1, LAST_STEP)
@@ -158,20 +140,16 @@ def corrupt_server(context: RuleContext) -> None:
         corruption = context.backend.corrupt(directory, context.seed + number)
         if corruption is None:
             raise NotVerifiable("the store has no local files; implement BackendUnderTest.corrupt")
-        observed = context.start_worker().read(SEED, LAST_STEP, url, directory)
+        observed = context.start_worker().read(SEED, LAST_STEP, directory)
         if observed.outcome not in {"refused", "suspect"}:
             raise RuleViolation(f"{corruption}: observed {observed}")
 
 
-@rule(
-    "CORR-05",
-    (
-        "Failing to open or verify a corrupt store destroys no intact data. Once the corrupt "
-        "bytes are restored, all acknowledged data is readable."
-    ),
-    Guarantee.CORRUPTION_DETECTING,
-)
+@rule("CORR-05", Guarantee.CORRUPTION_DETECTING)
 def intact_data_is_kept(context: RuleContext) -> None:
+    """Failing to open or verify a corrupt store destroys no intact data. Once the corrupt bytes are
+    restored, all acknowledged data is readable.
+    """
     images = build_images(context)
     for image in (images.killed, images.closed):
         for path, content in image.contents.items():
@@ -184,15 +162,14 @@ def _check_reversible(
     context: RuleContext, directory: Path, image: StoreImage, corruption: FileCorruption
 ) -> None:
     """Open and verify the corrupt store, restore the corrupt byte, and check that no data was lost."""
-    url, original = (
-        context.backend.url(directory),
-        (image.tree[corruption.path] or b"")[corruption.at],
-    )
+    original = (image.tree[corruption.path] or b"")[corruption.at]
     write_tree(corruption.apply_to(image.tree), directory)
     try:
         for name in ("read", "verify"):
             worker = context.start_worker()
-            worker.send(name, *((SEED, LAST_STEP) if name == "read" else ()), url, str(directory))
+            worker.send(
+                name, *((SEED, LAST_STEP) if name == "read" else ()), *worker.place(directory)
+            )
             reply = worker.receive_until("read", "verified", "refused", "untyped")[-1]
             worker.call("close")
             worker.close()
@@ -206,26 +183,18 @@ def _check_reversible(
         content[corruption.at] = original
     remaining = {**remaining, corruption.path: bytes(content)}
     observed = Reopener(context, directory, SEED, image.last, isolated=True).observe(remaining)
-    if (observed.outcome, observed.step, observed.store_ids) != (
-        "state",
-        image.last,
-        image.store_ids,
-    ):
+    if not observed.has_state_of(Observation("state", image.last, store_ids=image.store_ids)):
         raise RuleViolation(
             f"{image.name}; {corruption}: the store reported the corruption, but after "
             f"the byte was restored, observed {observed}"
         )
 
 
-@rule(
-    "CORR-06",
-    (
-        "Corruption cannot silently undo an acknowledged vote, truncation or reset, even "
-        "though losing one does not make the log shorter."
-    ),
-    Guarantee.CORRUPTION_DETECTING,
-)
+@rule("CORR-06", Guarantee.CORRUPTION_DETECTING)
 def corrupt_metadata(context: RuleContext) -> None:
+    """Corruption cannot silently undo an acknowledged vote, truncation or reset, even though losing
+    one does not make the log shorter.
+    """
     images = build_images(context)
     rng = random.Random(context.seed)
     for image in images.metadata_only:

@@ -26,12 +26,17 @@ from mosaik.testing.storage.harness.strace import (
     synchronous_descriptors,
     trace_syscalls,
 )
-from mosaik.testing.storage.rulebook.kill import expect_step, last_step
+from mosaik.testing.storage.rulebook.kill import (
+    TWO_LOG_STEP,
+    expect_step,
+    last_step,
+    prepare_writer,
+)
 from mosaik.testing.storage.worker.client import WorkerProcess
 from mosaik.testing.storage.workload import Observation
 
-#: The workload step that gets the fault. It appends to one log and truncates the other.
-STEP: Final = 9
+#: The workload step that gets the fault.
+STEP: Final = TWO_LOG_STEP
 #: The number of crash states checked after each fault.
 _CRASH_STATES: Final = 12
 #: The size of the large commit, which exceeds the thresholds at which engines do deferred work.
@@ -44,9 +49,7 @@ class FaultedCommit(NamedTuple):
     """A commit into which a fault was injected.
 
     Attributes:
-        worker: The process that made the commit.
         reply: The worker's `ack` or `failed` reply.
-        directory: The store's directory.
         before: The system calls before the commit.
         faulted: The system calls of the commit. After a large commit their data is not recorded.
         fault: A description of the fault, for messages.
@@ -77,36 +80,18 @@ class FaultedCommit(NamedTuple):
         return replay
 
 
-def _prepare_store(context: RuleContext) -> tuple[WorkerProcess, Path, list[Syscall]]:
-    """Write a new store up to the step before `STEP`. Return the worker, directory and calls."""
-    directory = context.make_fast_directory("error")
-    worker = context.start_worker()
-    with trace_syscalls(worker) as calls:
-        worker.call("open", context.backend.url(directory), str(directory))
-        if not context.backend.files(directory):
-            raise NotApplicable(
-                "the store has no local files, so system call errors cannot be injected"
-            )
-        worker.run(context.seed, 1, STEP - 1)
-        worker.call("idle")  # Write the watermark, so that the truncation has to lower it.
-    return worker, directory, calls
-
-
 def _run_step(context: RuleContext, worker: WorkerProcess, *, large: bool) -> str:
     """Commit `STEP`, after a large commit if requested, and return the worker's reply for it."""
-    if large:
-        worker.request(
-            "fill", _LARGE_COMMIT_BYTES
-        )  # If this commit fails, the next one must fail too.
-    worker.send("run", context.seed, STEP, 1)
-    return worker.receive_until("ran")[-2]
+    if large:  # If this commit fails, the next one must fail too.
+        worker.request("fill", _LARGE_COMMIT_BYTES)
+    return worker.try_step(context.seed, STEP)
 
 
 def _list_faults(
     context: RuleContext, names: Sequence[str], error: str, *, large: bool
 ) -> Iterator[str]:
     """Yield strace fault specifications for the calls that the commit makes on the store's files."""
-    worker, directory, _ = _prepare_store(context)
+    worker, directory, _ = prepare_writer(context, NotApplicable)
     with trace_syscalls(worker, content=False) as calls:
         _run_step(context, worker, large=large)
     worker.close()
@@ -124,7 +109,6 @@ def inject_faults(
     """Yield one faulted commit per injection point, each on a new store.
 
     Args:
-        context: The rule's context.
         names: The system calls to fail.
         error: The errno name, such as `EIO`.
         large: Make a large commit first, to trigger the engine's deferred work.
@@ -134,7 +118,7 @@ def inject_faults(
         NotVerifiable: The commit makes none of these calls, or cannot be traced.
     """
     for fault in _list_faults(context, names, error, large=large):
-        worker, directory, before = _prepare_store(context)
+        worker, directory, before = prepare_writer(context, NotApplicable)
         with trace_syscalls(worker, fault, content=not large) as faulted:
             reply = _run_step(context, worker, large=large)
         if not any(call.is_injected for call in faulted):
@@ -148,7 +132,7 @@ def crash_after_failed_sync(context: RuleContext) -> FaultedCommit:
 
     The written data stays visible in the page cache and is marked clean, but may not be on disk.
     """
-    worker, directory, before = _prepare_store(context)
+    worker, directory, before = prepare_writer(context, NotApplicable)
     with trace_syscalls(worker) as faulted:
         worker.run(context.seed, STEP, 1)
         worker.kill()
@@ -162,14 +146,6 @@ def crash_after_failed_sync(context: RuleContext) -> FaultedCommit:
             fault = f"a failed {call} followed immediately by a kill"
             return FaultedCommit(worker, f"ack {STEP}", directory, before, faulted, fault, call)
     raise NotVerifiable("a commit makes no sync that can be traced")
-
-
-def observe_store(context: RuleContext, directory: Path) -> Observation:
-    """Open and read the store in a new process."""
-    reader = context.start_worker()
-    observed = reader.read(context.seed, STEP + 1, context.backend.url(directory), directory)
-    reader.close()
-    return observed
 
 
 def check_power_loss(

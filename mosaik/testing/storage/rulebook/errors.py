@@ -5,8 +5,6 @@ from __future__ import annotations
 from itertools import chain, count
 from typing import Final
 
-from mosaik.errors import ConfigError, StorageFull
-from mosaik.testing.storage.builders import make_entries, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import write_tree
@@ -15,6 +13,7 @@ from mosaik.testing.storage.harness.strace import (
     ALLOCATING_CALLS,
     FAILING_SYNCS,
     WRITES,
+    Syscall,
     trace_syscalls,
 )
 from mosaik.testing.storage.rule import Guarantee, rule
@@ -24,12 +23,22 @@ from mosaik.testing.storage.rulebook.error_injection import (
     check_power_loss,
     crash_after_failed_sync,
     inject_faults,
-    observe_store,
 )
-from mosaik.testing.storage.rulebook.kill import expect_step, last_step, require_poisoned
+from mosaik.testing.storage.rulebook.kill import (
+    expect_step,
+    expect_stored,
+    last_step,
+    require_poisoned,
+)
+from mosaik.testing.storage.workload import Observation
 
 #: The limit on open files is raised one at a time, up to this, until the store opens.
 _MAX_DESCRIPTORS: Final = 64
+
+
+def _kill_and_expect(context: RuleContext, commit: FaultedCommit, minimum: int) -> None:
+    commit.worker.kill()
+    expect_stored(context, commit.directory, minimum, STEP, f"after {commit.fault}")
 
 
 def _require_poisoned_commit(context: RuleContext, commit: FaultedCommit) -> None:
@@ -39,24 +48,19 @@ def _require_poisoned_commit(context: RuleContext, commit: FaultedCommit) -> Non
             f"after {commit.fault}: expected StoragePoisoned, observed {commit.reply}"
         )
     require_poisoned(commit.worker, context.seed, STEP + 1)
-    observed = commit.worker.read(context.seed, STEP, "", commit.directory)
+    observed = commit.worker.read(context.seed, STEP, commit.directory)
     if not (observed.outcome == "refused" and observed.detail.startswith("StoragePoisoned")):
         raise RuleViolation(
             f"after {commit.fault}: the poisoned store still serves reads: {observed}"
         )
-    commit.worker.kill()
-    expect_step(observe_store(context, commit.directory), STEP - 1, STEP, f"after {commit.fault}")
+    _kill_and_expect(context, commit, STEP - 1)
 
 
-@rule(
-    "ERR-01",
-    (
-        "A failed sync poisons the store: neither that batch nor any later one is "
-        "acknowledged. After reopening, the batch is wholly present or wholly absent."
-    ),
-    Guarantee.POWER_SAFE,
-)
+@rule("ERR-01", Guarantee.POWER_SAFE)
 def sync_fails(context: RuleContext) -> None:
+    """A failed sync poisons the store: neither that batch nor any later one is acknowledged. After
+    reopening, the batch is wholly present or wholly absent.
+    """
     for commit in chain(
         inject_faults(context, FAILING_SYNCS, "EIO"),
         inject_faults(context, FAILING_SYNCS, "EIO", large=True),
@@ -64,30 +68,32 @@ def sync_fails(context: RuleContext) -> None:
         _require_poisoned_commit(context, commit)
 
 
-@rule(
-    "ERR-02",
-    (
-        "Whatever a store serves when it is reopened after a failed sync is durable, even "
-        "though the kernel has marked the unwritten pages clean."
-    ),
-    Guarantee.POWER_SAFE,
-)
+@rule("ERR-02", Guarantee.POWER_SAFE)
 def served_after_failed_sync(context: RuleContext) -> None:
+    """Whatever a store serves when it is reopened after a failed sync is durable, even though the
+    kernel has marked the unwritten pages clean.
+    """
     for commit in inject_faults(context, FAILING_SYNCS, "EIO"):
         commit.worker.kill()
         _check_served_state_is_durable(context, commit)
     _check_served_state_is_durable(context, crash_after_failed_sync(context))
 
 
+def _traced_read(
+    context: RuleContext, commit: FaultedCommit, *inject: str
+) -> tuple[Observation, list[Syscall]]:
+    """Open and read the store in a new process, which is then killed. Return its calls too."""
+    reader = context.start_worker()
+    with trace_syscalls(reader, *inject) as calls:
+        observed = reader.read(context.seed, STEP, commit.directory)
+        reader.kill()
+    return observed, calls
+
+
 def _check_served_state_is_durable(context: RuleContext, commit: FaultedCommit) -> None:
     """Check that the acknowledged steps, and whatever the next open serves, survive a power failure."""
     minimum = commit.acknowledged
-    reader = context.start_worker()
-    with trace_syscalls(reader) as reading:
-        served = reader.read(
-            context.seed, STEP, context.backend.url(commit.directory), commit.directory
-        )
-        reader.kill()
+    served, reading = _traced_read(context, commit)
     expect_step(served, minimum, STEP, f"after {commit.fault}")
     replay = commit.replay()
     known = len(replay.disk.points)
@@ -98,38 +104,27 @@ def _check_served_state_is_durable(context: RuleContext, commit: FaultedCommit) 
     check_power_loss(context, commit, [end], served, served.step)
 
 
-@rule(
-    "ERR-03",
-    "A failed write poisons the store, unless the batch did not depend on that write.",
-    Guarantee.POWER_SAFE,
-)
+@rule("ERR-03", Guarantee.POWER_SAFE)
 def write_fails(context: RuleContext) -> None:
+    """A failed write poisons the store, unless the batch did not depend on that write."""
     for commit in inject_faults(context, WRITES, "EIO"):
         if commit.reply == f"ack {STEP}":
-            commit.worker.kill()
-            expect_step(
-                observe_store(context, commit.directory), STEP, STEP, f"after {commit.fault}"
-            )
+            _kill_and_expect(context, commit, STEP)
         else:
             _require_poisoned_commit(context, commit)
 
 
-@rule(
-    "ERR-04",
-    (
-        "On a full disk a commit either raises `StorageFull`, writes nothing and can be "
-        "retried, or poisons the store. A batch that was not stored is never acknowledged."
-    ),
-    Guarantee.POWER_SAFE,
-)
+@rule("ERR-04", Guarantee.POWER_SAFE)
 def disk_full(context: RuleContext) -> None:
+    """On a full disk a commit either raises `StorageFull`, writes nothing and can be retried, or
+    poisons the store. A batch that was not stored is never acknowledged.
+    """
     for commit in inject_faults(context, ALLOCATING_CALLS, "ENOSPC"):
         if commit.reply.startswith(f"failed {STEP} StoragePoisoned"):
             _require_poisoned_commit(context, commit)
             continue
         if commit.reply.startswith(f"failed {STEP} StorageFull"):
-            url = context.backend.url(commit.directory)
-            observed = commit.worker.read(context.seed, STEP, url, commit.directory)
+            observed = commit.worker.read(context.seed, STEP, commit.directory)
             expect_step(observed, STEP - 1, STEP - 1, f"StorageFull after {commit.fault}")
             commit.worker.run(context.seed, STEP, 1)
         elif commit.reply != f"ack {STEP}":
@@ -137,28 +132,17 @@ def disk_full(context: RuleContext) -> None:
                 f"after {commit.fault}: expected StorageFull or StoragePoisoned, observed "
                 f"{commit.reply}"
             )
-        commit.worker.kill()
-        expect_step(observe_store(context, commit.directory), STEP, STEP, f"after {commit.fault}")
+        _kill_and_expect(context, commit, STEP)
 
 
-@rule(
-    "ERR-05",
-    (
-        "When a file reaches its size limit, no batch is acknowledged that is missing after "
-        "reopening."
-    ),
-    Guarantee.KILL_SAFE,
-)
+@rule("ERR-05", Guarantee.KILL_SAFE)
 def file_too_large(context: RuleContext) -> None:
+    """When a file reaches its size limit, no batch is acknowledged that is missing after reopening."""
     directory, seed, steps = context.make_fast_directory("limit"), context.seed, 300
-    url = context.backend.url(directory)
-    worker = context.start_worker()
-    worker.call("open", url, str(directory))
+    worker = context.open_in_worker(directory)
     worker.run(seed, 1, 12)
-    sizes = [path.stat().st_size for path in context.backend.files(directory)]
-    if not sizes:
-        raise NotApplicable("the store has no local files")
-    worker.call("file_size", max(sizes))
+    context.require_files(directory)
+    worker.call("file_size", max(path.stat().st_size for path in context.backend.files(directory)))
     worker.send("run", seed, 13, steps)
     replies = worker.receive_until("ran")
     failed = replies[-2] if replies[-2].startswith("failed") else ""
@@ -168,34 +152,24 @@ def file_too_large(context: RuleContext) -> None:
         )
     worker.kill()
     minimum, maximum = last_step(replies, "ack", 12), last_step(replies, "begin", 12)
-    reader = context.start_worker()
-    expect_step(
-        reader.read(seed, maximum, url, directory),
-        minimum,
-        maximum,
-        f"at the file size limit, after {replies[-2]}",
-    )
+    when = f"at the file size limit, after {replies[-2]}"
+    expect_stored(context, directory, minimum, maximum, when)
     if not failed:
         raise NotApplicable(f"no file reached the size limit within {steps} commits")
 
 
-@rule(
-    "ERR-06",
-    "Opening a store at the limit on open files raises a `StorageError` and loses no data.",
-)
+@rule("ERR-06")
 def too_many_files(context: RuleContext) -> None:
+    """Opening a store at the limit on open files raises a `StorageError` and loses no data."""
     directory, seed, steps = context.make_fast_directory("descriptors"), context.seed, 12
-    url = context.backend.url(directory)
-    writer = context.start_worker()
-    writer.call("open", url, str(directory))
+    writer = context.open_in_worker(directory)
     writer.run(seed, 1, steps)
-    if not context.backend.files(directory):
-        raise NotApplicable("the store has no local files")
+    context.require_files(directory)
     writer.call("close")
     for limit in range(_MAX_DESCRIPTORS):
         opener = context.start_worker()
         opener.call("descriptors", limit)
-        reply = opener.request("open", url, str(directory))
+        reply = opener.try_open(directory)
         opener.close()
         if reply == "opened":
             break
@@ -204,28 +178,19 @@ def too_many_files(context: RuleContext) -> None:
                 f"with {limit} file descriptors available: expected a StorageError, observed "
                 f"{reply}"
             )
-    reader = context.start_worker()
-    expect_step(
-        reader.read(seed, steps, url, directory),
-        steps,
-        steps,
-        "after opening at the limit on open files",
-    )
+    expect_stored(context, directory, steps, steps, "after opening at the limit on open files")
 
 
-@rule(
-    "ERR-07", "Opening a store without write permission raises a `StorageError` and loses no data."
-)
+@rule("ERR-07")
 def no_permission(context: RuleContext) -> None:
+    """Opening a store without write permission raises a `StorageError` and loses no data."""
     directory, seed, steps = context.make_fast_directory("permission"), context.seed, 12
     created, empty = directory / "existing", directory / "empty"
     for path in (created, empty):
         path.mkdir()
-    writer = context.start_worker()
-    writer.call("open", context.backend.url(created), str(created))
+    writer = context.open_in_worker(created)
     writer.run(seed, 1, steps)
-    if not context.backend.files(created):
-        raise NotApplicable("the store has no local files")
+    context.require_files(created)
     writer.call("close")
     modes = {path: path.stat().st_mode for path in [directory, *directory.rglob("*")]}
     for path, mode in modes.items():
@@ -236,7 +201,7 @@ def no_permission(context: RuleContext) -> None:
             user = opener.request("drop_privileges")
             if user == "user 0" or not user.startswith("user"):
                 raise NotVerifiable(f"cannot switch to an unprivileged user: {user}")
-            reply = opener.request("open", context.backend.url(path), str(path))
+            reply = opener.try_open(path)
             if not reply.startswith("refused"):
                 raise RuleViolation(
                     f"opening the {path.name} directory without write permission: expected a "
@@ -246,53 +211,14 @@ def no_permission(context: RuleContext) -> None:
     finally:
         for path, mode in modes.items():
             path.chmod(mode)
-    reader = context.start_worker()
-    observed = reader.read(seed, steps, context.backend.url(created), created)
-    expect_step(observed, steps, steps, "after opening without write permission")
+    expect_stored(context, created, steps, steps, "after opening without write permission")
 
 
-@rule(
-    "ERR-08",
-    (
-        "A store with a `map_size` option raises `StorageFull` when its map is full, keeps "
-        "its data, and accepts writes again once the map may grow."
-    ),
-)
-def map_full(context: RuleContext) -> None:
-    small = "map_size=1MiB&max_map_size=1MiB"
-    try:
-        store = context.backend.open(context.directory, query=small)
-    except ConfigError as error:
-        raise NotApplicable(f"the store has no map_size option: {error}") from error
-    try:
-        log = store.log(make_identity())
-        try:
-            for _ in range(64):
-                log.append(make_entries(1, log.last_id, size=50_000))
-        except StorageFull:
-            pass
-        else:
-            raise RuleViolation("64 entries of 50,000 bytes were accepted into a map of 1 MiB")
-        acknowledged = log.get_range(1, log.last_id.index)
-    finally:
-        store.close()
-    log = context.open_log()
-    if not acknowledged or log.get_range(1, log.last_id.index) != acknowledged:
-        raise RuleViolation(
-            f"{len(acknowledged)} entries were acknowledged, but the reopened log ends at {log.last()}"
-        )
-    log.append(make_entries(1, log.last_id, size=50_000))
-
-
-@rule(
-    "ERR-09",
-    (
-        "If a sync fails while a store is being opened, the open raises a `StorageError` or "
-        "serves only durable data. The next open serves all acknowledged batches."
-    ),
-    Guarantee.POWER_SAFE,
-)
+@rule("ERR-09", Guarantee.POWER_SAFE)
 def opening_fails_to_sync(context: RuleContext) -> None:
+    """If a sync fails while a store is being opened, the open raises a `StorageError` or serves
+    only durable data. The next open serves all acknowledged batches.
+    """
     commit = crash_after_failed_sync(context)  # This leaves data that is not on disk yet.
     tree = read_tree(commit.directory)
     injected = 0
@@ -308,27 +234,17 @@ def opening_fails_to_sync(context: RuleContext) -> None:
 
 def _open_with_fault(context: RuleContext, commit: FaultedCommit, fault: str) -> bool:
     """Open the store with a fault and then without it. Return False if the fault was not triggered."""
-    opener, reader, minimum = context.start_worker(), context.start_worker(), commit.acknowledged
-    url = context.backend.url(commit.directory)
-    with trace_syscalls(opener, fault) as opening:
-        served = opener.read(context.seed, STEP, url, commit.directory)
-        opener.kill()
+    minimum = commit.acknowledged
+    served, opening = _traced_read(context, commit, fault)
     if not any(call.is_injected for call in opening):
         return False
     commit = commit._replace(fault=f"{commit.fault} and {fault}")
     replay = commit.replay().add_process(opening)
     if served.outcome != "refused":
         expect_step(served, minimum, STEP, f"after {commit.fault}")
-        check_power_loss(
-            context,
-            commit,
-            [replay.disk.add_crash_point("the first call after the open")],
-            served,
-            served.step,
-        )
-    with trace_syscalls(reader) as reading:
-        second = reader.read(context.seed, STEP, url, commit.directory)
-        reader.kill()
+        point = replay.disk.add_crash_point("the first call after the open")
+        check_power_loss(context, commit, [point], served, served.step)
+    second, reading = _traced_read(context, commit)
     expect_step(
         second, max(minimum, served.step), STEP, f"after {commit.fault}, on the second open"
     )

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 from mosaik.errors import StorageClosed
 from mosaik.primitives.hard_state import LogId, WriteBatch
-from mosaik.testing.storage.builders import make_entries, make_hard_state, make_identity
+from mosaik.storage import LogIdentity, Store
+from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
-from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_raises
+from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_equal, assert_raises
 
 
-@rule(
-    "GROUP-01",
-    "Appending to, truncating, pruning or resetting one log does not change another log.",
-)
+def _listed(store: Store) -> list[LogIdentity]:
+    return sorted(store.logs(), key=lambda each: each.group)
+
+
+@rule("GROUP-01")
 def independent_logs(context: RuleContext) -> None:
+    """Appending to, truncating, pruning or resetting one log does not change another log."""
     store = context.open()
     a, b, c = (store.log(make_identity(name)) for name in "abc")
     expected = make_entries(60, size=3_000)
@@ -29,37 +32,27 @@ def independent_logs(context: RuleContext) -> None:
     c.reset_to(LogId(4, 9, 9))
     a.write(WriteBatch(hard_state=make_hard_state(a, term=9)))
     assert_entries(a, expected[:29], "after other logs were pruned and reset")
-    assert_entries(
-        b,
-        others[31:],
-        "after other logs were truncated and reset",
-        LogId(1, 31, others[30].checksum),
-    )
+    assert_entries(b, others[31:], "after other logs were cut and reset", last_id_of(others[:31]))
     assert_entries(c, [], "after other logs were truncated and pruned", LogId(4, 9, 9))
     if (b.hard_state.term, c.hard_state.term) != (0, 0):
         raise RuleViolation("changing one log's term changed the term of another log")
 
 
-@rule(
-    "GROUP-02", "`logs()` lists every log in the store, each with the identity it was created with."
-)
+@rule("GROUP-02")
 def list_logs(context: RuleContext) -> None:
+    """`logs()` lists every log in the store, each with the identity it was created with."""
     store = context.open()
     created = [make_identity(name, machine="counter", term=name) for name in "abc"]
     for each in created:
         store.log(each)
-    if sorted(store.logs(), key=lambda each: each.group) != created:
-        raise RuleViolation(f"three logs were created, but logs() returns {store.logs()}")
+    assert_equal(_listed(store), created, "three logs were created, but logs() returns")
 
 
-@rule(
-    "GROUP-03",
-    (
-        "Deleting a log removes only that log. Opening it again creates an empty log with a "
-        "new store id."
-    ),
-)
+@rule("GROUP-03")
 def delete_log(context: RuleContext) -> None:
+    """Deleting a log removes only that log. Opening it again creates an empty log with a new store
+    id.
+    """
     store = context.open()
     log, other = store.log(make_identity("a")), store.log(make_identity("b"))
     expected = make_entries(30, size=3_000)
@@ -69,8 +62,9 @@ def delete_log(context: RuleContext) -> None:
     log.delete()
     with assert_raises(StorageClosed, "an append to a deleted log"):
         log.append(make_entries(1, log.last_id))
-    if store.logs() != [make_identity("b")]:
-        raise RuleViolation(f"after one of two logs was deleted, logs() returns {store.logs()}")
+    assert_equal(
+        store.logs(), [make_identity("b")], "after one of two logs was deleted, logs() returns"
+    )
     log = store.log(make_identity("a"))
     assert_entries(log, [], "after the log was deleted and created again")
     if log.hard_state.store == store_id:
@@ -80,15 +74,11 @@ def delete_log(context: RuleContext) -> None:
     assert_entries(other, expected, "after another log was deleted")
 
 
-@rule(
-    "GROUP-04",
-    (
-        "After the store is reopened, every log has the same identity, entries and store id, "
-        "and deleted logs stay deleted."
-    ),
-    Guarantee.KILL_SAFE,
-)
+@rule("GROUP-04", Guarantee.KILL_SAFE)
 def reopen(context: RuleContext) -> None:
+    """After the store is reopened, every log has the same identity, entries and store id, and
+    deleted logs stay deleted.
+    """
     store = context.open()
     runs = {name: make_entries(20, size=2_000, tag=name) for name in "abcd"}
     created = {name: make_identity(name, machine="counter", term=name) for name in runs}
@@ -99,12 +89,10 @@ def reopen(context: RuleContext) -> None:
     store_ids = {name: store.log(each).hard_state.store for name, each in created.items()}
     context.close()
     store = context.open()
-    if sorted(store.logs(), key=lambda each: each.group) != [*created.values()]:
-        raise RuleViolation(f"after reopening, logs() returns {store.logs()}")
+    assert_equal(_listed(store), [*created.values()], "after reopening, logs() returns")
     for name, store_id in store_ids.items():
         log = store.log(created[name])
         assert_entries(log, runs[name], f"log {name} after reopening")
-        if log.hard_state.store != store_id:
-            raise RuleViolation(
-                f"log {name} has a different store id after reopening, as if it were new"
-            )
+        assert_equal(
+            log.hard_state.store, store_id, f"after reopening, log {name} has the store id"
+        )

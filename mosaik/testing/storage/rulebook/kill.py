@@ -1,4 +1,4 @@
-"""KILL rules: acknowledged writes survive the death of the process."""
+"""KILL and FORK rules: acknowledged writes survive the death of the process and of its children."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ from mosaik.testing.storage.harness.strace import (
     WRITES,
     Syscall,
     call_numbers,
-    require_strace,
     trace_syscalls,
 )
 from mosaik.testing.storage.rule import Guarantee, rule
@@ -31,7 +30,7 @@ from mosaik.testing.storage.workload import Observation, Workload
 #: The number of steps in one cycle of the workload.
 _CYCLE_LENGTH: Final = 12
 #: A step that appends to one log and truncates the other.
-_TWO_LOG_STEP: Final = 9
+TWO_LOG_STEP: Final = 9
 #: The number of kills at random times. Without strace, many more replace the targeted kills.
 _RANDOM_KILLS: Final = 5
 _RANDOM_KILLS_WITHOUT_STRACE: Final = 60
@@ -47,11 +46,7 @@ def last_step(lines: Sequence[str], word: str, default: int) -> int:
 
 
 def expect_step(observed: Observation, minimum: int, maximum: int, when: str) -> int:
-    """Assert that the store holds a step from `minimum` to `maximum`, and return that step.
-
-    Raises:
-        RuleViolation: It holds something else. `when` starts the message.
-    """
+    """Assert that the store holds a step from `minimum` to `maximum`, and return that step."""
     is_valid = (
         observed.outcome in {"state", "suspect"}
         and minimum <= observed.complete_step <= observed.step <= maximum
@@ -64,26 +59,31 @@ def expect_step(observed: Observation, minimum: int, maximum: int, when: str) ->
     return observed.step
 
 
+def expect_stored(
+    context: RuleContext, directory: Path, minimum: int, maximum: int, when: str
+) -> None:
+    """Open and read a store in a new process, and check it with `expect_step`."""
+    reader = context.start_worker()
+    observed = reader.read(context.seed, maximum, directory)
+    reader.close()
+    expect_step(observed, minimum, maximum, when)
+
+
 def require_poisoned(writer: WorkerProcess, seed: int, step: int) -> None:
     """Assert that a store whose commit failed acknowledges no further commit."""
-    writer.send("run", seed, step, 1)
-    replies = writer.receive_until("ran")
-    if not replies[-2].startswith((f"failed {step} StoragePoisoned", f"failed {step} StorageLost")):
+    reply = writer.try_step(seed, step)
+    if not reply.startswith((f"failed {step} StoragePoisoned", f"failed {step} StorageLost")):
         raise RuleViolation(
             "after a commit with an unknown outcome, the next commit should raise "
-            f"StoragePoisoned or StorageLost, observed {replies[-2]}"
+            f"StoragePoisoned or StorageLost, observed {reply}"
         )
 
 
-@rule(
-    "KILL-01",
-    (
-        "After SIGKILL, all acknowledged batches are present. The commit in progress is "
-        "wholly present or wholly absent."
-    ),
-    Guarantee.KILL_SAFE,
-)
+@rule("KILL-01", Guarantee.KILL_SAFE)
 def killed_while_writing(context: RuleContext) -> None:
+    """After SIGKILL, all acknowledged batches are present. The commit in progress is wholly present
+    or wholly absent.
+    """
     _kill_at_random(context, _RANDOM_KILLS)
     try:
         _kill_at_every_call(context)
@@ -97,24 +97,15 @@ def _kill_at_every_call(context: RuleContext) -> None:
     Raises:
         NotVerifiable: strace is missing, the store has no local files, or it makes no such call.
     """
-    require_strace()
-    directory, seed = context.make_fast_directory("call"), context.seed
-    url = context.backend.url(directory)
-    writer = context.start_worker()
-    writer.call("open", url, str(directory))
-    writer.run(seed, 1, _TWO_LOG_STEP - 1)
-    writer.call("idle")  # Write the watermark, so that the truncation has to lower it.
+    writer, directory, _ = prepare_writer(context)
     writer.kill()
-    if not context.backend.files(directory):
-        raise NotVerifiable("the store has no local files that could be restored before each kill")
     before = read_tree(directory)
 
     def commit(*inject: str) -> tuple[Sequence[Syscall], Sequence[str]]:
         write_tree(before, directory)
-        worker = context.start_worker()
-        worker.call("open", url, str(directory))
+        worker = context.open_in_worker(directory)
         with trace_syscalls(worker, *inject, content=False) as calls:
-            worker.send("run", seed, _TWO_LOG_STEP, 1)
+            worker.send("run", context.seed, TWO_LOG_STEP, 1)
             replies = worker.drain()
             # Kill it before strace detaches, which it cannot do while threads are exiting.
             worker.kill()
@@ -127,11 +118,9 @@ def _kill_at_every_call(context: RuleContext) -> None:
         for when in numbers:
             _, replies = commit(f"{name}:signal=KILL:when={when}")
             killed = killed or "ran" not in replies
-            reader = context.start_worker()
-            observed = reader.read(seed, _TWO_LOG_STEP, url, directory)
-            reader.close()
             at = f"killed at {name}({Path(path).name}) during a commit to two logs"
-            expect_step(observed, last_step(replies, "ack", _TWO_LOG_STEP - 1), _TWO_LOG_STEP, at)
+            minimum = last_step(replies, "ack", TWO_LOG_STEP - 1)
+            expect_stored(context, directory, minimum, TWO_LOG_STEP, at)
     if not killed:
         raise NotVerifiable("a commit makes no call at which it could be killed")
 
@@ -140,21 +129,21 @@ def _kill_at_random(context: RuleContext, rounds: int) -> None:
     """Kill the writer after each kind of batch, and then `rounds` times during a commit."""
     rng = random.Random(f"{context.seed} ")
     directory = context.make_fast_directory("kill")
-    url, seed = context.backend.url(directory), context.seed
+    seed = context.seed
     workload = Workload(seed)
     store_ids: tuple[str, ...] = ()
     minimum = maximum = 0
     for number in range(_CYCLE_LENGTH + rounds):
         # Each worker reads what the previous one left, continues writing, and is killed in turn.
         worker = context.start_worker()
-        observed = worker.read(seed, maximum, url, directory)
+        observed = worker.read(seed, maximum, directory)
         step = expect_step(
             observed, minimum, maximum, f"killed after step {minimum} was acknowledged"
         )
         if store_ids and observed.store_ids != store_ids:
             raise RuleViolation("the store ids changed after a kill, as if the logs were new")
         store_ids = observed.store_ids
-        worker.call("open", url, str(directory))
+        worker.open(directory)
         if number < _CYCLE_LENGTH:  # First, kill after each kind of batch.
             worker.run(seed, step + 1, 1)
             minimum = maximum = step + 1
@@ -174,63 +163,47 @@ def _kill_at_random(context: RuleContext, rounds: int) -> None:
         if failed := [line for line in replies if line.startswith(("failed", "untyped"))]:
             raise RuleViolation(f"a commit failed before the kill: {failed[0]}")
         minimum, maximum = last_step(replies, "ack", step), last_step(replies, "begin", step)
-    observed = context.start_worker().read(seed, maximum, url, directory)
-    expect_step(observed, minimum, maximum, f"killed after step {minimum} was acknowledged")
+    expect_stored(
+        context, directory, minimum, maximum, f"killed after step {minimum} was acknowledged"
+    )
 
 
-@rule(
-    "KILL-02",
-    (
-        "Killing a process while it opens or creates a store loses no data, and the store "
-        "can be opened again."
-    ),
-    Guarantee.KILL_SAFE,
-)
+@rule("KILL-02", Guarantee.KILL_SAFE)
 def killed_while_opening(context: RuleContext) -> None:
+    """Killing a process while it opens or creates a store loses no data, and the store can be
+    opened again.
+    """
     directory, seed, steps = context.make_fast_directory("open"), context.seed, 24
-    url = context.backend.url(directory)
     writer = context.start_worker()
     started = time.monotonic()
-    writer.call("open", url, str(directory))
+    writer.open(directory)
     open_seconds = time.monotonic() - started
     writer.run(seed, 1, steps)
     writer.kill()
     for number in range(_KILLS_WHILE_OPENING):
-        _kill_while_opening(context, url, directory, open_seconds * number / _KILLS_WHILE_OPENING)
-        reader = context.start_worker()
-        observed = reader.read(seed, steps, url, directory)
-        reader.close()
-        expect_step(observed, steps, steps, "killed while opening the store")
+        seconds = open_seconds * number / _KILLS_WHILE_OPENING
+        _kill_while_opening(context, directory, seconds)
+        expect_stored(context, directory, steps, steps, "killed while opening the store")
         new = context.make_fast_directory("make")
-        _kill_while_opening(
-            context, context.backend.url(new), new, open_seconds * number / _KILLS_WHILE_OPENING
-        )
-        reader = context.start_worker()
-        observed = reader.read(seed, 0, context.backend.url(new), new)
-        reader.close()
-        expect_step(observed, 0, 0, "killed while creating the store")
+        _kill_while_opening(context, new, seconds)
+        expect_stored(context, new, 0, 0, "killed while creating the store")
 
 
-def _kill_while_opening(context: RuleContext, url: str, directory: Path, seconds: float) -> None:
+def _kill_while_opening(context: RuleContext, directory: Path, seconds: float) -> None:
     opener = context.start_worker()
-    opener.send("open", url, str(directory))
+    opener.send("open", *opener.place(directory))
     opener.wait_readable(seconds)
-    opener.kill()
     opener.close()
 
 
-@rule(
-    "KILL-03",
-    (
-        "Whatever a store serves or acknowledges after recovering from a kill also survives "
-        "a later power failure."
-    ),
-    Guarantee.POWER_SAFE,
-)
+@rule("KILL-03", Guarantee.POWER_SAFE)
 def power_loss_after_kill(context: RuleContext) -> None:
-    writer, directory, _ = _prepare_writer(context)
+    """Whatever a store serves or acknowledges after recovering from a kill also survives a later
+    power failure.
+    """
+    writer, directory, _ = prepare_writer(context)
     with trace_syscalls(writer, content=False) as calls:
-        writer.run(context.seed, _TWO_LOG_STEP, 1)
+        writer.run(context.seed, TWO_LOG_STEP, 1)
     writer.close()
     syncs = [
         (name, when)
@@ -242,18 +215,20 @@ def power_loss_after_kill(context: RuleContext) -> None:
         raise NotVerifiable("a commit makes no sync at which it could be killed")
 
 
-def _prepare_writer(context: RuleContext) -> tuple[WorkerProcess, Path, Sequence[Syscall]]:
-    """Write the steps before `_TWO_LOG_STEP`. Return the worker, the directory and the calls."""
+def prepare_writer(
+    context: RuleContext, error: type[NotVerifiable] = NotVerifiable
+) -> tuple[WorkerProcess, Path, Sequence[Syscall]]:
+    """Write the steps before `TWO_LOG_STEP`. Return the worker, the directory and the calls.
+
+    Raises `error` if the store has no local files.
+    """
     directory = context.make_fast_directory("read")
     writer = context.start_worker()
     with trace_syscalls(writer) as calls:
-        writer.call("open", context.backend.url(directory), str(directory))
-        if not context.backend.files(directory):
-            raise NotVerifiable(
-                "the store has no local files, so a power failure cannot be simulated"
-            )
-        writer.run(context.seed, 1, _TWO_LOG_STEP - 1)
-        writer.call("idle")
+        writer.open(directory)
+        context.require_files(directory, error)
+        writer.run(context.seed, 1, TWO_LOG_STEP - 1)
+        writer.call("idle")  # Write the watermark, so that the truncation has to lower it.
     return writer, directory, calls
 
 
@@ -263,18 +238,18 @@ def _kill_read_lose_power(context: RuleContext, kill: str) -> bool:
     Returns:
         True if the kill was triggered.
     """
-    writer, directory, calls = _prepare_writer(context)
-    seed, steps, url = context.seed, _TWO_LOG_STEP, context.backend.url(directory)
+    writer, directory, calls = prepare_writer(context)
+    seed, steps = context.seed, TWO_LOG_STEP
     with trace_syscalls(writer, kill) as last_calls:
         writer.send("run", seed, steps, 1)
         replies = writer.drain()
         writer.kill()
     reader = context.start_worker()
     with trace_syscalls(reader) as reading:
-        observed = reader.read(seed, steps, url, directory)
+        observed = reader.read(seed, steps, directory)
     expect_step(observed, last_step(replies, "ack", steps - 1), steps, "killed before a sync")
     with trace_syscalls(reader) as writing:
-        reader.call("open", url, str(directory))
+        reader.open(directory)
         reader.run(seed, observed.step + 1, 1)
         reader.kill()
     replay = SyscallReplay(directory).add_process(calls).add_calls(last_calls).add_process(reading)
@@ -297,11 +272,7 @@ def _check_power_loss(
     states = list(crash_states([point], rng))
     for crash in [*extreme_states([point]), *rng.sample(states, min(len(states), 10))]:
         second = reopener.observe(crash.tree)
-        if (second.outcome, second.step, second.store_ids) != (
-            observed.outcome,
-            observed.step,
-            observed.store_ids,
-        ):
+        if not second.has_state_of(observed):
             raise RuleViolation(
                 f"a process was killed before a sync; {situation}; but after a power "
                 f"failure, observed {second} ({crash})"
@@ -309,20 +280,14 @@ def _check_power_loss(
     reopener.close()
 
 
-@rule(
-    "KILL-04",
-    (
-        "If the server that holds the data is killed, all acknowledged batches survive, and "
-        "the store that lost its connection acknowledges nothing more."
-    ),
-    Guarantee.KILL_SAFE,
-)
+@rule("KILL-04", Guarantee.KILL_SAFE)
 def killed_server(context: RuleContext) -> None:
+    """If the server that holds the data is killed, all acknowledged batches survive, and the store
+    that lost its connection acknowledges nothing more.
+    """
     seed, step = context.seed, 0
-    url = context.backend.url(context.directory)
     for _ in range(2):
-        writer = context.start_worker()
-        writer.call("open", url, str(context.directory))
+        writer = context.open_in_worker(context.directory)
         if context.backend.files(context.directory):
             raise NotApplicable("the store has local files and no server")
         writer.send("run", seed, step + 1, _ENDLESS)
@@ -341,8 +306,28 @@ def killed_server(context: RuleContext) -> None:
         require_poisoned(writer, seed, maximum)
         writer.close()
         reader = context.start_worker()
-        observed = reader.read(seed, maximum, url, context.directory)
+        observed = reader.read(seed, maximum, context.directory)
         reader.call("close")
         step = expect_step(
             observed, minimum, maximum, f"the server was killed after step {minimum}"
         )
+
+
+@rule("FORK-01", Guarantee.KILL_SAFE)
+def child_exits(context: RuleContext) -> None:
+    """A forked child can exit through normal interpreter shutdown without hanging or changing the
+    parent's store. All acknowledged batches survive a later SIGKILL of the parent.
+    """
+    directory, seed, steps = context.make_fast_directory("fork"), context.seed, 8
+    writer = context.open_in_worker(directory)
+    writer.run(seed, 1, steps)
+    writer.call("fork")
+    writer.run(seed, steps + 1, steps)
+    if (reply := writer.call("leave")) != "left 0":
+        raise RuleViolation(
+            f"a forked child should exit with status 0, but it exited with {reply.split()[1]}"
+        )
+    writer.run(seed, 2 * steps + 1, steps)
+    writer.kill()
+    when = "after a forked child exited and its parent was killed"
+    expect_stored(context, directory, 3 * steps, 3 * steps, when)

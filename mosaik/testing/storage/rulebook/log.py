@@ -7,16 +7,16 @@ from typing import Any, Final
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.storage.engine import SEGMENT_SIZE
-from mosaik.testing.storage.builders import make_entries, make_hard_state, make_identity
+from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import (
     assert_entries,
+    assert_equal,
     assert_rejected,
-    last_id_of,
-    view_of,
 )
+from mosaik.testing.storage.workload import read_view
 
 #: An index that does not fit in 32 bits.
 _LARGE_INDEX: Final = 1 << 40
@@ -25,22 +25,17 @@ _ALL: Final = 1 << 62
 _MAX_PAYLOAD: Final = MAX_ENTRY_SIZE - HEADER_SIZE
 
 
-@rule(
-    "LOG-01",
-    (
-        "A new log has no entries and no snapshot, its last index is 0, and it has its own "
-        "random store id."
-    ),
-)
+@rule("LOG-01")
 def empty(context: RuleContext) -> None:
+    """A new log has no entries and no snapshot, its last index is 0, and it has its own random
+    store id.
+    """
     store = context.open()
     log = store.log(make_identity())
     assert_entries(log, [], "in a new log")
-    if tuple(log.last()) != (0, 0) or log.snapshot is not None or log.suspect is not None:
-        raise RuleViolation(
-            f"a new log is not empty: last() {log.last()}, snapshot {log.snapshot}, suspect "
-            f"{log.suspect}"
-        )
+    assert_equal(
+        (tuple(log.last()), log.snapshot, log.suspect), ((0, 0), None, None), "a new log has"
+    )
     if len(log.hard_state.store) != 16 or not any(log.hard_state.store):
         raise RuleViolation(
             f"a new log has the store id {log.hard_state.store!r}, expected 16 random bytes"
@@ -49,8 +44,9 @@ def empty(context: RuleContext) -> None:
         raise RuleViolation("two new logs have the same store id")
 
 
-@rule("LOG-02", "Appended entries can be read back, byte for byte, as soon as `append` returns.")
+@rule("LOG-02")
 def append(context: RuleContext) -> None:
+    """Appended entries can be read back, byte for byte, as soon as `append` returns."""
     log, written = context.open_log(), make_entries(25)
     for first, last in ((0, 1), (1, 2), (2, 9), (9, 25)):
         log.append(written[first:last])
@@ -60,44 +56,23 @@ def append(context: RuleContext) -> None:
             raise RuleViolation(f"get({entry.index}) returned {observed}, not the appended entry")
 
 
-@rule(
-    "LOG-03",
-    (
-        "`get_range` clamps the range to the available entries. An empty or reversed range "
-        "returns no entries."
-    ),
-)
+@rule("LOG-03")
 def range_bounds(context: RuleContext) -> None:
+    """`get_range` clamps the range to the available entries. An empty or reversed range returns no
+    entries.
+    """
     log, written = context.open_log(), make_entries(20)
     log.append(written)
     log.prune_prefix(5)
-    for first, last in (
-        (0, 99),
-        (6, 20),
-        (1, 7),
-        (19, _ALL),
-        (8, 8),
-        (6, 5),
-        (21, 30),
-        (0, 5),
-        (9, 3),
-    ):
+    ranges = (0, 99), (6, 20), (1, 7), (19, _ALL), (8, 8), (6, 5), (21, 30), (0, 5), (9, 3)
+    for first, last in ranges:
         expected = [entry for entry in written[5:] if first <= entry.index <= last]
-        if log.get_range(first, last) != expected:
-            raise RuleViolation(
-                f"get_range({first}, {last}) on a log with entries 6 to 20 returned "
-                f"{log.get_range(first, last)}"
-            )
+        assert_equal(log.get_range(first, last), expected, f"get_range({first}, {last}) returned")
 
 
-@rule(
-    "LOG-04",
-    (
-        "`get_range` stops as soon as it has collected `limit` bytes, but returns at least one "
-        "entry."
-    ),
-)
+@rule("LOG-04")
 def range_limit(context: RuleContext) -> None:
+    """`get_range` stops as soon as it has collected `limit` bytes, but returns at least one entry."""
     log, written = context.open_log(), make_entries(400, size=700)
     log.append(written)
     size = len(written[0].sealed)
@@ -126,14 +101,11 @@ def range_limit(context: RuleContext) -> None:
                 )
 
 
-@rule(
-    "LOG-05",
-    (
-        "Entries of any size, from the smallest to the maximum, are stored correctly, alone or "
-        "mixed in one batch."
-    ),
-)
+@rule("LOG-05")
 def sizes(context: RuleContext) -> None:
+    """Entries of any size, from the smallest to the maximum, are stored correctly, alone or mixed
+    in one batch.
+    """
     log = context.open_log()
     expected: list[Entry[Any]] = []
     for size in (0, 1, SEGMENT_SIZE - 100, SEGMENT_SIZE, SEGMENT_SIZE + 1, 0, _MAX_PAYLOAD, 3, 3):
@@ -160,8 +132,9 @@ def sizes(context: RuleContext) -> None:
     assert_entries(log, mixed[2:3], "after removing the large entries", last_id_of(mixed[:2]))
 
 
-@rule("LOG-06", "`term_at` and `term_starts` are correct after every append, truncation and prune.")
+@rule("LOG-06")
 def terms(context: RuleContext) -> None:
+    """`term_at` and `term_starts` are correct after every append, truncation and prune."""
     log, expected = context.open_log(), make_entries(3, term=2)
     expected += make_entries(2, last_id_of(expected), term=5)
     expected += make_entries(4, last_id_of(expected), term=9)
@@ -181,14 +154,11 @@ def terms(context: RuleContext) -> None:
     assert_entries(log, expected[4:], "after pruning", last_id_of(expected[:4]))
 
 
-@rule(
-    "LOG-07",
-    (
-        "`truncate` removes exactly the entries at and after its index, and new entries can "
-        "replace them."
-    ),
-)
+@rule("LOG-07")
 def truncate(context: RuleContext) -> None:
+    """`truncate` removes exactly the entries at and after its index, and new entries can replace
+    them.
+    """
     log, expected = context.open_log(), make_entries(200, size=900)
     log.append(expected)
     log.truncate(201)
@@ -204,8 +174,9 @@ def truncate(context: RuleContext) -> None:
     assert_entries(log, [], "after truncate(0)")
 
 
-@rule("LOG-08", "A single batch can truncate a conflicting suffix and append its replacement.")
+@rule("LOG-08")
 def overwrite(context: RuleContext) -> None:
+    """A single batch can truncate a conflicting suffix and append its replacement."""
     log, expected = context.open_log(), make_entries(30, size=500)
     log.append(expected)
     for at in (30, 17, 1):
@@ -215,14 +186,11 @@ def overwrite(context: RuleContext) -> None:
         assert_entries(log, expected, f"after overwriting the entries from {at}")
 
 
-@rule(
-    "LOG-09",
-    (
-        "`prune_prefix` removes exactly the entries up to its index. The other entries keep "
-        "their indexes, and the last log id does not change."
-    ),
-)
+@rule("LOG-09")
 def prune(context: RuleContext) -> None:
+    """`prune_prefix` removes exactly the entries up to its index. The other entries keep their
+    indexes, and the last log id does not change.
+    """
     log, expected = context.open_log(), make_entries(200, size=900)
     log.append(expected)
     pruned_to = 0
@@ -245,14 +213,11 @@ def prune(context: RuleContext) -> None:
     assert_entries(log, more, "after appending to a fully pruned log", last_id_of(expected))
 
 
-@rule(
-    "LOG-10",
-    (
-        "`reset_to` removes all entries, and the log continues after the given log id, even "
-        "beyond 32-bit indexes."
-    ),
-)
+@rule("LOG-10")
 def reset(context: RuleContext) -> None:
+    """`reset_to` removes all entries, and the log continues after the given log id, even beyond
+    32-bit indexes.
+    """
     log = context.open_log()
     for last_pruned in (
         LogId(7, 100, 1234),
@@ -268,14 +233,11 @@ def reset(context: RuleContext) -> None:
         assert_entries(log, run, f"after reset_to({last_pruned.index}) and an append", last_pruned)
 
 
-@rule(
-    "LOG-11",
-    (
-        "A batch raises `InvalidBatch` and changes nothing if it has a gap, a duplicate "
-        "index, a lower term or timestamp, a wrong predecessor checksum, or a negative index."
-    ),
-)
+@rule("LOG-11")
 def continuity(context: RuleContext) -> None:
+    """A batch raises `InvalidBatch` and changes nothing if it has a gap, a duplicate index, a lower
+    term or timestamp, a wrong predecessor checksum, or a negative index.
+    """
     log = context.open_log()
     log.append(make_entries(4, term=3))
     tail = log.last_id
@@ -310,31 +272,23 @@ def continuity(context: RuleContext) -> None:
     assert_entries(log, [*make_entries(4, term=3), *valid], "after rejected batches")
 
 
-@rule(
-    "LOG-12", "`snapshot` returns the snapshot reference from the most recent batch that had one."
-)
+@rule("LOG-12")
 def snapshot(context: RuleContext) -> None:
+    """`snapshot` returns the snapshot reference from the most recent batch that had one."""
     log, expected = context.open_log(), make_entries(9)
     log.append(expected)
     for at in (3, 7):
         ref = SnapshotRef(last_id_of(expected[:at]), f"snapshot-{at}", 10, bytes([at]) * 32)
         log.write(WriteBatch(snapshot=ref, prune_to=at - 1))
-        if log.snapshot != ref:
-            raise RuleViolation(f"wrote {ref}, but read back {log.snapshot}")
+        assert_equal(log.snapshot, ref, "read back")
     assert_entries(
         log, expected[6:], "after recording a snapshot and pruning", last_id_of(expected[:6])
     )
 
 
-@rule(
-    "LOG-13",
-    (
-        "After a clean close and reopen, a log has the same entries, hard state, snapshot "
-        "and bounds."
-    ),
-    Guarantee.KILL_SAFE,
-)
+@rule("LOG-13", Guarantee.KILL_SAFE)
 def reopen(context: RuleContext) -> None:
+    """After a clean close and reopen, a log has the same entries, hard state, snapshot and bounds."""
     log, expected = context.open_log(), make_entries(300, size=400)
     expected = [*expected[:250], *make_entries(10, last_id_of(expected[:250]), term=4, size=70_000)]
     ref = SnapshotRef(last_id_of(expected[:20]), "snapshot", 10, bytes(32))
@@ -348,11 +302,11 @@ def reopen(context: RuleContext) -> None:
             snapshot=ref,
         )
     )
-    before = (view_of(log), log.hard_state, log.snapshot, log.last_id, log.last_pruned)
+    before = (read_view(log), log.hard_state, log.snapshot, log.last_id, log.last_pruned)
     for time in ("once", "twice"):
         log = context.reopen()
         assert_entries(log, expected[20:], f"after reopening {time}", last_id_of(expected[:20]))
-        if (view_of(log), log.hard_state, log.snapshot, log.last_id, log.last_pruned) != before:
+        if (read_view(log), log.hard_state, log.snapshot, log.last_id, log.last_pruned) != before:
             raise RuleViolation(
                 f"after reopening {time}, the metadata changed: {log.hard_state}, {log.snapshot}"
             )

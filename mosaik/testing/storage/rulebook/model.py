@@ -8,14 +8,20 @@ Hypothesis shrinks the sequence, and the rule reports the shortest one that it f
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from mosaik.primitives.hard_state import LogId
 from mosaik.testing.storage.builders import make_entries
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotVerifiable, RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
-from mosaik.testing.storage.workload import LOG_NAMES, BatchSpec, LogView, encode_spec, fingerprint
+from mosaik.testing.storage.workload import (
+    LOG_NAMES,
+    BatchSpec,
+    LogView,
+    encode_spec,
+    fingerprint,
+)
 
 if TYPE_CHECKING:
     from hypothesis.stateful import RuleBasedStateMachine
@@ -26,39 +32,26 @@ EXAMPLES: Final = 15
 STEPS: Final = 15
 
 
-@rule(
-    "MODEL-01",
-    (
-        "After any sequence of batches, each log equals an in-memory model to which the same "
-        "batches were applied."
-    ),
-)
+@rule("MODEL-01")
 def matches_model(context: RuleContext) -> None:
+    """After any sequence of batches, each log equals an in-memory model to which the same batches
+    were applied.
+    """
     check_sequences(context, with_restarts=False)
 
 
-@rule(
-    "MODEL-02",
-    (
-        "Each log still equals the model if the store is reopened or its process is killed "
-        "between batches."
-    ),
-    Guarantee.KILL_SAFE,
-)
+@rule("MODEL-02", Guarantee.KILL_SAFE)
 def matches_model_with_restarts(context: RuleContext) -> None:
+    """Each log still equals the model if the store is reopened or its process is killed between
+    batches.
+    """
     check_sequences(context, with_restarts=True)
 
 
 def check_sequences(
     context: RuleContext, *, with_restarts: bool, examples: int = EXAMPLES, steps: int = STEPS
 ) -> None:
-    """Check random sequences of operations, generated from the context's seed.
-
-    Args:
-        context: The rule's context.
-        with_restarts: Include clean reopens and kills.
-        examples: The number of sequences.
-        steps: The maximum length of a sequence.
+    """Check `examples` random sequences of at most `steps` operations, generated from the context's seed.
 
     Raises:
         RuleViolation: The store differs from the model. The exception's notes list the steps.
@@ -86,20 +79,12 @@ def check_sequences(
 class _ModelledStore:
     """A store in a worker process, and the model of its logs."""
 
-    number: ClassVar[int] = 0
-
     def __init__(self, context: RuleContext) -> None:
-        _ModelledStore.number += 1
         self._context = context
-        self._directory = context.make_fast_directory(f"model-{_ModelledStore.number}")
-        self._url = context.backend.url(self._directory)
+        self._directory = context.make_fast_directory("model")
         self.logs = [LogView() for _ in LOG_NAMES]
         self._writes = 0
-        self._start()
-
-    def _start(self) -> None:
-        self._worker = self._context.start_worker()
-        self._worker.call("open", self._url, str(self._directory))
+        self._worker = context.open_in_worker(self._directory)
 
     def write(self, make: Callable[[LogView, str], BatchSpec], *chosen: int) -> None:
         """Commit one batch to each of the chosen logs, and apply it to the model."""
@@ -118,12 +103,12 @@ class _ModelledStore:
 
     def reopen(self) -> None:
         self._worker.call("close")
-        self._worker.call("open", self._url, str(self._directory))
+        self._worker.open(self._directory)
         self.compare("after reopening: ")
 
     def kill(self) -> None:
         self.stop()
-        self._start()
+        self._worker = self._context.open_in_worker(self._directory)
         self.compare("after a kill: ")
 
     def stop(self) -> None:

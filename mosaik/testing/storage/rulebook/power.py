@@ -44,14 +44,7 @@ _SAMPLE_SIZE: Final = 120
 
 
 class Recording(NamedTuple):
-    """A traced run of the workload.
-
-    Attributes:
-        directory: The store's directory, in which the crash states are opened.
-        calls: The system calls.
-        disk: The disk model built from the calls.
-        store_ids: The store id of each log.
-    """
+    """A traced run of the workload. Its crash states must be opened in `directory`."""
 
     directory: Path
     calls: Sequence[Syscall]
@@ -71,22 +64,18 @@ def record(context: RuleContext) -> Recording:
         NotVerifiable: strace is missing, or the trace does not explain the store's files.
     """
     directory = context.make_fast_directory("power")
-    url = context.backend.url(directory)
     worker = context.start_worker()
     with trace_syscalls(worker) as calls:
-        worker.call("open", url, str(directory))
-        if not context.backend.files(directory):
-            raise NotVerifiable(
-                "the store has no local files, so a power failure cannot be simulated"
-            )
+        worker.open(directory)
+        context.require_files(directory, NotVerifiable)
         for first in range(1, _STEPS_BEFORE_REOPEN + 1, 2):
             worker.run(context.seed, first, 2)
             worker.call("idle")  # Write the watermark, so that the next truncation has to lower it.
         worker.call("close")
-        worker.call("open", url, str(directory))
+        worker.open(directory)
         worker.run(context.seed, _STEPS_BEFORE_REOPEN + 1, STEPS - _STEPS_BEFORE_REOPEN)
         worker.call("idle")
-        store_ids = worker.read(context.seed, STEPS, url, directory).store_ids
+        store_ids = worker.read(context.seed, STEPS, directory).store_ids
         on_disk = read_tree(directory)
         worker.kill()
     disk = SyscallReplay(directory).add_process(calls).disk
@@ -100,12 +89,9 @@ def record(context: RuleContext) -> Recording:
     return Recording(directory, calls, disk, store_ids)
 
 
-@rule(
-    "POWER-01",
-    "A commit is synced after it is written and before it is acknowledged.",
-    Guarantee.POWER_SAFE,
-)
+@rule("POWER-01", Guarantee.POWER_SAFE)
 def sync_before_ack(context: RuleContext) -> None:
+    """A commit is synced after it is written and before it is acknowledged."""
     run = record(context)
     for step, calls in _commits(run):
         if not _durable_files(calls, run):
@@ -116,15 +102,9 @@ def sync_before_ack(context: RuleContext) -> None:
             )
 
 
-@rule(
-    "POWER-02",
-    (
-        "Before a commit is acknowledged, the directory entries of the files that hold it "
-        "are synced."
-    ),
-    Guarantee.POWER_SAFE,
-)
+@rule("POWER-02", Guarantee.POWER_SAFE)
 def directories_synced(context: RuleContext) -> None:
+    """Before a commit is acknowledged, the directory entries of the files that hold it are synced."""
     run = record(context)
     points = {point.reply: point for point in run.disk.points if point.reply}
     for step, calls in _commits(run):
@@ -136,15 +116,11 @@ def directories_synced(context: RuleContext) -> None:
                 )
 
 
-@rule(
-    "POWER-03",
-    (
-        "After a power failure at any point, the store opens with a whole number of commits, "
-        "including all acknowledged ones. Opening it again gives the same state."
-    ),
-    Guarantee.POWER_SAFE,
-)
+@rule("POWER-03", Guarantee.POWER_SAFE)
 def power_loss(context: RuleContext) -> None:
+    """After a power failure at any point, the store opens with a whole number of commits, including
+    all acknowledged ones. Opening it again gives the same state.
+    """
     run = record(context)
     rng = random.Random(context.seed)
     check_crash_states(context, run, prefix_states(run.disk.points))
@@ -156,15 +132,11 @@ def power_loss(context: RuleContext) -> None:
     )
 
 
-@rule(
-    "POWER-04",
-    (
-        "On a file system that persists a file's length before its data, the store either "
-        "meets POWER-03 or raises a `StorageError`."
-    ),
-    Guarantee.POWER_SAFE,
-)
+@rule("POWER-04", Guarantee.POWER_SAFE)
 def power_loss_with_holes(context: RuleContext) -> None:
+    """On a file system that persists a file's length before its data, the store either meets
+    POWER-03 or raises a `StorageError`.
+    """
     run = record(context)
     rng = random.Random(context.seed)
     all_states = crash_states(run.disk.points, rng, holes=True)
@@ -182,14 +154,7 @@ def check_crash_states(
 ) -> None:
     """Open the store twice in each crash state, and check what it holds.
 
-    Args:
-        context: The rule's context.
-        run: The run that the states come from.
-        states: The crash states.
-        allow_refusal: Accept a `StorageError` instead of the data.
-
-    Raises:
-        RuleViolation: The store lost or mixed up data, or failed to open.
+    With `allow_refusal`, a `StorageError` is accepted instead of the data.
     """
     reopener = Reopener(context, run.directory, context.seed, STEPS)
     for crash in states:

@@ -12,18 +12,17 @@ from mosaik.testing.storage.builders import make_entries, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
-from mosaik.testing.storage.rulebook.assertions import assert_raises, view_of
+from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_equal, assert_raises
+from mosaik.testing.storage.workload import read_view
 
 #: The number of batches written while the log is read, and the number of entries in each.
 _BATCHES: Final = 40
 _BATCH_SIZE: Final = 7
 
 
-@rule(
-    "READ-01",
-    "A read between two commits sees only whole batches, including all acknowledged ones.",
-)
+@rule("READ-01")
 def read_between_commits(context: RuleContext) -> None:
+    """A read between two commits sees only whole batches, including all acknowledged ones."""
     asyncio.run(_read_while_written(context))
 
 
@@ -37,7 +36,7 @@ async def _read_while_written(context: RuleContext) -> None:
         for at in range(0, total, _BATCH_SIZE):
             writer.write(log, WriteBatch(entries=written[at : at + _BATCH_SIZE]), outcomes.append)
             minimum = len(outcomes) * _BATCH_SIZE
-            seen = len((await writer.call(lambda: view_of(log))).entries)
+            seen = len((await writer.call(lambda: read_view(log))).entries)
             if seen % _BATCH_SIZE or seen < minimum:
                 raise RuleViolation(
                     f"with {minimum} entries acknowledged in batches of {_BATCH_SIZE}, a "
@@ -45,20 +44,14 @@ async def _read_while_written(context: RuleContext) -> None:
                 )
     finally:
         await writer.close()
-    if outcomes != [None] * _BATCHES:
-        raise RuleViolation(
-            f"all {_BATCHES} batches should succeed, but their outcomes are {outcomes}"
-        )
+    assert_equal(outcomes, [None] * _BATCHES, "the batches failed with")
 
 
-@rule(
-    "READ-02",
-    (
-        "Reading from or writing to a closed store raises `StorageClosed`. Closing it twice is "
-        "allowed."
-    ),
-)
+@rule("READ-02")
 def closed_store(context: RuleContext) -> None:
+    """Reading from or writing to a closed store raises `StorageClosed`. Closing it twice is
+    allowed.
+    """
     store = context.open()
     log = store.log(make_identity())
     log.append(make_entries(3))
@@ -76,8 +69,9 @@ def closed_store(context: RuleContext) -> None:
             call()
 
 
-@rule("READ-03", "`verify` reads the whole log and reports its progress in index order.")
+@rule("READ-03")
 def verify(context: RuleContext) -> None:
+    """`verify` reads the whole log and reports its progress in index order."""
     store = context.open()
     log = store.log(make_identity())
     store.verify(log)
@@ -89,14 +83,11 @@ def verify(context: RuleContext) -> None:
         raise RuleViolation(f"verifying entries 11 to 3000 reported the progress {reported}")
 
 
-@rule(
-    "READ-04",
-    (
-        "`describe` returns the store's URL and engine, contains no password, and does not "
-        "change as data is written."
-    ),
-)
+@rule("READ-04")
 def describe(context: RuleContext) -> None:
+    """`describe` returns the store's URL and engine, contains no password, and does not change as
+    data is written.
+    """
     store = context.open()
     before = store.describe()
     if not (before.url and before.engine):
@@ -106,18 +97,14 @@ def describe(context: RuleContext) -> None:
         raise RuleViolation("the description contains the password from the URL")
     store.log(make_identity()).append(make_entries(1))
     store.idle()
-    if store.describe() != before:
-        raise RuleViolation(f"the description changed from {before} to {store.describe()}")
+    assert_equal(store.describe(), before, "the description changed to")
 
 
-@rule(
-    "READ-05",
-    (
-        "Opening a store twice in one process either gives two handles to the same data or "
-        "raises a `StorageError`."
-    ),
-)
+@rule("READ-05")
 def open_twice(context: RuleContext) -> None:
+    """Opening a store twice in one process either gives two handles to the same data or raises a
+    `StorageError`.
+    """
     first = context.open()
     log, expected = first.log(make_identity()), make_entries(5)
     log.append(expected)
@@ -131,28 +118,15 @@ def open_twice(context: RuleContext) -> None:
     more = make_entries(2, log.last_id)
     twin.append(more)
     second.close()
-    if view_of(log).entries != (*expected, *more):
-        raise RuleViolation(
-            f"entries appended through one handle are not visible through the other: {view_of(log)}"
-        )
+    assert_entries(log, [*expected, *more], "after an append through another handle")
     log.append(make_entries(1, log.last_id))  # Closing the second handle must not close the first.
 
 
-@rule(
-    "READ-06",
-    (
-        "A clean close immediately after a commit loses nothing, even if the store defers "
-        "some writes."
-    ),
-    Guarantee.KILL_SAFE,
-)
+@rule("READ-06", Guarantee.KILL_SAFE)
 def close_after_commit(context: RuleContext) -> None:
+    """A clean close immediately after a commit loses nothing, even if the store defers some writes."""
     log, expected = context.open_log(), make_entries(50, size=2_000)
     log.append(expected)
     log.truncate(30)
     log = context.reopen()
-    if view_of(log).entries != tuple(expected[:29]):
-        raise RuleViolation(
-            "the store was closed right after a truncation to 29 entries, but then held "
-            f"{view_of(log)}"
-        )
+    assert_entries(log, expected[:29], "after a truncation, closing and reopening")

@@ -1,4 +1,4 @@
-"""SPACE rules: pruning keeps a store small and fast, and is the way out of a full store."""
+"""SPACE rules and ERR-08: pruning keeps a store small and fast, and is the way out of a full store."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from mosaik.errors import ConfigError, StorageFull, StoragePoisoned
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
-from mosaik.storage import GroupLog
+from mosaik.storage import GroupLog, Store
 from mosaik.testing.storage.builders import make_entries, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
@@ -36,19 +36,15 @@ def _stored_bytes(context: RuleContext, directory: Path) -> int:
     return total
 
 
-@rule(
-    "SPACE-01",
-    (
-        "A store gives back or reuses the space of pruned entries: with at most 4 MiB of entries "
-        "left at any time, its files stay below 48 MiB."
-    ),
-)
+@rule("SPACE-01")
 def space_is_reused(context: RuleContext) -> None:
+    """A store gives back or reuses the space of pruned entries: with at most 4 MiB of entries left
+    at any time, its files stay below 48 MiB.
+    """
     directory = context.make_fast_directory("space")
     with closing(context.backend.open(directory)) as store:
         log = store.log(make_identity())
-        if not context.backend.files(directory):
-            raise NotApplicable("the store has no local files")
+        context.require_files(directory)
         for written in range(2, 66, 2):
             _append(log, 2 * _PER_MIB)
             log.prune_prefix(log.last_id.index - 2 * _PER_MIB)
@@ -59,8 +55,9 @@ def space_is_reused(context: RuleContext) -> None:
                 )
 
 
-@rule("SPACE-02", "Pruning and reading do not get slower with the number of earlier prunes.")
+@rule("SPACE-02")
 def cost_is_constant(context: RuleContext) -> None:
+    """Pruning and reading do not get slower with the number of earlier prunes."""
     with closing(context.backend.open(context.make_fast_directory("prunes"))) as store:
         log = store.log(make_identity())
         log.append(make_entries(5))
@@ -108,19 +105,42 @@ def _check_way_out(log: GroupLog[Any], what: str) -> None:
             raise RuleViolation(f"the {what} is still full after a prune: {error}") from error
 
 
-@rule(
-    "SPACE-03",
-    (
-        "A store with a `map_size` option whose map is full accepts a batch that records a "
-        "snapshot and prunes, and then accepts entries again."
-    ),
-)
-def full_map_can_be_pruned(context: RuleContext) -> None:
+def _open_with_small_map(context: RuleContext, size: str) -> Store:
     try:
-        store = context.backend.open(context.directory, query="map_size=2MiB&max_map_size=2MiB")
+        return context.backend.open(context.directory, query=f"map_size={size}&max_map_size={size}")
     except ConfigError as error:
         raise NotApplicable(f"the store has no map_size option: {error}") from error
-    with closing(store):
+
+
+@rule("ERR-08")
+def map_full(context: RuleContext) -> None:
+    """A store with a `map_size` option raises `StorageFull` when its map is full, keeps its data,
+    and accepts writes again once the map may grow.
+    """
+    with closing(_open_with_small_map(context, "1MiB")) as store:
+        log = store.log(make_identity())
+        try:
+            for _ in range(64):
+                log.append(make_entries(1, log.last_id, size=50_000))
+        except StorageFull:
+            pass
+        else:
+            raise RuleViolation("64 entries of 50,000 bytes were accepted into a map of 1 MiB")
+        acknowledged = log.get_range(1, log.last_id.index)
+    log = context.open_log()
+    if not acknowledged or log.get_range(1, log.last_id.index) != acknowledged:
+        raise RuleViolation(
+            f"{len(acknowledged)} entries were acknowledged, but the reopened log ends at {log.last()}"
+        )
+    log.append(make_entries(1, log.last_id, size=50_000))
+
+
+@rule("SPACE-03")
+def full_map_can_be_pruned(context: RuleContext) -> None:
+    """A store with a `map_size` option whose map is full accepts a batch that records a snapshot
+    and prunes, and then accepts entries again.
+    """
+    with closing(_open_with_small_map(context, "2MiB")) as store:
         _check_way_out(store.log(make_identity()), "map")
 
 
@@ -141,18 +161,14 @@ def _small_disk(directory: Path) -> Generator[None]:
         run("umount", "--lazy")
 
 
-@rule(
-    "SPACE-04",
-    (
-        "A store that has filled its disk and raised `StorageFull` accepts a batch that records a "
-        "snapshot and prunes, and then accepts entries again. The rule needs root, to mount a disk."
-    ),
-)
+@rule("SPACE-04")
 def full_disk_can_be_pruned(context: RuleContext) -> None:
+    """A store that has filled its disk and raised `StorageFull` accepts a batch that records a
+    snapshot and prunes, and then accepts entries again. The rule needs root, to mount a disk.
+    """
     directory = context.make_fast_directory("probe")
     with closing(context.backend.open(directory)):
-        if not context.backend.files(directory):
-            raise NotApplicable("the store has no local files")
+        context.require_files(directory)
     if not context.opens_on_tmpfs:
         raise NotApplicable("the store cannot be opened on tmpfs")
     directory = context.make_directory("disk")

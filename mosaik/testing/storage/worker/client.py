@@ -52,11 +52,17 @@ class WorkerProcess:
     """A handle to a worker process, which opens and uses one store on command.
 
     Attributes:
-        pid: The process id.
         status: The exit status or negated signal number, or None until the worker has been reaped.
     """
 
-    def __init__(self, server: _ForkServerProcess, pid: int, channel: socket.socket) -> None:
+    def __init__(
+        self,
+        server: _ForkServerProcess,
+        pid: int,
+        channel: socket.socket,
+        backend: BackendUnderTest,
+    ) -> None:
+        self._backend = backend
         self._server = server
         self._channel = channel
         self.pid = pid
@@ -106,22 +112,31 @@ class WorkerProcess:
         return self.receive_until("", timeout=timeout)[0]
 
     def call(self, name: str, *arguments: str | int) -> str:
-        """Send a command that must succeed, and return its reply.
-
-        Raises:
-            RuleViolation: The store raised an exception.
-        """
+        """Send a command that must succeed, and return its reply."""
         reply = self.request(name, *arguments)
         if reply.startswith(("refused", "untyped")):
             raise RuleViolation(f"{name}: {reply}")
         return reply
 
-    def run(self, seed: int | str, first: int, count: int) -> None:
-        """Commit `count` workload steps starting at `first`, all of which must be acknowledged.
+    def place(self, directory: Path) -> tuple[str, str]:
+        """Return the arguments with which a command names the store for a directory."""
+        return self._backend.url(directory), str(directory)
 
-        Raises:
-            RuleViolation: A commit failed.
-        """
+    def open(self, directory: Path) -> None:
+        """Open the store for a directory, which must succeed."""
+        self.call("open", *self.place(directory))
+
+    def try_open(self, directory: Path) -> str:
+        """Open the store for a directory, and return `opened` or the error."""
+        return self.request("open", *self.place(directory))
+
+    def try_step(self, seed: int, step: int) -> str:
+        """Commit one workload step, and return its `ack` or `failed` reply."""
+        self.send("run", seed, step, 1)
+        return self.receive_until("ran")[-2]
+
+    def run(self, seed: int | str, first: int, count: int) -> None:
+        """Commit `count` workload steps starting at `first`, all of which must be acknowledged."""
         self.send("run", seed, first, count)
         lines = self.receive_until("ran", "untyped")
         if f"ack {first + count - 1}" not in lines:
@@ -131,10 +146,10 @@ class WorkerProcess:
             )
 
     def read(
-        self, seed: int | str, limit: int, url: str, directory: Path, timeout: float = REPLY_TIMEOUT
+        self, seed: int | str, limit: int, directory: Path, timeout: float = REPLY_TIMEOUT
     ) -> Observation:
         """Open the store unless the worker already has, and match it against steps up to `limit`."""
-        reply = self.request("read", seed, limit, url, str(directory), timeout=timeout)
+        reply = self.request("read", seed, limit, *self.place(directory), timeout=timeout)
         return msgspec.json.decode(reply.removeprefix("read "), type=Observation)
 
     def wait_readable(self, seconds: float) -> None:
@@ -159,9 +174,8 @@ class WorkerProcess:
     def kill(self) -> None:
         """Kill the worker with SIGKILL and reap it. Replies that it already sent can still be received."""
         if self.status is None:
-            os.kill(
-                self.pid, signal.SIGKILL
-            )  # The pid cannot be reused before the fork server reaps it.
+            # The pid cannot be reused before the fork server reaps it.
+            os.kill(self.pid, signal.SIGKILL)
             self.wait()
 
     def wait(self) -> int:
@@ -177,8 +191,6 @@ class WorkerProcess:
 
 
 class _ForkServerProcess:
-    """A handle to the fork server process."""
-
     def __init__(self) -> None:
         self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
@@ -204,11 +216,11 @@ class _ForkServerProcess:
             raise RuntimeError(f"the fork server exited with status {self._process.wait()}")
         return json.loads(reply)
 
-    def fork(self) -> WorkerProcess:
+    def fork(self, backend: BackendUnderTest) -> WorkerProcess:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
             pid = self.request("fork", descriptors=[theirs.fileno()])
-        return WorkerProcess(self, pid, ours)
+        return WorkerProcess(self, pid, ours, backend)
 
     def close(self) -> None:
         self._channel.close()
@@ -227,7 +239,7 @@ def start_worker(backend: BackendUnderTest) -> WorkerProcess:
             server = _start_warm_server(backend)
             _servers[backend] = server
             finalize(backend, server.close)  # This also runs at interpreter exit.
-        return server.fork()
+        return server.fork(backend)
 
 
 def _start_warm_server(backend: BackendUnderTest) -> _ForkServerProcess:
@@ -239,11 +251,10 @@ def _start_warm_server(backend: BackendUnderTest) -> _ForkServerProcess:
     server = _ForkServerProcess()
     with tempfile.TemporaryDirectory(prefix="mosaik-kit-") as scratch:
         directory = Path(scratch).resolve()
-        url = backend.url(directory)
-        scheme = url.partition(":")[0]
-        worker = server.fork()
+        scheme = backend.url(directory).partition(":")[0]
+        worker = server.fork(backend)
         try:
-            worker.request("open", url, str(directory))
+            worker.try_open(directory)
             worker.send("run", 0, 1, 2)
             worker.receive_until("ran", "refused", "untyped")
             worker.request("close")

@@ -61,9 +61,6 @@ class WorkerLoop:
 
     Each `do_` method implements one command. A command that raises replies `refused …` for a
     `StorageError` and `untyped …` for any other exception.
-
-    Args:
-        channel: The socket for commands and replies.
     """
 
     def __init__(self, channel: socket.socket) -> None:
@@ -89,6 +86,11 @@ class WorkerLoop:
 
     # Store commands
 
+    @property
+    def _opened(self) -> Store:
+        assert self._store is not None
+        return self._store
+
     def _open(self, url: str, directory: str) -> Store:
         self._store = open_storage(url, peer=PEER, data_dir=data_dir(url, directory))
         return self._store
@@ -105,11 +107,10 @@ class WorkerLoop:
         Reply `begin N` and then `ack N` or `failed N …` for each step, and `ran` at the end.
         """
         self._select_workload(seed)
-        assert self._store is not None
         for number in range(first, first + count):
             self._reply(f"begin {number}")
             try:
-                self._workload.commit(self._store, self._logs, number)
+                self._workload.commit(self._opened, self._logs, number)
             except Exception as error:  # noqa: BLE001  # reported to the rule
                 kind = "" if isinstance(error, StorageError) else "untyped "
                 self._reply(f"failed {number} {kind}{type(error).__name__}: {error}")
@@ -119,32 +120,23 @@ class WorkerLoop:
 
     def do_append(self, tag: int | str, logs: int, count: int) -> None:
         """Make `count` commits that each append one entry to the first `logs` logs. Reply `appended`."""
-        assert self._store is not None
         for _ in range(count):
-            self._store.commit(
-                [
-                    (
-                        log,
-                        WriteBatch(
-                            entries=make_entries(1, log.last_id, term=_HIGH_TERM, tag=f"{tag}:")
-                        ),
-                    )
-                    for log in self._logs[:logs]
-                ]
-            )
+            batches: list[tuple[GroupLog[Any], WriteBatch[Any]]] = []
+            for log in self._logs[:logs]:
+                entries = make_entries(1, log.last_id, term=_HIGH_TERM, tag=f"{tag}:")
+                batches.append((log, WriteBatch(entries=entries)))
+            self._opened.commit(batches)
         self._reply("appended")
 
     def do_fill(self, size: int) -> None:
         """Append an entry of `size` bytes to a log outside the workload. Reply `filled`."""
-        assert self._store is not None
-        log = self._store.log(make_identity("fill"))
+        log = self._opened.log(make_identity("fill"))
         log.append(make_entries(1, log.last_id, size=size))
         self._reply("filled")
 
     def do_write(self, *specs: tuple[int, str]) -> None:
         """Commit encoded batch specs, each paired with the position of its log. Reply `written`."""
-        assert self._store is not None
-        self._store.commit(
+        self._opened.commit(
             [(self._logs[at], decode_spec(text).batch(self._logs[at])) for at, text in specs]
         )
         self._reply("written")
@@ -184,8 +176,7 @@ class WorkerLoop:
 
     def do_idle(self) -> None:
         """Let the store do its deferred work, such as writing the watermark. Reply `idle`."""
-        assert self._store is not None
-        self._store.idle()
+        self._opened.idle()
         self._reply("idle")
 
     def do_close(self) -> None:
@@ -259,11 +250,7 @@ class WorkerLoop:
 
 
 class ForkServer:
-    """The command loop of the fork server.
-
-    Args:
-        channel: The socket for commands and replies.
-    """
+    """The command loop of the fork server."""
 
     def __init__(self, channel: socket.socket) -> None:
         self._channel = channel
@@ -285,9 +272,8 @@ class ForkServer:
                 load_plugin(each)
         for name in names:
             if name not in sys.modules:
-                with suppress(
-                    Exception
-                ):  # Some modules can be created only by their package. Workers import those.
+                # Some modules can be created only by their package. Workers import those.
+                with suppress(Exception):
                     importlib.import_module(name)
         return len(os.listdir("/proc/self/task"))
 
@@ -315,9 +301,8 @@ class ForkServer:
 def main() -> None:
     """Run the fork server on the socket that is standard input."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    signal.signal(
-        signal.SIGINT, signal.SIG_IGN
-    )  # The parent stops this process by closing the socket.
+    # The parent stops this process by closing the socket.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     logging.disable()
     ForkServer(socket.socket(fileno=os.dup(0))).serve()
 

@@ -56,6 +56,7 @@ class StoreProxy:
 
     def __init__(self, inner: Store) -> None:
         self.inner = inner
+        self.shared = self  # A writer thread commits through this.
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.inner, name)
@@ -97,13 +98,14 @@ class Plugin(EnginePlugin[Options]):
         path = Path(url.path)
         path.mkdir(parents=True, exist_ok=True)
         beside = SidecarFiles(path / f"lock.{os.getpid()}", path / "mosaik.watermark")
-        return open_engine_store(
+        opened = open_engine_store(
             lambda: self.connect(Location(url=url, path=path), options),
             key=f"{self.scheme}:{path}",
             url=str(url),
             peer=peer,
             sidecars=beside if self.watermark else None,
         )
+        return Store(opened)
 
 
 class AcceptsGaps(StoreProxy):
