@@ -6,6 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+import pytest
+
 from mosaik.storage.store.batch import _BatchError
 from tests.planting import Bug, Patches, register
 
@@ -24,7 +26,11 @@ class StorageBug(Bug):
 
 def _replace(target: tuple[Any, str], replacement: Replacement) -> Patches:
     """Replace a function, given as its class or module and its name."""
-    return Patches(lambda patch: patch.setattr(*target, _wrap(getattr(*target), replacement)))
+
+    def plant(patch: pytest.MonkeyPatch) -> None:
+        patch.setattr(*target, _wrap(getattr(*target), replacement))
+
+    return Patches(plant)
 
 
 def _wrap(original: Original, replacement: Replacement) -> Callable[..., Any]:
