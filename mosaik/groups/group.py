@@ -15,10 +15,9 @@ from mosaik._util.loops import require_loop
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated
 from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.config import Changes, ConsensusConfig, GroupConfig
-from mosaik.groups.reconfigure import reconfigure
 from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch
-from mosaik.groups.runtime import changes
 from mosaik.groups.runtime.backup import stream_group
+from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.session import Proposer, Session, SharedSession, open_session, skip_ahead
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
@@ -477,7 +476,7 @@ class Group(Generic[C, Q, R]):
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         self._require_open()
-        return await changes.upgrade(self._running)
+        return await upgrade(self._running)
 
     # -- membership ---------------------------------------------------------------------------------
 
@@ -516,7 +515,7 @@ class Group(Generic[C, Q, R]):
             OutcomeUnknown: The request timed out. The transfer may still happen.
         """
         self._require_open()
-        await changes.transfer(self._running, peer)
+        await transfer(self._running, peer)
 
     async def remove(self, peer: PeerId) -> None:
         """Remove another member from the group permanently. Any member may call this.
@@ -531,7 +530,7 @@ class Group(Generic[C, Q, R]):
             OutcomeUnknown: No leader replied in time. The removal may still happen.
         """
         self._require_open()
-        await changes.remove(self._running, peer)
+        await remove(self._running, peer)
 
     async def leave(self, *, end_cluster: bool = False) -> None:
         """Leave the group permanently: remove this node from the membership and delete its log.
@@ -552,7 +551,7 @@ class Group(Generic[C, Q, R]):
             StorageUnavailable: The node was removed, but its log could not be deleted.
         """
         self._require_open()
-        await changes.leave(self._running, end_cluster=end_cluster)
+        await leave(self._running, end_cluster=end_cluster)
         self._open = False
         self._running.handles -= 1
 

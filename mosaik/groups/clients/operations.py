@@ -17,9 +17,8 @@ import msgspec
 
 from mosaik.errors import GroupError, Offline, UnknownMember
 from mosaik.groups.config import SETTINGS
-from mosaik.groups.reconfigure import reconfigure
 from mosaik.groups.runtime.backup import stream_group
-from mosaik.groups.runtime.changes import remove, transfer, upgrade
+from mosaik.groups.runtime.changes import reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.status.build import is_connected

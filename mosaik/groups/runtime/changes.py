@@ -1,14 +1,22 @@
-"""The changes that a caller can ask of a running group: leave, remove, transfer and upgrade."""
+"""The changes that a caller can ask of a running group: of its members, leader, version and settings."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Any, Final
 
-from mosaik.consensus import LAST_VOTER, Done, Leave, Refused, TransferLeadership
+from mosaik._util.validation import did_you_mean
+from mosaik.consensus import LAST_VOTER, ChangeSettings, Done, Leave, Refused, TransferLeadership
 from mosaik.errors import ConfigError, GroupError, OutcomeUnknown
+from mosaik.groups.config import SETTINGS, ConsensusConfig
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.primitives.membership import Configuration
+
+#: Seconds. A shorter timeout may never outlast a round trip and a sync. Nothing could then be committed,
+#: not even the entry that would undo the change.
+_MIN_TIMEOUT: Final = 0.1
 
 
 async def leave(running: RunningGroup, *, end_cluster: bool) -> None:
@@ -38,7 +46,7 @@ async def transfer(running: RunningGroup, peer: bytes | None) -> None:
 async def upgrade(running: RunningGroup) -> int:
     """Put the newest machine version that every member runs in force, and return it."""
     target = 0
-    with contextlib.suppress(TimeoutError):
+    with suppress(TimeoutError):
         async with asyncio.timeout(running.leader_timeout):
             await running.caught_up()
             while (view := running.view) is None:
@@ -47,7 +55,7 @@ async def upgrade(running: RunningGroup) -> int:
             while running.state.machine_version.value < target:
                 # Repeat the request: the leader may change, or lack a bond for a moment.
                 running.host.activation.request_upgrade()
-                with contextlib.suppress(TimeoutError):
+                with suppress(TimeoutError):
                     async with asyncio.timeout(running.settings.heartbeat_interval):
                         await running.state.machine_version.until(lambda now: now >= target)
             return running.state.machine_version.value
@@ -87,3 +95,87 @@ async def _request_change(
                 "discard its data; call leave(end_cluster=True) if that is intended"
             )
         raise GroupError(f"{operation}: {answer.reason}")
+
+
+async def reconfigure(running: RunningGroup, changes: Mapping[str, Any]) -> ConsensusConfig:
+    """Change the settings, and return them once they are committed and applied on this node.
+
+    The leader does not reply to a change; see `mosaik.consensus.membership.settings`. So each round
+    reads the committed settings as a strong query would, and requests a compare-and-swap if they differ.
+    """
+    for name in changes:
+        if name not in SETTINGS:
+            raise ConfigError(f"{name!r} cannot be reconfigured; {did_you_mean(name, SETTINGS)}")
+    changes = {name: value for name, value in changes.items() if value is not None}
+    timeout = running.leader_timeout
+    try:
+        async with asyncio.timeout(timeout):
+            while (settings := await _try_reconfigure(running, changes)) is None:
+                pass
+            return settings
+    except TimeoutError:
+        raise OutcomeUnknown(
+            f"reconfigure: not committed within {timeout:g} s; it may still happen. Check that the "
+            "group has a quorum, and repeat the call"
+        ) from None
+
+
+async def _try_reconfigure(
+    running: RunningGroup, changes: Mapping[str, Any]
+) -> ConsensusConfig | None:
+    """Return the committed settings if they include the changes. Otherwise request those."""
+    await running.caught_up()
+    applier, declared = running.host.applier, running.config.consensus
+    applied = applier.applied
+    for index, configuration in applier.metadata(b"").configs[-1:]:
+        current = declared.with_settings(configuration.settings)
+        wanted = current.with_changes(changes)
+        if wanted == current:
+            return current
+        _require_feasible(configuration, wanted)
+        _require_reversible(wanted, known=(declared, current))
+        if running.view is not None:
+            running.port.push(ChangeSettings(index, wanted.settings()))
+    with suppress(TimeoutError):
+        async with asyncio.timeout(running.settings.heartbeat_interval):
+            await running.state.applied.until(lambda now: now != applied)
+    return None
+
+
+def _require_feasible(configuration: Configuration, wanted: ConsensusConfig) -> None:
+    voters = len(configuration.voters)
+    if wanted.max_voters < voters:
+        raise ConfigError(
+            f"max_voters ({wanted.max_voters}) is below the number of voters ({voters}). Stop and "
+            "remove() the surplus voters first; started again afterwards, they join as learners"
+        )
+
+
+def _require_reversible(wanted: ConsensusConfig, known: tuple[ConsensusConfig, ...]) -> None:
+    """Refuse timeouts with which the group might stop for good. Those of ``known`` are acceptable."""
+    for name in ("election_timeout", "query_timeout"):
+        least = min(_MIN_TIMEOUT, *(getattr(each, name) for each in known))
+        if getattr(wanted, name) < least:
+            raise ConfigError(
+                f"{name} ({getattr(wanted, name)} s) must be at least {least} s, or the group may "
+                "be unable to change it back"
+            )
+    if _heartbeat_margin(wanted) < min(_MIN_TIMEOUT, *map(_heartbeat_margin, known)):
+        raise ConfigError(
+            f"with heartbeat_interval ({wanted.heartbeat_interval} s), heartbeat_jitter "
+            f"({wanted.heartbeat_jitter:g} s) and max_missed_heartbeats "
+            f"({wanted.max_missed_heartbeats}), members could disconnect between two heartbeats "
+            "and be unable to change it back; raise max_missed_heartbeats"
+        )
+    most = max(wanted.dead_voter_timeout, *(each.election_timeout_jitter for each in known))
+    if wanted.election_timeout_jitter > most:
+        raise ConfigError(
+            f"election_timeout_jitter ({wanted.election_timeout_jitter} s) must be at most {most} s, "
+            "because the group may wait that long for each new leader; durations are in seconds"
+        )
+
+
+def _heartbeat_margin(config: ConsensusConfig) -> float:
+    """Return the seconds by which a heartbeat may be late before its bond can end."""
+    shortest = config.heartbeat_interval - config.heartbeat_jitter
+    return shortest * config.max_missed_heartbeats - config.heartbeat_interval
