@@ -105,6 +105,12 @@ class Hs512(HsKey):
     algorithm, _size = "HS512", 64
 
 
+def _public_bytes(material: ec.EllipticCurvePublicKey | Ed25519PublicKey) -> bytes:
+    if isinstance(material, Ed25519PublicKey):
+        return material.public_bytes_raw()
+    return material.public_bytes(Encoding.X962, PublicFormat.CompressedPoint)
+
+
 class PublicKey(VerifyingKey):
     """The public half of an ECDSA or Ed25519 key pair."""
 
@@ -131,10 +137,8 @@ class PublicKey(VerifyingKey):
             ) from None
 
     @classmethod
-    def _encode(cls, material: ec.EllipticCurvePublicKey | Ed25519PublicKey) -> bytes:
-        if isinstance(material, Ed25519PublicKey):
-            return material.public_bytes_raw()
-        return material.public_bytes(Encoding.X962, PublicFormat.CompressedPoint)
+    def _encode(cls, material: Any) -> bytes:
+        return _public_bytes(material)
 
     def _fingerprint_input(self) -> bytes:
         return self.to_bytes()
@@ -188,7 +192,7 @@ class PrivateKey(SigningKey, Generic[V]):
         return material.private_numbers().private_value.to_bytes(cls._size, "big")
 
     def _fingerprint_input(self) -> bytes:
-        return self._verifying_class._encode(self.material.public_key())
+        return _public_bytes(self.material.public_key())
 
 
 class Es256(PublicKey):
