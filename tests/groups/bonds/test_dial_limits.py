@@ -123,6 +123,7 @@ async def test_group_does_not_bootstrap_alone_during_handshake_on_shared_connect
         return await initiate(mesh, link)
 
     monkeypatch.setattr(Mesh, "_initiate", slowly)
+    monkeypatch.setattr("mosaik.groups.bonds.acceptor.HANDSHAKE_TIMEOUT", 20.0)
     monkeypatch.setattr(bootstrap_guard, "CLAIM_TIMEOUT", 1.0)
     groups += join_many(nodes, 1, config, first=1)
     await asyncio.gather(*(group.when().online() for group in groups))
