@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import reprlib
 from typing import TYPE_CHECKING, Generic, Protocol, Self, TypeVar
 
 C_co = TypeVar("C_co", covariant=True)
@@ -55,3 +56,10 @@ def describe_misuse(request: object, expected: type) -> str:
     if isinstance(request, type) and issubclass(request, Command | Query):
         return f"call it with its arguments, as in {request.__name__}(...)"
     return "to build one, call a decorated method on the class, not on an instance"
+
+
+def preview(command: Any) -> str:
+    """Return a bounded ``repr``, which is safe for values that are deep, large or cyclic."""
+    brief = reprlib.Repr()
+    brief.maxstring = brief.maxother = 200
+    return f"{brief.repr(command):.200}"

@@ -6,9 +6,8 @@ from collections.abc import Callable
 from typing import Any, Final, Generic, TypeVar, overload
 
 from mosaik.errors import ConfigError, Rejected, VersionNotInForce
-from mosaik.groups.runtime.machine.apply import preview
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
-from mosaik.machines.calls import Returning
+from mosaik.machines.calls import Returning, preview
 from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.machine_record import describe_changed_default

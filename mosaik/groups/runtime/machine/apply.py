@@ -25,7 +25,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import reprlib
 import time
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -53,6 +52,7 @@ from mosaik.groups.runtime.machine.session_table import (
 )
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
+from mosaik.machines.calls import preview
 from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.machines.values.rejections import detach
 from mosaik.primitives.encoding.codec import Codec
@@ -83,13 +83,6 @@ _MAX_TAKEN: Final = 1024
 READ_BYTES: Final = 128 * 1024
 #: These exceptions are meant for the process. Anything else that a machine raises is an `ApplyError`.
 _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit)
-
-
-def preview(command: Any) -> str:
-    """Return a bounded ``repr``, which is safe for values that are deep, large or cyclic."""
-    brief = reprlib.Repr()
-    brief.maxstring = brief.maxother = 200
-    return f"{brief.repr(command):.200}"
 
 
 def apply_session_entry(

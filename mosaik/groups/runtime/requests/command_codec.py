@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from mosaik.errors import CodecError, FrameTooLarge
-from mosaik.groups.runtime.machine.apply import preview
-from mosaik.machines.calls import Command, describe_misuse
+from mosaik.machines.calls import Command, describe_misuse, preview
 from mosaik.machines.machine import Machine
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
