@@ -58,7 +58,7 @@ def describe_misuse(request: object, expected: type) -> str:
     return "to build one, call a decorated method on the class, not on an instance"
 
 
-def preview(command: Any) -> str:
+def preview(command: object) -> str:
     """Return a bounded ``repr``, which is safe for values that are deep, large or cyclic."""
     brief = reprlib.Repr()
     brief.maxstring = brief.maxother = 200
