@@ -28,6 +28,7 @@ from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.machines.noop import NoOp
 from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.values.classes import require_storable
 from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip
 from mosaik.storage.protocol import Storage
 from mosaik.storage.store.pool import Store
@@ -236,7 +237,7 @@ class _Joinable(_Stage, Generic[C, Q, R]):
         for role, declared, require in (
             ("command", machine.command_type, require_round_trip),
             ("query", machine.query_type, require_encodable),
-            ("result", machine.result_type, require_encodable),
+            ("result", machine.result_type, require_storable),
         ):
             try:
                 require(declared)

@@ -177,12 +177,13 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
         The machine keeps its newest 100,000 events, or 16 MiB of them, also in snapshots. The events
         of a command that raises are discarded. Overrides of `reset`, `snapshot` and `restore` must
-        call the inherited methods, which cover the events. An event of more than 18 MiB cannot be
-        delivered. Its command succeeds, and watchers get `Compacted`.
+        call the inherited methods, which cover the events. If an event cannot be encoded or exceeds
+        18 MiB, its command still succeeds. The node logs that, and watchers get `Compacted`.
 
         Args:
             key: The key by which watchers select the event, such as ``"seats/A1"``.
-            value: Any value that could be an argument of a command. It is encoded at once.
+            value: Any value that could be an argument of a command, or a container of such values. It is
+                encoded at once.
 
         Raises:
             ConfigError: No command is being applied.
@@ -211,9 +212,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     @property
     def result_type(self) -> Any:
-        """A tuple of all result types. A union of them might not be decodable."""
-        handlers = (*self.__definition.commands.values(), *self.__definition.queries.values())
-        return Any if not handlers else _tuple_of(*(each.result_type for each in handlers))
+        """A tuple of all result types, and of the state's types, whose values a result may hold."""
+        definition = self.__definition
+        handlers = (*definition.commands.values(), *definition.queries.values())
+        state = (each.of for each in definition.state.attributes.values())
+        return _tuple_of(Any, *(each.result_type for each in handlers), *state)
 
     def signature(self) -> Digest:
         """Return the digest of the machine's name. Override it to add settings that affect commands."""

@@ -205,7 +205,8 @@ async def test_join_refuses_nested_unencodable_field(node: FakeNode, what: str) 
 
     setattr(Odd, f"{what}_type", dict[str, tuple[Tree, ...]])
     with pytest.raises(
-        CodecError, match=rf"the {what} type of Odd: at \S+\.place: pathlib\.Path .* carry it as"
+        CodecError,
+        match=rf"the {what} type of Odd: at \S+\.place: pathlib\.Path .* the text, number",
     ):
         node.groups.with_key(KEY).with_state_machine(Odd()).join()
 

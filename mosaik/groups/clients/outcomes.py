@@ -35,7 +35,8 @@ class OutcomeCodec:
         """Encode a result, or raise `CodecError` if it would not arrive as it is or is too large."""
         data = self._results.encode(result)
         if not data:
-            raise CodecError(f"a {type(result).__name__} cannot be sent to a client; {_REMEDY}")
+            problem = self._results.describe_problem(result)
+            raise CodecError(f"a {type(result).__name__} cannot be sent to a client: {problem}")
         if len(data) > MAX_PAYLOAD:
             raise FrameTooLarge(
                 f"the result takes {len(data)} bytes; the limit is {MAX_PAYLOAD}. Read it in parts"

@@ -29,7 +29,7 @@ from mosaik.machines.declarations.annotations import (
 )
 from mosaik.machines.declarations.methods import NAME_FIELD, Method
 from mosaik.machines.declarations.state import Attribute, DeclaredState
-from mosaik.machines.values.classes import require_storable
+from mosaik.machines.values.classes import require_storable_state
 from mosaik.machines.values.sets import stable_set_type
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.records import is_record
@@ -212,7 +212,7 @@ class Definition:
                         "it as Final if it is a setting that __init__ assigns"
                     )
                 of = substitute(evaluate(annotation, base, where), self._bindings[base])
-                require_supported(of, where, require_storable)
+                require_supported(of, where, require_storable_state)
                 attributes[name] = Attribute(where, of, members[name])
         return attributes
 

@@ -6,18 +6,35 @@ A machine that has emitted nothing writes none.
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Iterable, Iterator
+import logging
+from collections import UserList, deque
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any, Final
 
+import msgspec
+
 from mosaik.machines.events import EventHistory
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.canonical import encode_canonical
+from mosaik.primitives.encoding.codec import to_plain
 
 #: An event that repeats the largest command still fits in a frame to a client.
 _MAX_EVENT_BYTES: Final = 18 << 20
 _MARK: Final = b"\0events"
-_codec: Final[Codec[Any]] = Codec(Any, limit=sys.maxsize)
+
+log = logging.getLogger("mosaik.groups")
+
+
+def _to_plain(value: Any) -> Any:
+    """Convert the containers that only state can hold to those that a watcher can decode."""
+    items: Any = value
+    if isinstance(value, Mapping | deque | UserList):
+        plain = dict(items) if isinstance(value, Mapping) else list(items)
+        return msgspec.Raw(encode_canonical(plain, _encode))
+    return to_plain(value)
+
+
+_encode: Final = msgspec.msgpack.Encoder(enc_hook=_to_plain).encode
 
 
 class Emitter:
@@ -25,19 +42,29 @@ class Emitter:
 
     def __init__(self) -> None:
         self.history: Final = EventHistory()
-        self.pending: Final[list[tuple[str, bytes]]] = []
+        #: The key and the encoded value of each event, or None for one that cannot be delivered.
+        self.pending: Final[list[tuple[str, bytes] | None]] = []
 
     def emit(self, key: str, value: object) -> None:
-        """Encode an event and add it to `pending`; see `Machine.emit`."""
-        self.pending.append((key, _codec.encode_canonical(value)))
+        """Encode an event and add it to `pending`. It does not raise for any value; see `Machine.emit`."""
+        try:
+            encoded = encode_canonical(value, _encode)
+            size = len(key.encode()) + len(encoded)
+            if size > _MAX_EVENT_BYTES:
+                raise OverflowError(f"it has {size:,} bytes; the limit is {_MAX_EVENT_BYTES:,}")
+        except (NotImplementedError, OverflowError, TypeError, ValueError) as error:
+            log.error("the event %.100r is lost, so watchers get Compacted: %s", key, error)  # noqa: TRY400 - the message suffices
+            self.pending.append(None)
+        else:
+            self.pending.append((key, encoded))
 
     def publish(self) -> None:
         """Move the pending events to the history."""
-        for key, value in self.pending:
-            if len(key.encode()) + len(value) > _MAX_EVENT_BYTES:
+        for event in self.pending:
+            if event is None:
                 self.history.skip()
             else:
-                self.history.append(key, value)
+                self.history.append(*event)
         self.pending.clear()
 
     def snapshot(self) -> Iterator[bytes]:

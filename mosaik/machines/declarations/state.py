@@ -7,8 +7,8 @@ A snapshot must show the state at one log position, while later commands modify 
 capture shows. Starting one takes a shallow copy of an attribute that is a container of immutable
 items or a guarded dict, and a walk through any other attribute.
 
-A large dict of mutable values is replaced by a guarded one after the command that made it large. So
-every replica does that at the same log position, whenever it takes its snapshots.
+A large dict of mutable values is replaced by a guarded one after the command or the restore that made
+it large, so that a snapshot need not copy it twice. The guard is no part of the state.
 
 A snapshot is one stream of `mosaik.machines.values.stream`. Each attribute is a chunk with its name,
 followed by the chunks of its value. An empty name ends the series.
@@ -127,7 +127,7 @@ class DeclaredState:
         for name in self.guardable:
             is_large = type(values[name]) in GUARDED and len(values[name]) > _SMALL_DICT
             # A dict that is also somewhere else must remain one object.
-            if is_large and _references(values, name) == _references({name: {}}, name):
+            if is_large and _is_only_there(values, name):
                 values[name] = guard(values[name])
 
     @contextmanager
@@ -179,20 +179,23 @@ class DeclaredState:
     def restore(self, values: dict[str, Any], chunks: Iterable[bytes]) -> None:
         """Replace the state. It takes no more chunks than `snapshot` produced."""
         for name in self.attributes:
-            _free(values[name])  # First, so that memory never holds both states.
+            if _is_only_there(values, name):
+                _free(values[name])  # First, so that memory never holds both states.
         self.reset(values)
         remaining = iter(chunks)
         with closing(Reader(self._classes)) as reader:
             for chunk in remaining:
                 if chunk == _END:
-                    return
+                    break
                 name = self._name_in(chunk)
                 try:
                     values[name] = reader.read(chain.from_iterable(map(unpack, remaining)))
                 except CodecError as error:
                     where = self.attributes[name].where
                     raise CodecError(f"{where} cannot be restored: {error}") from error
-        raise CodecError(f"the snapshot of {self._machine} is incomplete")
+            else:
+                raise CodecError(f"the snapshot of {self._machine} is incomplete")
+        self.guard_large_dicts(values)
 
     def _name_in(self, chunk: bytes) -> str:
         name = chunk.removesuffix(_END).decode(errors="replace")
@@ -222,8 +225,10 @@ def _mismatch(of: Any, default: Any) -> str:
     return ""
 
 
-def _references(values: dict[str, Any], name: str) -> int:
-    return sys.getrefcount(values[name])
+def _is_only_there(values: dict[str, Any], name: str) -> bool:
+    """Return True if nothing but the attribute refers to its value."""
+    probe = {name: object()}
+    return sys.getrefcount(values[name]) == sys.getrefcount(probe[name])
 
 
 def _free(value: Any) -> None:

@@ -14,12 +14,20 @@ from collections import abc
 from collections.abc import Iterable, Mapping
 from enum import Enum
 from functools import lru_cache
-from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, NamedTuple, get_args, get_origin
 
 import msgspec
 
 from mosaik.errors import CodecError
-from mosaik.machines.values.shapes import ATOMS, STANDARD, Names, Shape, UnsupportedValue, shape_of
+from mosaik.machines.values.shapes import (
+    ATOMS,
+    STANDARD,
+    Names,
+    Shape,
+    UnsupportedValue,
+    cached_properties,
+    shape_of,
+)
 from mosaik.primitives.encoding.annotations import annotations_within, class_in, is_union, unaliased
 from mosaik.primitives.encoding.records import RecordField, fields_of, is_model, is_record
 from mosaik.primitives.encoding.wire_type import validated_class
@@ -37,6 +45,8 @@ def _classes_within(of: Any) -> Iterable[tuple[str, Any, Any]]:
         is_indirect = is_union(part) or cls is Annotated or unaliased(part) is not part
         if isinstance(cls, type) and not is_indirect:
             yield path, part, validated_class(cls) or cls
+        elif cls is Literal:
+            yield from ((path, part, it.__class__) for it in get_args(part) if isinstance(it, Enum))
 
 
 def require_storable(of: Any) -> None:
@@ -48,6 +58,20 @@ def require_storable(of: Any) -> None:
     for path, part, cls in _classes_within(of):
         if problem := _unstorable(part, cls):
             raise CodecError(f"at {path}: {problem}" if path else problem)
+
+
+def require_storable_state(of: Any) -> None:
+    """Do `require_storable`, and refuse the caches that a query could fill on one replica alone."""
+    require_storable(of)
+    for _, _, cls in _classes_within(of):
+        shape = shape_of(cls) if is_record(cls) else None
+        if shape is None or not (cached := cached_properties(cls)):
+            continue
+        if shape.is_mutable or not all(is_immutable(each.annotation) for each in fields_of(cls)):
+            raise CodecError(
+                f"{cls.__name__}.{cached[0]} is a cached_property of a class whose values can change, so "
+                "replicas would keep different values; make it a property"
+            )
 
 
 def _unstorable(part: Any, cls: Any) -> str:
@@ -63,7 +87,7 @@ def _unstorable(part: Any, cls: Any) -> str:
         except KeyError as error:
             return f"annotate the field {error} of {cls.__name__}"
     is_keyed = issubclass(cls, abc.Mapping | abc.Set)
-    is_abstract = cls.__module__ == abc.__name__ and issubclass(cls, abc.Collection)
+    is_abstract = cls.__module__ == abc.__name__ and issubclass(cls, abc.Iterable)
     is_typed_dict = hasattr(cls, "__total__")
     if not (cls in ATOMS or cls in (Any, object) or is_abstract or is_typed_dict or shape_of(cls)):
         return (
@@ -85,11 +109,32 @@ def is_immutable(of: Any) -> bool:
         shape = shape_of(cls)
         if shape is None or shape.is_mutable or (cls in _CONTAINERS and not get_args(part)):
             return False
-        if is_model(cls) and (
-            cls.__private_attributes__ or cls.model_config.get("extra") == "allow"
-        ):
+        if _has_hidden_attributes(cls):
             return False
     return True
+
+
+def _has_hidden_attributes(cls: Any) -> bool:
+    """Return True if the instances of a frozen class may have attributes that no annotation shows."""
+    if is_model(cls):
+        return bool(cls.__private_attributes__ or cls.model_config.get("extra") == "allow")
+    hooks: Any = (getattr(cls, name, None) for name in ("__post_init__", "__attrs_post_init__"))
+    names = {name for hook in hooks if hasattr(hook, "__code__") for name in hook.__code__.co_names}
+    return not names.isdisjoint(("__setattr__", "__dict__", "vars"))
+
+
+@lru_cache(maxsize=1024)
+def has_identity(cls: Any) -> bool:
+    """Return True if an instance that is in two places must be restored as one object.
+
+    That holds for a mutable one, and for a frozen record that is declared to hold something mutable or
+    its own kind. Other values may be shared with constants of the code, which a restore cannot repeat.
+    """
+    shape = shape_of(cls)
+    if shape is None or shape.is_mutable or not shape.is_object or _unstorable(cls, cls):
+        return shape is not None and shape.is_mutable
+    inner = {each for field in fields_of(cls) for _, _, each in _classes_within(field.annotation)}
+    return cls in inner or any(it is not None and it.is_mutable for it in map(shape_of, inner))
 
 
 @lru_cache(maxsize=1024)
@@ -108,6 +153,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
         module: Where the class is defined. Empty unless another declared class has the same name.
         fields: The fields that the writer's class has.
         names: The names of the parts.
+        has_identity: Whether the value gets a number, by which later tokens can refer to it.
         is_factory: Whether the value is the factory of a `defaultdict`, and not an instance.
     """
 
@@ -115,6 +161,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     module: str = ""
     fields: Names = ()
     names: Names = ()
+    has_identity: bool = False
     is_factory: bool = False
 
 
@@ -124,12 +171,14 @@ class Layout(NamedTuple):
     Attributes:
         shape: The shape of the class.
         names: The names of the saved parts.
+        has_identity: See `Header`.
         added: The fields that the saved parts lack, which get their defaults.
         removed: The saved fields that the class lacks.
     """
 
     shape: Shape
     names: Names
+    has_identity: bool = False
     added: tuple[RecordField, ...] = ()
     removed: Names = ()
 
@@ -176,8 +225,9 @@ class Classes:
         """Add the classes within these types."""
         for cls in (cls for of in types for _, _, cls in _classes_within(of)):
             found = [cls]
-            if is_model(cls):  # `Box(...)` may stand for a `Box[int]`, and validation adds a zone.
+            if is_model(cls):  # `Box(...)` may stand for a `Box[int]`.
                 found += [cls.__pydantic_generic_metadata__["origin"] or cls]
+            if hasattr(cls, "__pydantic_validator__"):  # Parsed times have this kind of zone.
                 found += [sys.modules["pydantic_core"].TzInfo]
             for each in found:
                 if each not in self._declared and each not in _STANDARD_NAMES and shape_of(each):
@@ -195,7 +245,7 @@ class Classes:
             name, module = self._name(cls)
             fields = names if issubclass(cls, Enum) else _field_names(cls)
             fields = tuple(each for each in fields if each not in omitted)
-            encoded = _encode_header(Header(name, module, fields, names))
+            encoded = _encode_header(Header(name, module, fields, names, has_identity(cls)))
             if self.layout(encoded).shape.cls is not cls:
                 raise UnsupportedValue(f"two classes are named {cls.__qualname__}; rename one")
             _remember(self._headers, key, encoded)
@@ -245,10 +295,10 @@ class Classes:
             return Layout(_Factory(shape.cls), ())
         names = tuple(map(sys.intern, header.names))
         if not is_record(shape.cls):
-            return Layout(shape, names)
+            return Layout(shape, names, header.has_identity)
         added = tuple(each for each in fields_of(shape.cls) if each.name not in header.fields)
         removed = tuple(name for name in header.fields if name not in _field_names(shape.cls))
-        return Layout(shape, names, added, removed)
+        return Layout(shape, names, header.has_identity, added, removed)
 
     def _find(self, header: Header) -> Any:
         wanted = set(header.fields)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import MappingView, Sequence
 from contextlib import suppress
 from copy import deepcopy
+from types import MappingProxyType
 from typing import Any, Final
 
-from mosaik.machines.values.guarded import GUARDED
 from mosaik.machines.values.sets import StableFrozenSet, StableSet
 from mosaik.machines.values.shapes import (
     ATOMS,
@@ -23,7 +23,6 @@ from mosaik.machines.values.shapes import (
 _ORDINARY: Final[dict[type, Shape]] = {
     StableSet: STANDARD["set"],
     StableFrozenSet: STANDARD["frozenset"],
-    **{guarded: STANDARD[base.__name__] for base, guarded in GUARDED.items()},
 }
 
 
@@ -60,7 +59,7 @@ def _start(value: Any, copies: dict[int, Any]) -> tuple[Shape, Names, Any, Seque
         if shape is not None:
             split = ((), ()) if shape.is_scalar else shape.split(value)
     if shape is None or split is None:
-        copies[id(value)] = deepcopy(value)
+        copies[id(value)] = _copy_other(value)
         return None
     names, parts = split
     shape = _ORDINARY.get(cls, shape)
@@ -77,3 +76,11 @@ def _start(value: Any, copies: dict[int, Any]) -> tuple[Shape, Names, Any, Seque
     else:
         copies[id(value)] = value
     return None
+
+
+def _copy_other(value: Any) -> Any:
+    """Copy a value that has no shape. A view of a dict becomes a list or a dict."""
+    items: Any = value
+    if isinstance(value, MappingView | MappingProxyType):
+        return copy_value(dict(items) if isinstance(value, MappingProxyType) else list(items))
+    return deepcopy(value)

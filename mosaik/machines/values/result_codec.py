@@ -30,7 +30,7 @@ from msgspec.structs import astuple
 from mosaik.errors import Rejected
 from mosaik.machines.values.classes import Classes
 from mosaik.machines.values.rejections import declared_types, find_rejection, lineage, rebuild
-from mosaik.machines.values.shapes import ATOMS
+from mosaik.machines.values.shapes import ATOMS, UnsupportedValue
 from mosaik.machines.values.stream import Reader, Writer, pack, unpack
 from mosaik.primitives.encoding.records import fields_of
 
@@ -90,10 +90,21 @@ class ResultCodec:
             return b""
         return encoded if len(encoded) <= _MAX_RESULT else b""
 
+    def describe_problem(self, result: Any) -> str:
+        """Say why `encode` returned no bytes for a result."""
+        try:
+            self._walk(result)
+        except UnsupportedValue as error:
+            return str(error)
+        except Exception as error:  # noqa: BLE001 - as in `encode`
+            return f"the result cannot be saved: {type(error).__name__}"
+        return "the result is too large"
+
     def _walk(self, result: Any) -> bytes:
-        tokens = [*chain.from_iterable(Writer(self._classes).tokens(result))]
-        if _is_plain_struct(type(result)):
-            self._tokens[type(result)] = tokens[0]
+        tokens = [*chain.from_iterable(Writer(self._classes).tokens(result, "result"))]
+        if _is_plain_struct(cls := result.__class__):
+            names = cls.__struct_fields__
+            self._tokens[cls] = len(names), self._classes.header(cls, names)
         return pack(tokens)
 
     def decode(self, encoded: bytes) -> Any:

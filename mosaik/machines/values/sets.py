@@ -12,7 +12,14 @@ from typing import Any, Final
 from mosaik.primitives.encoding.annotations import class_in
 from mosaik.primitives.encoding.codec import Codec
 
-_encode: Final = Codec[Any](Any).encode_canonical
+_codec: Final[Codec[Any]] = Codec(Any)
+
+
+def _encode(item: Any) -> bytes:
+    try:
+        return _codec.encode_canonical(item)
+    except (OverflowError, UnicodeEncodeError):  # State may hold what no command can.
+        return ascii(item).encode()
 
 
 def _sort_key(items: Iterable[object]) -> Callable[[Any], Any] | None:

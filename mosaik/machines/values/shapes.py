@@ -23,6 +23,7 @@ from collections import (
     deque,
 )
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -49,6 +50,8 @@ Split = tuple[Names, Sequence[Any]]
 #: The flag of a class that is written in C.
 _IMMUTABLE_TYPE: Final = 1 << 8
 _FIELDS_SET: Final = "__pydantic_fields_set__"
+#: attrs keeps a hash here, which is valid in one process only.
+_CACHED_HASH: Final = "_attrs_cached_hash"
 #: Attributes that a library derives from the class or the fields.
 _DERIVED: Final = ("__orig_class__", "__msgspec_cached_hash__")
 
@@ -177,14 +180,10 @@ class _Dict(Shape):
 
     is_mutable = True
 
-    def __init__(self, cls: Any, base: Any) -> None:
-        super().__init__(cls)
-        self._base = base
-
     def split(self, value: Any) -> Split:
         _require_no_attributes(value)
-        parts = [*self._base.keys(value), *self._base.values(value)]
-        if self._base is defaultdict:
+        parts = [*self.cls.keys(value), *self.cls.values(value)]
+        if self.cls is defaultdict:
             parts.append(value.default_factory)
         return (), parts
 
@@ -192,7 +191,7 @@ class _Dict(Shape):
         count = len(parts) // 2
         for at in range(count):
             empty[parts[at]] = parts[count + at]
-        if self._base is defaultdict:
+        if self.cls is defaultdict:
             empty.default_factory = parts[-1]
         return empty
 
@@ -212,7 +211,6 @@ class _Object(Shape):
     def __init__(self, cls: Any) -> None:
         super().__init__(cls)
         self.is_mutable = not _is_frozen(cls)
-        members = {name: each for base in cls.__mro__[::-1] for name, each in vars(base).items()}
         self._slots: dict[str, Any] = {
             name: each
             for base in cls.__mro__[::-1]
@@ -220,19 +218,20 @@ class _Object(Shape):
             if isinstance(each, types.MemberDescriptorType) and name not in _DERIVED
         }
         # A query may fill a cache on one replica alone. A frozen object computes the same again.
-        caches = [name for name, each in members.items() if isinstance(each, cached_property)]
-        self._derived = frozenset((*_DERIVED, *(() if self.is_mutable else caches)))
+        self._derived = frozenset((*_DERIVED, *(() if self.is_mutable else cached_properties(cls))))
         self._has_dict = bool(cls.__dictoffset__)
 
     def split(self, value: Any) -> Split:
         state: dict[str, Any] = value.__dict__ if self._has_dict else {}
-        if self._slots or not self._derived.isdisjoint(state):
+        if self._slots or _CACHED_HASH in state or not self._derived.isdisjoint(state):
             state = {name: each for name, each in state.items() if name not in self._derived}
             for name, slot in self._slots.items():
                 try:  # noqa: SIM105 - `suppress` would double the time
                     state[name] = slot.__get__(value)
                 except AttributeError:
                     pass
+            if _CACHED_HASH in state:
+                state[_CACHED_HASH] = None
             if _FIELDS_SET in state:  # This set is mutable even in a frozen model.
                 state[_FIELDS_SET] = tuple(sorted(state[_FIELDS_SET]))
         return tuple(state), tuple(state.values())
@@ -250,11 +249,29 @@ class _Object(Shape):
         return value
 
 
+class _Model(_Object):
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        model = super().build(empty, names, parts)
+        # The class may have gained private attributes since the value was saved.
+        for name, private in self.cls.__private_attributes__.items():
+            if model.__pydantic_private__ is None:
+                object.__setattr__(model, "__pydantic_private__", {})
+            if name in model.__pydantic_private__:
+                continue
+            if private.default_factory is not None:
+                model.__pydantic_private__[name] = private.default_factory()
+            elif private.default is not sys.modules["pydantic_core"].PydanticUndefined:
+                model.__pydantic_private__[name] = deepcopy(private.default)
+        return model
+
+
 class _Struct(_Object):
     """msgspec creates a struct only through its constructor, which calls `__post_init__`."""
 
     def __init__(self, cls: Any) -> None:
         super().__init__(cls)
+        # msgspec sorts the slots by name. `ResultCodec` relies on the declared order.
+        self._slots = {name: self._slots[name] for name in cls.__struct_fields__} | self._slots
         self._constructor = cls
         if hasattr(cls, "__post_init__"):
             body = {"__post_init__": _do_nothing}
@@ -283,15 +300,22 @@ class _Struct(_Object):
         return value
 
 
+def cached_properties(cls: Any) -> list[str]:
+    """Return the names of a class's cached properties."""
+    members = {name: each for base in cls.__mro__[::-1] for name, each in vars(base).items()}
+    return [name for name, each in members.items() if isinstance(each, cached_property)]
+
+
 def _do_nothing(_: object) -> None:
     pass
 
 
 def _require_no_attributes(value: Any) -> None:
     for name in getattr(value, "__dict__", ()):
-        raise UnsupportedValue(
-            f"the attribute {name!r} of a {type(value).__name__} cannot be saved; keep it elsewhere"
-        )
+        if name not in _DERIVED:
+            raise UnsupportedValue(
+                f"the attribute {name!r} of a {type(value).__name__} cannot be saved; keep it elsewhere"
+            )
 
 
 def _is_frozen(cls: Any) -> bool:
@@ -326,13 +350,13 @@ def _reduced(value: Any) -> Any:
     return value.__reduce__()[1]
 
 
-_STANDARD_SHAPES: Final = (
+_STANDARD: Final = (
     Shape(tuple),
     _NamedTuple(Cursor),
     *map(_List, (list, bytearray)),
     _Deque(deque),
     *map(_Set, (set, frozenset, StableSet, StableFrozenSet)),
-    *(_Dict(cls, cls) for cls in (dict, OrderedDict, defaultdict, Counter)),
+    *map(_Dict, (dict, OrderedDict, defaultdict, Counter)),
     *map(_Object, (ChainMap, UserDict, UserList, UserString)),
     *map(_clock, (datetime, time)),
     *(_Scalar(cls, _reduced) for cls in (timedelta, timezone, Decimal, msgspec.msgpack.Ext)),
@@ -344,11 +368,12 @@ _STANDARD_SHAPES: Final = (
     _Scalar(msgspec.UnsetType, lambda _: (), lambda: msgspec.UNSET),
 )
 #: The shapes that need no declaration, by the names under which snapshots hold them.
-STANDARD: Final[dict[str, Shape]] = {
-    **{shape.cls.__name__: shape for shape in _STANDARD_SHAPES},
-    **{f"guarded {cls.__name__}": _Dict(each, cls) for cls, each in GUARDED.items()},
+STANDARD: Final = {shape.cls.__name__: shape for shape in _STANDARD}
+#: A guard is no part of the state, so a guarded dict is saved and copied as an ordinary one.
+_BY_CLASS: Final[dict[type, Shape]] = {
+    **{shape.cls: shape for shape in _STANDARD},
+    **{guarded: STANDARD[cls.__name__] for cls, guarded in GUARDED.items()},
 }
-_BY_CLASS: Final = {shape.cls: shape for shape in STANDARD.values()}
 
 
 @lru_cache(maxsize=1024)
@@ -370,4 +395,6 @@ def shape_of(cls: Any) -> Shape | None:
     is_native = any(
         base.__flags__ & _IMMUTABLE_TYPE for base in cls.__mro__[:-1] if base is not Generic
     )
-    return _Object(cls) if is_object_class(cls) and not is_native else None
+    if is_native or not is_object_class(cls):
+        return None
+    return _Model(cls) if is_model(cls) else _Object(cls)

@@ -7,7 +7,7 @@ The writer walks a value depth first and emits one token for each value that it 
 * An atom stands for itself.
 * `(count, header)` starts a value, whose `count` parts follow. A header that has occurred before is
   replaced by its number.
-* `(number,)` stands for a mutable object that has been written before. Both sides number those
+* `(number,)` stands for an object with identity that has been written before. Both sides number those
   objects in the order in which they start. This preserves shared objects and cycles.
 
 A chunk is a MessagePack array of tokens, and may end anywhere in a value. Neither side recurses, and no
@@ -35,7 +35,7 @@ from msgspec.msgpack import Ext
 
 from mosaik.errors import CodecError
 from mosaik.machines.values.capture import Capture, release
-from mosaik.machines.values.classes import Classes, Layout, is_immutable_class
+from mosaik.machines.values.classes import Classes, Layout, has_identity, is_immutable_class
 from mosaik.machines.values.shapes import ATOMS, Names, Shape, UnsupportedValue, shape_of
 from mosaik.primitives.encoding.chunks import drain
 from mosaik.primitives.encoding.records import fields_of, is_record
@@ -90,8 +90,8 @@ def _chunks(tokens: list[Any]) -> Iterator[bytes]:
 
 
 @lru_cache(maxsize=1024)
-def _describe(cls: Any) -> tuple[Shape, dict[str, Any], bool]:
-    """Return a class's shape, the defaults of its fields with `Since`, and `is_immutable_class`."""
+def _describe(cls: Any) -> tuple[Shape, dict[str, Any], bool, bool]:
+    """Return a class's shape, the defaults of its `Since` fields, and two facts from `classes`."""
     if (shape := shape_of(cls)) is None:
         raise UnsupportedValue(
             f"a {cls.__qualname__} is not supported; use a dataclass, a standard container, or the "
@@ -102,7 +102,7 @@ def _describe(cls: Any) -> tuple[Shape, dict[str, Any], bool]:
     except (NameError, KeyError):  # Such a class cannot be declared, which its header reports.
         fields = ()
     later = {each.name: each.fixed_default() for each in fields if each.since > 1}
-    return shape, later, is_immutable_class(cls)
+    return shape, later, is_immutable_class(cls), has_identity(shape.cls)
 
 
 def _steps(stack: list[_Frame]) -> str:
@@ -120,6 +120,7 @@ class Writer:
     def __init__(self, classes: Classes, capture: Capture | None = None) -> None:
         self._classes = classes
         self._capture = capture or Capture()
+        self._is_captured = capture is not None
         self._headers: dict[bytes, int] = {}
         #: The number of each mutable object, by `id`. One dict would stall every thread as it grows.
         self._numbers: defaultdict[int, dict[int, int]] = defaultdict(dict)
@@ -175,14 +176,13 @@ class Writer:
 
     def _start(self, value: Any, tokens: list[Any], is_fixed: bool) -> _Frame | None:
         """Append the token that starts a value. Return the frame for its parts, if any remain."""
-        cls: Any = value.__class__
-        shape, later, is_immutable = _describe(cls)
-        if shape.is_mutable:
-            if is_fixed:
-                raise UnsupportedValue(
-                    f"a {cls.__name__} is mutable, but is in a key or a set, or its annotation says "
-                    "that it is immutable. Store an immutable value, or declare what is stored"
-                )
+        shape, later, is_immutable, is_numbered = _describe(value.__class__)
+        if shape.is_mutable and is_fixed:
+            raise UnsupportedValue(
+                f"a {shape.cls.__name__} is mutable, but is in a key or a set, or its annotation says "
+                "that it is immutable. Store an immutable value, or declare what is stored"
+            )
+        if is_numbered:
             number = self._numbers[id(value) >> 20].setdefault(id(value), self._count)
             if number == _OMITTED:
                 raise UnsupportedValue("it is also the unused value of a field with Since; copy it")
@@ -199,11 +199,12 @@ class Writer:
             parts = [given[name] for name in names]
         if shape.is_unordered:
             parts = self._sorted(parts)
-        tokens.append((len(parts), self._number(self._classes.header(cls, names, omitted))))
+        tokens.append((len(parts), self._number(self._classes.header(shape.cls, names, omitted))))
         if len(parts) < _CHUNK_TOKENS and ATOMS.issuperset(map(type, parts)):
             tokens += parts
             return None
-        is_fixed = is_fixed or is_immutable or id(value) in self._capture.flat
+        # A capture has saved nothing within these, so they must be as immutable as they are declared.
+        is_fixed |= self._is_captured and (is_immutable or id(value) in self._capture.flat)
         return shape, names, parts, 0, len(parts) if is_fixed else shape.hashed(parts)
 
     def _number(self, header: bytes) -> bytes | int:
@@ -224,9 +225,9 @@ class Writer:
 
     def objects_if_equal(self, value: Any, other: Any) -> set[int] | None:
         """Return the `id` of each mutable object in a value that is saved as `other` is, or None."""
-        if type(value) is not type(other):
-            return None
         shape = shape_of(value.__class__)
+        if shape is not shape_of(other.__class__):
+            return None
         if shape and shape.is_unordered and len(self._capture.split(value, shape)[1]) != len(other):
             return None  # This saves sorting a large set.
         writer = Writer(self._classes, self._capture)
@@ -311,13 +312,13 @@ class Reader:
                 )
         else:
             layout = self._layouts[header]
-        if not layout.shape.is_mutable:
-            return layout, None
-        self._objects.append(empty := layout.shape.new())
+        empty = layout.shape.new() if layout.has_identity or layout.shape.is_mutable else None
+        if layout.has_identity:
+            self._objects.append(empty)
         return layout, empty
 
     def _build(self, layout: Layout, empty: Any, parts: list[Any]) -> Any:
-        shape, names, added, removed = layout
+        shape, names, _, added, removed = layout
         if added or removed:
             given = dict(zip(names, parts, strict=True))
             given |= {each.name: each.fixed_default() for each in added}

@@ -114,6 +114,13 @@ class Serial(msgspec.Struct, frozen=True, cache_hash=True):
         msgspec.structs.force_setattr(self, "number", self.number + 1)
 
 
+class Span(msgspec.Struct, frozen=True):
+    """Its fields are not in the alphabetical order in which msgspec lays out its slots."""
+
+    start: int
+    end: int
+
+
 class Point(NamedTuple):
     x: Any
     y: int = 0
@@ -131,7 +138,7 @@ class Access(Flag):
 
 MUTABLE_RECORDS = (Stock, Slotted, Node, Account, Profile, Ticket)
 Declared = (
-    Stock | Slotted | Node[Any] | Account | Profile | Ticket | Price | Stamp | Serial | Point
+    Stock | Slotted | Node[Any] | Account | Profile | Ticket | Price | Stamp | Serial | Span | Point
 ) | (Plan | Access | None)
 
 

@@ -49,6 +49,7 @@ _IMMUTABLE: Final[tuple[Any, ...]] = (
     everyday.Stamp.model_validate({"at": "2026-01-01T00:00:00+02:00"}),
     *(everyday.Price(3), everyday.Serial(1), everyday.Point("x"), (1, ("a",)), frozenset("ab")),
     *(everyday.Plan.FREE, everyday.Plan.PAID, everyday.Access(3), everyday.Access(0)),
+    everyday.Span(1, 2),
 )
 _MUTABLE: Final[tuple[Callable[[Any], Any], ...]] = (
     lambda it: [it],

@@ -12,19 +12,22 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime, timedelta, tzinfo
 from enum import Enum
+from functools import cached_property
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Literal
 
+import attrs
 import pydantic
 import pytest
 
 from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError, ConfigError
+from mosaik.groups.runtime.machine.session_table import copy_result
 from mosaik.machines.state_machine import internals_of
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.testing import MachineHarness
 from tests.machines.test_declared_state import digest
-from tests.machines.values.everyday import Declared, Node, Price, Stock, Ticket, describe
+from tests.machines.values.everyday import Declared, Node, Plan, Price, Stock, Ticket, describe
 
 
 def machine_with(of: Any, default: Any) -> Any:
@@ -68,6 +71,33 @@ class Indexed:
         object.__setattr__(self, "index", {name: at for at, name in enumerate(self.names)})
 
 
+@dataclass(frozen=True)
+class Frozen:
+    number: int
+
+
+@dataclass(frozen=True)
+class Team:
+    members: list[Team]
+
+
+@dataclass
+class Cart:
+    @cached_property
+    def total(self) -> int:
+        return 0
+
+
+@pydantic.dataclasses.dataclass
+class Meeting:
+    at: datetime
+
+
+@attrs.frozen(cache_hash=True)
+class Name:
+    text: str
+
+
 @dataclass
 class Table(dict[str, int]):
     title: str = ""
@@ -96,6 +126,11 @@ def labelled() -> Any:
         (dict[int, Sequence[int]], {1: (1,), 2: [1]}),
         (dict[int, Animal | Dog], {1: Dog("rex", 2), 2: Animal("tom")}),
         (dict[int, Declared], {number: Stock(number) for number in range(3000)}),
+        (dict[int, Counter[str]], {1: Counter[str]("ab")}),
+        (dict[int, Indexed], {1: Indexed(("a", "b"))}),
+        (dict[int, Meeting], {1: pydantic.TypeAdapter(Meeting).validate_json('{"at": 1}')}),
+        (dict[int, Literal[Plan.FREE]], {1: Plan.FREE}),
+        (dict[Name, int], {Name("a"): 1}),
         (dict[int, bytes], dict.fromkeys(range(40), bytes(100_000))),
     ],
 )
@@ -116,11 +151,40 @@ def test_linked_list_is_restored_and_returned_at_any_depth() -> None:
     assert found is start is not first
 
 
+def test_frozen_record_with_mutable_content_stays_one_object() -> None:
+    team = Team([])
+    team.members.append(team)
+    first, second = restored(holding(list[Team], [], [team, team])).it
+    assert first is second is first.members[0]
+
+
+def test_restore_leaves_a_constant_that_the_state_referred_to() -> None:
+    constant = {"a": 1}
+    machine = holding(dict[str, int], {}, constant)
+    machine.restore(list(machine.snapshot()))
+    assert constant == machine.it == {"a": 1}
+
+
+def test_guard_of_a_dict_is_no_part_of_its_snapshot() -> None:
+    machine = holding(dict[int, list[int]], {}, {key: [] for key in range(300)})
+    list(machine.snapshot())
+    machine.it.clear()
+    assert digest(machine) == digest(machine.__class__())
+
+
+def test_restore_gives_a_new_private_attribute_its_default() -> None:
+    old = type("User", (pydantic.BaseModel,), {})
+    new = type("User", (pydantic.BaseModel,), {"_visits": pydantic.PrivateAttr(default=[1])})
+    assert restored(
+        holding(old | None, None, old()), machine_with(new | None, None)
+    ).it._visits == [1]
+
+
 REFUSED: Final = {
     r"it\[value\] cannot be saved: the class Dog is not declared": (Animal, Dog("rex")),
     r"it\[value\]\.name cannot be saved: a \w*Path is not": (Animal, Animal(Path())),  # type: ignore[arg-type]  # the mistake
     r"it\[value\] cannot be saved: a list is mutable": (tuple[int, ...], [1]),
-    r"it\[value\]\.index cannot be saved: a dict is mutable": (Indexed, Indexed(("a",))),
+    r"it\[value\]\.number cannot be saved: a list is mutable": (Frozen, Frozen([1])),  # type: ignore[arg-type]  # the mistake
     r"it\[value\]\[key\] cannot be saved: a Mutable is mutable": (Any | Mutable, {Mutable(1): 1}),
     r"it\[value\]\.default_factory cannot be saved": (Any, defaultdict[int, int](lambda: 1)),
     r"it\[value\] cannot be saved: a Zone is not": (datetime, datetime(1, 1, 1, tzinfo=Zone())),
@@ -141,6 +205,7 @@ def test_snapshot_refuses_a_value_with_its_path(message: str, size: int) -> None
     ("of", "message"),
     [
         (deque[tuple[int, Path]], r"at \[item\]\[1\]: pathlib.*Path cannot be saved"),
+        (list[Cart], r"Cart\.total is a cached_property"),
         (dict[str, Table], r"at \[value\]: .*Table cannot be saved"),
         (dict[str, set[Mutable]], r"at \[value\]: .*make Mutable frozen"),
         (pydantic.create_model("Site", url=pydantic.HttpUrl), r"at Site\.url: .*cannot be saved"),
@@ -225,6 +290,12 @@ def test_result_has_the_ordinary_classes_of_its_containers() -> None:
     shop.current = {key: [] for key in range(300)}
     list(shop.snapshot())
     assert [*map(type, Machine.query(shop, Shop.everything()))] == [frozenset, dict]
+
+
+def test_retry_in_a_session_gets_the_result_unchanged() -> None:
+    ticket = Ticket("a")
+    ticket.used = 5
+    assert copy_result(ticket).used == copy_result(Late(ticket)).ticket.used == 5
 
 
 class Color(Enum):

@@ -30,7 +30,7 @@ BUGS: Final[dict[str, Change]] = {
         copying._start, "or split is None:", "or split is None or cls.__name__ == 'Ticket':"
     ),
     "the keys of an OrderedDict are in insertion order": edits(
-        shapes._Dict.split, "self._base.keys(value)", "dict.keys(value)"
+        shapes._Dict.split, "self.cls.keys(value)", "dict.keys(value)"
     ),
     "a snapshot reads objects that commands have modified": skips(Capture.preserve),
     "a list in two places is restored as two": edits(

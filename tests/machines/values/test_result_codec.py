@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from mosaik.machines.key_value import Claim
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.position import Index
 
@@ -57,3 +58,9 @@ def test_result_is_the_same_with_and_without_the_shortcuts(value: Any) -> None:
 def test_flat_struct_is_decoded_without_its_post_init() -> None:
     codec = ResultCodec((Doubled,))
     assert [codec.decode(codec.encode(Doubled(1))).number for _ in range(2)] == [2, 2]
+
+
+def test_struct_keeps_its_fields_when_its_class_is_encoded_again() -> None:
+    member, client = ResultCodec([Claim]), ResultCodec([Claim])
+    claims = [Claim(lease=1, token=2, revision=3)] * 3
+    assert [client.decode(member.encode(each)) for each in claims] == claims

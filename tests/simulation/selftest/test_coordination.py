@@ -42,8 +42,9 @@ def test_replay_command_repeats_a_run_with_coordination_in_another_process() -> 
     drawn = scenario_for_seed(1, coordination=True)
     faults = {name: drawn.faults[name] for name in ("crash leader", *CLIENT_FAULTS)}
     scenario = replace(drawn, faults=faults, seconds=6.0, min_commands=0, min_faults=0)
+    options = shlex.split(replay_command(1, scenario))[-1].removeprefix("ARGS=")
     replayed = subprocess.run(
-        [sys.executable, "-m", *shlex.split(replay_command(1, scenario)), "--json"],
+        [sys.executable, "-m", "tests.simulation", *shlex.split(options), "--json"],
         env={**os.environ, "PYTHONHASHSEED": "random"},
         capture_output=True,
         check=True,

@@ -31,7 +31,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
-from copy import deepcopy
 from operator import sub
 from typing import Any, Final, NamedTuple
 
@@ -39,6 +38,9 @@ from blake3 import blake3
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from mosaik.errors import Rejected
+from mosaik.machines.values.copying import copy_value
+from mosaik.machines.values.rejections import detach
 from mosaik.primitives.session_header import SESSION_OVERHEAD, SessionCommands, SessionHeader
 
 #: How long an unused session is kept, in milliseconds of log time: one day.
@@ -134,7 +136,7 @@ def copy_result(result: Any) -> Any:
     if _is_immutable(result):
         return result
     try:
-        return deepcopy(result)
+        return detach(result) if isinstance(result, Rejected) else copy_value(result)
     except Exception:  # noqa: BLE001 - an uncopyable result is still a valid result
         return result
 

@@ -31,7 +31,7 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 
 AnyMachine = StateMachine[Any, Any, Any]
 
-_VERSION: Final = 1
+_VERSION: Final = 2
 #: The bytes of chunks, or the number of them, that pass between a thread and the loop at once.
 _BATCH_BYTES: Final = 256 * 1024
 _BATCH_CHUNKS: Final = 1024
@@ -280,7 +280,8 @@ def _decode_sessions(machine: AnyMachine, chunks: Iterable[bytes]) -> list[Sessi
     remaining = iter(chunks)
     version = _version_codec.decode(next(remaining, b""))
     if version != _VERSION:
-        raise CodecError(f"its layout has version {version}, not {_VERSION}; upgrade mosaik")
+        remedy = "upgrade mosaik" if version > _VERSION else "no release of mosaik wrote it"
+        raise CodecError(f"its layout has version {version}, not {_VERSION}; {remedy}")
     sessions: list[SessionState] = []
     codec: ResultCodec | None = None
     while rows := _rows_codec.decode(next(remaining, b"")):

@@ -81,6 +81,7 @@ def cyclic() -> list[Any]:
         ((1, [2]), {3}, frozenset({(4,)}), {(2,): 1, (1,): 2}),
         [collections.OrderedDict[str, int](b=1, a=2), collections.Counter("aab")],
         [datetime(2026, 1, 2, tzinfo=UTC), date(2026, 1, 2), time(3), timedelta(-1, 2, 3)],
+        [Doubling(1), cyclic(), "\ud800"],
         [UUID(int=1), Digest("name"), Index(4), Cursor(1, 2)],
         Box(item=Pair(Color.RED | Color.BLUE, (Total(Decimal("1.50")), No(), Yes()))),
     ],
@@ -89,9 +90,7 @@ def test_result_is_decoded_with_its_types(result: Any) -> None:
     assert repr(CODEC.decode(CODEC.encode(result))) == repr(result)
 
 
-@pytest.mark.parametrize(
-    "result", [Undeclared(1), (object(),), ValueError(), Doubling(1), cyclic(), "\ud800"], ids=type
-)
+@pytest.mark.parametrize("result", [Undeclared(1), (object(),), ValueError()], ids=type)
 def test_result_that_would_change_is_unavailable(result: Any) -> None:
     assert isinstance(CODEC.decode(CODEC.encode(result)), UnavailableResult)
 

@@ -1,17 +1,21 @@
-"""A group whose `Machine` holds a value that no snapshot can restore."""
+"""Groups whose `Machine` holds values that no command could carry."""
 
 from __future__ import annotations
 
+from collections import deque
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from mosaik import Machine, command, query
-from mosaik.errors import SnapshotUnavailable
+from mosaik import Client, Machine, command, query
+from mosaik.coordination import watch
+from mosaik.errors import Compacted, SnapshotUnavailable
 from mosaik.network import Network
+from tests.groups.fakes import KEY
 from tests.groups.runtime.snapshots.harness import join
+from tests.machines.values.everyday import Stock
 
 
 class Shares(Machine, name="shares"):
@@ -42,3 +46,33 @@ async def test_refused_state_keeps_the_log_and_is_reported_until_it_is_gone(tmp_
         await group.execute(Shares.give("secret name", False))
         await group.snapshot()
         assert "snapshot_failed" not in {each.code for each in (await group.inspect()).problems}
+
+
+class Feed(Machine, name="feed"):
+    recent: deque[Stock] = deque(maxlen=2)
+
+    @command
+    def add(self, name: str) -> deque[Any]:
+        self.recent.append(Stock(name))
+        self.recent[-1].used = 3
+        self.emit("total", 2**64)
+        self.emit("recent", deque(each.content for each in self.recent))
+        return self.recent
+
+    @query
+    def newest(self) -> dict[str, Any]:
+        return {"stock": self.recent[-1], "names": {"a": 1}.keys()}
+
+
+async def test_client_receives_what_the_state_holds_as_results_and_events(tmp_path: Path) -> None:
+    async with (
+        Network("test", data_dir=tmp_path) as network,
+        join(network, Feed()),
+        Client("test", bootstrap=network.addresses, key=KEY, machine=Feed()) as client,
+    ):
+        recent = (await client.execute(Feed.add("a"))).result
+        assert (recent.maxlen, recent[0].used) == (2, 3)
+        assert await client.query(Feed.newest()) == {"stock": recent[0], "names": ["a"]}
+        assert (await anext(watch(client, type=list[str], since=1))).value == ["a"]
+        with pytest.raises(Compacted):
+            await anext(watch(client, type=int, since=0))
