@@ -25,10 +25,6 @@ def open_offline(
 ) -> Generator[Store]:
     """Open an existing store for the duration of a ``with`` block.
 
-    Args:
-        where: A URL, or a backend's name for a store in ``data_dir``.
-        data_dir: The node's data directory.
-
     Raises:
         CorruptEntry: The engine's own structures are corrupt. The engine was not opened.
         StorageUnavailable, StorageLocked, ConfigError: As for `open_existing` and

@@ -95,9 +95,7 @@ class Worker:
     """The writer thread of one store. The simulator substitutes a subclass that has no thread.
 
     Attributes:
-        store: The store.
         users: The number of `Writer` objects that use this worker.
-        queue: The pending requests.
         carried_over: A request that was dequeued but did not fit in the last transaction. It runs
             next.
         failure: The first unexpected exception that the store raised while writing.
@@ -115,7 +113,6 @@ class Worker:
         self._last_idle = time.monotonic()
 
     def start(self) -> None:
-        """Start the thread."""
         # A daemon thread lets a process exit even if it has not closed its stores. Unacknowledged
         # writes are then lost, as in a crash.
         name = f"mosaik-writer {self.store.key}"
@@ -145,7 +142,6 @@ class Worker:
             return self.queue.get()
 
     def idle(self) -> None:
-        """Let the store do its deferred work."""
         self._last_idle = time.monotonic()
         if not self._is_poisoned:
             error = _outcome(self.store.idle)
@@ -155,7 +151,6 @@ class Worker:
                 self._fail(error)
 
     def work(self, job: Job) -> None:
-        """Run a job and deliver its outcome."""
         _deliver([(job, _outcome(job.work))])
 
     def gather(self, first: WriteRequest) -> list[WriteRequest]:
@@ -340,7 +335,6 @@ class Writer:
 
         Args:
             log: A log of this store.
-            batch: The batch.
             done: Called with None once the batch is durable, or with the error. `InvalidBatch`,
                 `StorageFull`, `StorageUnavailable` and `CorruptEntry` mean that nothing was
                 written. `StoragePoisoned` means that the outcome is unknown.
@@ -354,7 +348,6 @@ class Writer:
         """Queue a blocking function, such as a read, behind all earlier work.
 
         Args:
-            work: The function.
             done: Called with the function's result or exception.
 
         Raises:

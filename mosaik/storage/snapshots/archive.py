@@ -27,11 +27,7 @@ class SnapshotArchive:
 
     Every method raises `SnapshotUnavailable` if the store fails or lacks the snapshot. Writing can
     also raise `StorageFull`. Close a generator that is not read to its end, as with `aclosing`.
-
-    Args:
-        store: The store. The caller closes it.
-        group: The group's id.
-        peer: The node's id.
+    The caller closes the store.
     """
 
     def __init__(self, store: SnapshotStore, *, group: bytes, peer: bytes) -> None:
@@ -132,7 +128,6 @@ class SnapshotArchive:
         """Delete this log's other snapshots and its partial files. Never call it during a write.
 
         Args:
-            refs: The snapshots to keep.
             clusters: If given, snapshots of any other cluster are kept too, with a warning. Another
                 log of this node may need them.
         """

@@ -155,7 +155,6 @@ class Decoder:
     Every method raises `InvalidSnapshot` as soon as the bytes are known to be wrong.
 
     Args:
-        name: The file's name.
         url: The store's URL, for error messages.
         group: The group that the file must belong to.
         expected: The reference that the file must match, except for its name.

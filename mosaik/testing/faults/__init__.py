@@ -13,8 +13,18 @@ for it in the `mosaik.storage` entry-point group.
 
 from __future__ import annotations
 
-from mosaik.testing.faults.disks import FaultyOptions, FullOptions, SlowOptions, faulty, full, slow
-from mosaik.testing.faults.switched import DiskFaults, SwitchedOptions, switched, write_faults
+from mosaik.testing.faults.disks import (
+    DiskFaults,
+    FaultyOptions,
+    FullOptions,
+    SlowOptions,
+    SwitchedOptions,
+    faulty,
+    full,
+    slow,
+    switched,
+    write_faults,
+)
 from mosaik.testing.faults.wrapper import WrappedEngine, Wrapper
 
 __all__ = [

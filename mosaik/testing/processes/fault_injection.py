@@ -8,7 +8,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from mosaik.errors import ConfigError
-from mosaik.testing.faults.switched import (
+from mosaik.testing.faults.disks import (
     MAX_DELAY,
     DiskFaults,
     read_failed_syncs,

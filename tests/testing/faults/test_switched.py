@@ -87,7 +87,7 @@ def test_disk_stays_full_when_other_faults_are_added(opened: Open, disk: NodeDis
 def test_fault_set_during_failing_sync_is_not_overwritten(
     opened: Open, disk: NodeDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write = WrappedEngine.write
+    write = WrappedEngine[Any].write
 
     def interrupted(self: WrappedEngine[Any], batches: Any) -> None:
         write(self, batches)

@@ -36,8 +36,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from mosaik.errors import CorruptEntry, StorageFull, StorageLocked
-from mosaik.storage.backends.user.self_test import self_test
+from mosaik.errors import CorruptEntry, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.storage.backends.user.thread import StoreThread
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
@@ -54,13 +53,14 @@ _MAX_READ: Final = 4096
 #: A claim waits this many seconds, plus a multiple of the time that it took to write, for competing claims.
 _CLAIM_DELAY: Final = 0.02
 _CLAIM_WRITES: Final = 5
+#: The self-test uses the indexes that follow this one. They need 63 bits, and no log has them.
+_TEST_START: Final = (1 << 63) - 16
 
 
 class _Log(msgspec.Struct, frozen=True, array_like=True):
     """One log in the state record.
 
     Attributes:
-        key: See `Change.log`.
         meta: See `Change.meta`. Empty if there is none.
         offset: The store index minus the log index.
         first: The lowest log index that the store holds.
@@ -90,7 +90,6 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
         epoch: See `Fenced.last_write_epoch`.
         revision: Counts the batches, so that each changes the record. A database may skip a write,
             and its sync, if no byte changes.
-        logs: All logs in the store.
     """
 
     name: str
@@ -202,7 +201,13 @@ class StorageEngine:
         return _State(self.name, self._epoch, self._state.revision + 1, logs)
 
     def _test_new_store(self) -> None:
-        if self._store.read(1, 1):
+        """Write, replace, read and delete a few entries. A crash during the test leaves a usable store.
+
+        A store that forgets to commit, or reads one entry too few, would otherwise look like a disk
+        that loses data, and only after commands were acknowledged.
+        """
+        store = self._store
+        if store.read(1, 1):
             raise CorruptEntry(0, "the store holds entries, but no state record", url=self._url)
         self._claim()
 
@@ -210,7 +215,38 @@ class StorageEngine:
             self._state = self._next_state(())
             return _codec.encode(self._state)
 
-        self_test(self._store, next_state, durable=self._durable)
+        def require(condition: bool, rule: str) -> None:
+            if not condition:
+                raise StorageUnavailable(
+                    f"{store.name} failed the self-test of a new store: {rule}", url=store.url
+                )
+
+        data = bytes(range(256))
+        a, b, c, d = range(_TEST_START + 1, _TEST_START + 5)
+        state = next_state()
+        store.write(Batch(delete=[(a, d)], entries=[(i, data) for i in (a, b, c, d)], state=state))
+        require(store.state() == state, "state() must return the state of the last batch")
+        require(
+            store.read(b, c) == {b: data, c: data},
+            "read(first, last) must return the entries written from first to last, both included",
+        )
+        state = next_state()
+        store.write(Batch(delete=[(a, a), (c, d)], entries=[(b, b"b"), (c, b"c")], state=state))
+        expected = {b: b"b", c: b"c"}
+        require(store.state() == state, "write(batch) must replace the state record")
+        require(
+            store.read(a, d) == expected,
+            "write(batch) must first delete each range, both ends included, and then store each entry, "
+            "replacing an entry with the same index",
+        )
+        if self._durable:
+            store.reopen()
+            require(
+                store.state() == state and store.read(a, d) == expected,
+                "a batch was gone after close() and open(). write(batch) must commit, and open() must keep "
+                "existing data; a store that keeps nothing sets durable = False",
+            )
+        store.write(Batch(delete=[(a, d)], state=next_state()))
 
 
 class RemoteStorageEngine(StorageEngine):
@@ -258,13 +294,7 @@ class RemoteStorageEngine(StorageEngine):
 
 
 class _BatchBuilder:
-    """The changes of one commit, collected for one `Batch`.
-
-    Attributes:
-        logs: The logs as they will be after the commit.
-        delete: See `Batch.delete`.
-        entries: See `Batch.entries`.
-    """
+    """The changes of one commit, collected for one `Batch`, and the logs as they will be after it."""
 
     def __init__(self, logs: dict[bytes, _Log], url: str) -> None:
         self.logs = dict(logs)

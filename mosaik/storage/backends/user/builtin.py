@@ -35,11 +35,7 @@ _ALL: Final = 1 << 62
 
 
 class LogStore:
-    """An implementation of `Storage` on an `Engine`.
-
-    Attributes:
-        url: The URL of the same store.
-    """
+    """An implementation of `Storage` on an `Engine`. ``url`` names the same store."""
 
     durable: bool = True
     #: The backend's module and the name of its plugin there. Imported on first use.

@@ -46,11 +46,7 @@ class _NoOptions(msgspec.Struct, frozen=True):
 
 
 class _PythonOptions(msgspec.Struct, frozen=True):
-    """Options of a ``python://`` URL.
-
-    Attributes:
-        name: The `Storage` class, as ``module:Class``. The URL calls this option ``class``.
-    """
+    """Options of a ``python://`` URL: the `Storage` class, as ``module:Class``."""
 
     name: str = msgspec.field(name="class")
 
@@ -122,11 +118,7 @@ class ClassPlugin(Plugin[Any]):
     """The `Plugin` for a `Storage` class.
 
     The constructor's first argument is the URL's path, or the whole URL if it names a host. Its
-    other parameters are the URL's options.
-
-    Args:
-        scheme: The URL scheme.
-        cls: The `Storage` class, or None if each URL names one.
+    other parameters are the URL's options. If ``cls`` is None, each URL names a class.
 
     Raises:
         ConfigError: The class does not implement `Storage`.

@@ -32,10 +32,6 @@ class StoreThread:
 
     A `MosaikError` from the store propagates unchanged. Any other exception becomes a
     `StoreMethodError`.
-
-    Attributes:
-        name: The name of the store's class, for messages.
-        url: The store's URL, for messages.
     """
 
     def __init__(self, store: Storage[Any], url: str) -> None:
@@ -54,7 +50,6 @@ class StoreThread:
             raise
 
     def state(self) -> bytes | None:
-        """See `Storage.state`."""
         found = self._call("state", self._store.state)
         return None if found is None else self._bytes(found, "state() must return bytes or None")
 
@@ -68,11 +63,9 @@ class StoreThread:
         return {index: self._bytes(data, rule) for index, data in pairs}
 
     def write(self, batch: Batch) -> None:
-        """See `Storage.write`."""
         self._call("write", lambda: self._store.write(batch))
 
     def reopen(self) -> None:
-        """Close the store and open it again."""
         self._disconnect()
         self._connect()
 

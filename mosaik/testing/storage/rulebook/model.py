@@ -95,7 +95,6 @@ class _ModelledStore:
             self.logs[at] = spec.apply_to(self.logs[at])
 
     def compare(self, when: str = "") -> None:
-        """Assert that the store matches the model."""
         wanted = "shows " + " ".join(map(fingerprint, self.logs))
         reply = self._worker.request("show")
         if reply != wanted:

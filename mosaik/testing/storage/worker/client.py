@@ -123,7 +123,6 @@ class WorkerProcess:
         return self._backend.url(directory), str(directory)
 
     def open(self, directory: Path) -> None:
-        """Open the store for a directory, which must succeed."""
         self.call("open", *self.place(directory))
 
     def try_open(self, directory: Path) -> str:
