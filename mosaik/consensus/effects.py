@@ -136,20 +136,17 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     """The observable state of a replica after a step.
 
     Attributes:
-        commit_index: The highest index known to be committed.
         applicable_index: The highest index that is committed and durable here, and so may be
             applied.
         cluster_id: The cluster that the replica is bound to; empty while it is uninitialized.
         bootstrapped: The cluster's bootstrap is committed, so it may accept commands.
         online: This replica is the leader, or follows a leader whose log matches its own.
         configuration: The newest configuration in the log, committed or not.
-        role: `follower`, `pre-candidate`, `candidate` or `leader`.
         lost: A majority of the voters was volatile and lost the log. Writes are refused.
         quarantined: This store was rolled back and no longer takes part.
         catch_up_index: An index that covers everything committed when this replica first heard from
             the current leader; 0 until it is known.
         is_voter: This replica is a voter in the newest configuration known to be committed.
-        bootstrap_progress: What an uninitialized replica is waiting for; otherwise None.
         snapshot: The snapshot that is durably recorded in this replica's log. After the replica has erased
             its state, this is the previous cluster's snapshot until that write is durable.
         pruned_index: The last index that is durably pruned from this cluster's log. A state machine that has
@@ -187,9 +184,6 @@ class Effects(msgspec.Struct, kw_only=True):
     Attributes:
         send: Messages to send now, in order. Messages that depend on a write are returned by a
             later step.
-        fetch: Entries to read from the store.
-        download: A snapshot to copy from a peer, if any.
-        results: The results of local callers' requests.
         deadline: The latest monotonic time, in seconds, for the next step, even without inputs.
         reset_machine: The replica has erased its log. The state machine must start again from
             empty.

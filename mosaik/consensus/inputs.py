@@ -62,8 +62,7 @@ class Received(msgspec.Struct, frozen=True, gc=False):
 class Submit(msgspec.Struct, frozen=True, gc=False):
     """Commands, or a machine version, to append in order. The result is `Accepted` or `Refused`.
 
-    Attributes:
-        is_forwarded: The caller is on another member, and waits until that learns of the commit.
+    If `is_forwarded`, the caller is on another member, and waits until that learns of the commit.
     """
 
     token: int
@@ -98,11 +97,8 @@ class Compact(msgspec.Struct, frozen=True):
     """A request to record a snapshot of the local state machine and to prune the log.
 
     It is ignored unless the snapshot ends at a committed, durable entry of this cluster's log. `View` shows
-    the result once it is durable.
-
-    Attributes:
-        snapshot: A snapshot that is durable in the snapshot store. It is recorded unless a newer one is.
-        prune_to: The last index to prune; at most the snapshot's last index is used.
+    the result once it is durable. The snapshot must be durable in the snapshot store, and is recorded unless
+    a newer one is. `prune_to` is the last index to prune, capped at the snapshot's.
     """
 
     snapshot: SnapshotRef
@@ -127,10 +123,8 @@ class Bonded(msgspec.Struct, frozen=True):
 class Unbonded(msgspec.Struct, frozen=True):
     """The end of the bond with a peer.
 
-    Attributes:
-        died: The peer's side closed the connection, as happens when its process dies. False for a
-            timeout.
-        goodbye: The peer announced that it was closing the group.
+    `died`: its side closed the connection, as when its process dies; False for a timeout. `goodbye`: it
+    announced that it was closing the group.
     """
 
     peer: bytes
@@ -141,11 +135,8 @@ class Unbonded(msgspec.Struct, frozen=True):
 class InTransit(msgspec.Struct, frozen=True):
     """Progress on a large message, which delays all messages behind it on the same bond.
 
-    It counts as a sign that the peer is alive. Otherwise the leader would be replaced, and the next
-    leader would send the same message again.
-
-    Attributes:
-        inbound: True if the peer is sending the message, False if it is receiving it.
+    It counts as a sign that the peer is alive. Otherwise the leader would be replaced, and the next leader
+    would send the same message again. `inbound` is True if the peer is the sender.
     """
 
     peer: bytes
@@ -155,9 +146,7 @@ class InTransit(msgspec.Struct, frozen=True):
 class Resumed(msgspec.Struct, frozen=True):
     """The end of a period with stopped timers; see `mosaik.consensus.quiescence`. It must be the first input.
 
-    Attributes:
-        heard: The peers with which heartbeats were suspended, each with the monotonic time at which
-            it was last known to be alive.
+    `heard` has each peer whose heartbeats were suspended, and the monotonic time it was last known alive.
     """
 
     heard: tuple[tuple[bytes, float], ...]
@@ -179,10 +168,7 @@ class TransferLeadership(msgspec.Struct, frozen=True):
 class Leave(msgspec.Struct, frozen=True):
     """A request to remove a member permanently. The result is `Done` or `Refused`.
 
-    Attributes:
-        peer: The peer whose replica is removed; None for this replica.
-        end_cluster: Allow this replica to leave even if it is the last voter, which ends the
-            cluster.
+    `peer` is None for this replica. With `end_cluster` it may leave as the last voter, ending the cluster.
     """
 
     token: int
@@ -193,9 +179,8 @@ class Leave(msgspec.Struct, frozen=True):
 class ChangeSettings(msgspec.Struct, frozen=True):
     """A request to replace the group's settings. It has no result; a new configuration shows its success.
 
-    Attributes:
-        config_index: The index of the committed configuration against which `settings` were validated.
-            The request is ignored if there is a newer one.
+    `settings` were validated against the committed configuration at `config_index`. The request is ignored if
+    there is a newer one.
     """
 
     config_index: int

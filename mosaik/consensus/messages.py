@@ -67,7 +67,6 @@ class Status(Body, frozen=True, tag=1):
             newer.
         quarantined: Its store was rolled back and no longer takes part.
         first_corrupt: The first index of its suspect tail; 0 if there is none.
-        bootstrap_expect: Its own setting.
         departed: The members that said goodbye and have not reconnected.
     """
 
@@ -123,7 +122,6 @@ class RequestVote(Body, frozen=True, tag=4):
     """A request for a vote (§3.4), or for a pre-vote (§9.6), which changes no replica's term.
 
     Attributes:
-        last: The position of the candidate's last entry.
         forced: The leader wants this election, so leader stickiness does not apply (§3.10).
         last_led_term: The last term that the candidate's process has led, and whose entries it
             therefore has in full; 0 if none.
@@ -139,9 +137,8 @@ class RequestVote(Body, frozen=True, tag=4):
 class RequestVoteReply(Body, frozen=True, tag=5):
     """A voter's reply.
 
-    Attributes:
-        term: The voter's term. For a granted pre-vote, the term that was asked about.
-        wall_ms: The voter's wall clock; see `mosaik.consensus.state.log_time`.
+    `term` is the voter's, or for a granted pre-vote the term that was asked about. `wall_ms` is the voter's
+    wall clock; see `mosaik.consensus.state.log_time`.
     """
 
     term: Count
@@ -155,7 +152,6 @@ class AppendEntries(Body, frozen=True, tag=6):
     """Entries or a heartbeat from the leader (§3.5).
 
     Attributes:
-        prev_log: The term, index and checksum of the entry before `entries`.
         entries: The records of the entries, concatenated; see `mosaik.primitives.run`.
         round: The leader's current round. The reply echoes it, which confirms leadership for reads
             (§6.4).
@@ -229,9 +225,8 @@ class ReadIndexReply(Body, frozen=True, tag=12):
 class ClusterInfo(Body, frozen=True, tag=13):
     """A leader's description of its cluster, for the leader of another cluster of the same group.
 
-    Attributes:
-        confirmed: A quorum has just confirmed the sender's leadership.
-        volatile: The cluster was bootstrapped by volatile replicas.
+    `confirmed`: a quorum has just confirmed the sender's leadership. `volatile`: volatile replicas
+    bootstrapped the cluster.
     """
 
     cluster_id: ClusterId
@@ -329,9 +324,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A message between two replicas of one group.
 
-    Attributes:
-        cluster_id: The sender's cluster; empty if the sender is uninitialized.
-        sender: The sending replica. `sender.peer` must be the bond's authenticated peer.
+    `cluster_id` is the sender's; empty if uninitialized. `sender.peer` must be the bond's authenticated peer.
     """
 
     cluster_id: bytes

@@ -18,7 +18,6 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """The settings that a replica starts with. Times are in seconds.
 
     Attributes:
-        heartbeat_interval: The time between the leader's heartbeats.
         election_timeout: The minimum time without a leader after which a voter campaigns.
         election_timeout_jitter: The maximum of the uniformly random time that is added to each
             timeout.
@@ -44,8 +43,6 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         write_bytes: The maximum bytes of entries in one write, unless a single entry is larger.
             Preparing a write holds the interpreter lock, so this bounds how long the event loop
             stalls.
-        tail_entries: The number of recent entries kept in memory.
-        tail_bytes: The total size of the recent entries kept in memory.
     """
 
     group: bytes

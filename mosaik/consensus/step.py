@@ -106,14 +106,8 @@ _ROUTINE_MESSAGES: Final = frozenset(
 class Consensus:
     """One replica of one group, as a deterministic function of its inputs.
 
-    Args:
-        rng: The only source of randomness.
-        now: The monotonic time in seconds. Later calls must not pass an earlier time.
-
-    Raises:
-        InternalError: ``recovered`` has no store id, lacks the last entry of a non-empty log, or is pruned
-            beyond its snapshot.
-        ClusterLost: The log has lost an applied entry, and no other member can supply it.
+    `rng` is the only source of randomness. `now` is in monotonic seconds and must never decrease. Raises
+    `ClusterLost` if the log has lost an applied entry that no other member can supply.
     """
 
     def __init__(
@@ -164,24 +158,15 @@ class Consensus:
         return quiescence.idle_until(self._core)
 
     def entries(self, first: int, last: int) -> Entries[Any] | None:
-        """Return the entries from index ``first`` to ``last``, inclusive.
-
-        Returns:
-            The entries, or None if some are no longer in memory and must be read from the store.
-        """
+        """Return the entries ``first`` to ``last``, inclusive; None if some must be read from the store."""
         return self._core.log.entries(first, last)
 
     def step(self, inputs: Sequence[Input], now: float, wall_ms: int) -> Effects:
-        """Process inputs and expired timers.
+        """Process inputs, in order, and expired timers.
 
-        Args:
-            inputs: What has happened since the last step, in order.
-            now: The monotonic time in seconds.
-            wall_ms: The wall clock in milliseconds since 1970. It is used only for the timestamps of entries.
-
-        Raises:
-            InternalError: An invariant is broken. The replica must not be stepped again.
-            ClusterLost: An applied entry is lost; see `faults.applied`. The same holds.
+        `now` is in monotonic seconds. `wall_ms`, in Unix milliseconds, is used only to timestamp entries.
+        After `InternalError` (a broken invariant) or `ClusterLost` (see `faults.applied`), never step the
+        replica again.
         """
         core = self._core
         core.begin_step(now, wall_ms)

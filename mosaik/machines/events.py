@@ -56,19 +56,11 @@ StoredEvent = Event[bytes | None]
 
 
 class EventRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A request for the events of a key, or of all keys with a prefix.
+    """A request for the events of `key`, or with `prefix` of all keys that start with it.
 
-    Attributes:
-        key: The key or prefix.
-        prefix: Whether ``key`` is a prefix.
-        since: Return events with a higher revision than this. 0 asks for every event that there
-            has been. With None, the reply has no events and gives the current revision, as of a
-            linearizable read.
-        limit: The most events to return, from 1 to 1,000.
-        wait: Seconds to wait for a matching event, from 0 to 60.
-
-    Raises:
-        ConfigError: A number is out of range.
+    It asks for 1 to 1,000 events with a revision above `since`, and waits 0 to 60 seconds for one. A `since`
+    of 0 asks for every event that there has been. With None, the reply has no events and gives the current
+    revision, as of a linearizable read.
     """
 
     key: str = ""
@@ -87,11 +79,9 @@ class EventRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EventPage(msgspec.Struct, frozen=True, array_like=True):
-    """The reply to an `EventRequest`.
+    """The reply to an `EventRequest`: every matching event up to `revision`, in order.
 
-    Attributes:
-        events: Every matching event after the request's ``since`` and up to ``revision``, in order.
-        revision: The ``since`` of the next request. It also advances past events that do not match.
+    `revision` is the ``since`` of the next request. It also advances past events that do not match.
     """
 
     events: tuple[Event[bytes | None], ...]
@@ -104,14 +94,9 @@ _header_codec: Final[Codec[tuple[int, int, int]]] = Codec(tuple[int, int, int])
 class EventHistory:
     """The most recent events of a state machine. See `Internals.event_history`.
 
-    Both limits must be equal on all members. The newest event is always kept.
-
-    Args:
-        max_bytes: The most bytes of keys and values to keep.
-        has_internal_keys: Hide the keys that start with NUL from requests for all keys.
-
-    Attributes:
-        revision: The revision of the newest event, or that at which the cluster started.
+    Both limits must be equal on all members. The newest event is always kept. `max_bytes` counts keys and
+    values. `has_internal_keys` hides the keys that start with NUL from requests for all keys. `revision` is
+    that of the newest event, or that at which the cluster started.
     """
 
     def __init__(
@@ -175,11 +160,7 @@ class EventHistory:
         self.revision, self._events, self._bytes = revision, {}, 0
 
     def after(self, since: int) -> Iterator[StoredEvent]:
-        """Return the events with a higher revision than ``since``, in order.
-
-        Raises:
-            Compacted: Some of them were dropped.
-        """
+        """Return the events after revision ``since``, in order. Raise `Compacted` if some were dropped."""
         since = since or self._beginning
         if since < self.compacted:
             raise Compacted(
@@ -215,11 +196,7 @@ class EventHistory:
         return chain([header], encode_records(drain(list(self._events.values()))))
 
     def restore(self, chunks: Iterator[bytes]) -> None:
-        """Replace the history. Take only the chunks that `snapshot` produced from the iterator.
-
-        Raises:
-            CodecError: A chunk is invalid or missing.
-        """
+        """Replace the history. Take only the chunks that `snapshot` produced from the iterator."""
         revision, count, beginning = _header_codec.decode(next(chunks, b""))
         self.clear()
         self.revision, self._beginning = revision - count, beginning

@@ -309,8 +309,7 @@ def internals_of(machine: StateMachine[Any, Any, Any]) -> Internals:
 def has_complete_snapshots(machine: object, built_in: type, attributes: Collection[str]) -> bool:
     """Return False if a subclass may have added state after `snapshot` was last overridden.
 
-    Args:
-        attributes: The instance attributes that `built_in` sets.
+    `attributes` are the instance attributes that `built_in` sets.
     """
     classes = type(machine).__mro__
     provider = next(each for each in classes if "snapshot" in vars(each))

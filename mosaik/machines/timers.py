@@ -18,13 +18,8 @@ class Timers:
     command is applied later, and possibly twice or under another leader. It must therefore carry
     enough for ``apply`` to tell whether it is still valid.
 
-    Args:
-        command: Returns the command for a timer that fires, given the timer's id and the leader's
-            term. It must not change the state.
-
-    Attributes:
-        delays: The delay of each running timer in seconds, by id.
-        on_change: Set by the leader, and called with the id of a timer that starts or is cancelled.
+    `command` builds it from the timer's id and the leader's term, and must not change the state. `delays` are
+    in seconds, by id. The leader sets `on_change`, which gets the id of each timer started or cancelled.
     """
 
     def __init__(self, command: Callable[[int, int], Any]) -> None:

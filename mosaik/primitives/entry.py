@@ -60,11 +60,9 @@ class EntryKind(IntEnum):
     """The type of a log entry. Only `COMMAND` entries reach the state machine.
 
     Attributes:
-        CONFIG: A new membership configuration.
         BOOTSTRAPPED: Marks the end of the bootstrap: every initial voter has accepted the cluster.
             It may hold the first `MachineRecord`.
         NOOP: An empty entry, such as the one that a new leader appends.
-        COMMAND: A command for the state machine.
         ABANDON: Ends a cluster that holds no commands, so that its members can join another one.
         VERSION: Puts a version of the state machine in force; see `MachineRecord`.
     """
@@ -84,9 +82,6 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
     """One log entry. Two entries are equal if their sealed bytes are equal.
 
     Attributes:
-        index: The position in the log, starting at 1.
-        term: The term of the leader that appended the entry.
-        kind: The type of the entry.
         time_ms: The log time at which the entry was sealed, in Unix milliseconds.
         previous: The checksum of the preceding entry.
         checksum: The checksum of this entry, which covers `previous`.
@@ -109,11 +104,7 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
 
     @property
     def command(self) -> C:
-        """The command, decoded on each access with the codec that the log was opened with.
-
-        Raises:
-            CodecError: The entry holds no command, or the log was opened without a codec.
-        """
+        """The command, decoded on each access with the codec that the log was opened with."""
         if self.kind is not EntryKind.COMMAND:
             raise CodecError(
                 f"entry {self.index} is a {self.kind.name.lower()} entry, not a command"
@@ -129,8 +120,7 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
     def session(self) -> SessionHeader | None:
         """The header of the session that submitted the command, or None outside a session.
 
-        Raises:
-            CodecError: A newer version of mosaik wrote the header.
+        Raises `CodecError` if a newer version of mosaik wrote the header.
         """
         return unwrap(self.payload)[0] if self.kind is EntryKind.COMMAND else None
 
@@ -155,11 +145,7 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
 
 
 class Corruption(CodecError):
-    """The bytes of a sealed entry fail verification.
-
-    Attributes:
-        index: The expected index of the corrupt entry, if it is known.
-    """
+    """The bytes of a sealed entry fail verification. `index` is the expected one, if it is known."""
 
     def __init__(self, index: int, reason: str) -> None:
         super().__init__(f"sealed entry {index}: {reason}")
@@ -170,11 +156,7 @@ class Corruption(CodecError):
 def seal(
     kind: EntryKind, index: int, term: int, time_ms: int, payload: bytes, previous: int
 ) -> Entry[Any]:
-    """Encode a new entry that follows the entry whose checksum is `previous`.
-
-    Raises:
-        CodecError: The entry would exceed `MAX_ENTRY_SIZE`.
-    """
+    """Encode a new entry that follows the entry whose checksum is `previous`."""
     if len(payload) > MAX_ENTRY_SIZE - HEADER_SIZE:
         raise CodecError(
             f"a command of {len(payload)} bytes does not fit an entry; the limit is "
@@ -193,16 +175,7 @@ def unseal(
     expected: int = 0,
     decode: Callable[[bytes], Any] | None = None,
 ) -> Entry[Any]:
-    """Decode and verify the entry that starts at `offset`.
-
-    Args:
-        expected: The index that the entry must have, or 0 for any index.
-        decode: The function that `Entry.command` uses.
-
-    Raises:
-        Corruption: The entry is truncated, or has a wrong checksum, a wrong index, or an unknown
-            version or kind.
-    """
+    """Decode and verify the entry at `offset`. Its index must be `expected`, unless that is 0."""
     if len(blob) - offset < HEADER_SIZE:
         raise Corruption(expected, f"truncated: {len(blob) - offset} of {HEADER_SIZE} header bytes")
     version, kind_number, reserved, length, index, term, time_ms, previous, checksum = (
@@ -234,17 +207,10 @@ def split_sealed(
     first: int = 0,
     decode: Callable[[bytes], Any] | None = None,
 ) -> list[Entry[Any]]:
-    """Decode and verify a run of sealed entries.
+    """Decode and verify a run of sealed entries. It must start at index `first`, unless that is 0.
 
-    Every checksum must match and continue the chain, indices must be consecutive, and terms and
-    times must not decrease.
-
-    Args:
-        first: The index that the first entry must have, or 0 for any index.
-        decode: The function that `Entry.command` uses.
-
-    Raises:
-        Corruption: For the first entry that fails a check.
+    Every checksum must match and continue the chain, indices must be consecutive, and terms and times must
+    not decrease. The first entry that fails raises `Corruption`.
     """
     entries: list[Entry[Any]] = []
     offset, size = 0, len(blob)

@@ -45,16 +45,10 @@ class LogId(NamedTuple):
 class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
     """What a replica needs to know about the entries that a snapshot replaces (thesis §5.1).
 
-    It is a function of the log up to the snapshot's last entry, so it is equal on all replicas.
-
-    Attributes:
-        cluster_id: The cluster whose log the snapshot summarizes.
-        time_ms: The log time of the last entry.
-        configs: The two newest configurations with their indices, oldest first.
-        bootstrapped: The index of the `BOOTSTRAPPED` entry, or 0.
-        first_command: The index of the first `COMMAND` entry, or 0.
-        abandon: The index of the `ABANDON` entry, or 0.
-        machine: The machine version in force, with its command schema.
+    It is a function of the log up to the snapshot's last entry, so it is equal on all replicas. `time_ms` is
+    that entry's log time, and `machine` the version in force. `configs` has the two newest configurations
+    with their indices, oldest first. `bootstrapped`, `first_command` and `abandon` are the indices of those
+    entries, or 0.
     """
 
     cluster_id: bytes = b""
@@ -69,12 +63,8 @@ class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
 class SnapshotRef(msgspec.Struct, frozen=True, array_like=True):
     """A reference to a snapshot, with everything that consensus needs to know about it.
 
-    Attributes:
-        last_included: The last entry that the snapshot includes.
-        name: The name of the snapshot in the node's snapshot store.
-        size: The stored size of the snapshot in bytes.
-        digest: The BLAKE3 hash of the stored bytes.
-        metadata: The summary of the entries up to `last_included`.
+    `name` is its name in the node's snapshot store. `size` counts the stored bytes, and `digest` is their
+    BLAKE3 hash. `metadata` summarizes the entries up to `last_included`.
     """
 
     last_included: LogId
@@ -91,8 +81,6 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     encoding is positional: never reorder the fields.
 
     Attributes:
-        term: The current term.
-        voted_for: The replica that received this replica's vote in `term`.
         store: The store's id, 16 bytes. Empty only before the first write.
         incarnation: The number of times that the replica erased its log on purpose. It never
             decreases.

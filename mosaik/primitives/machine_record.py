@@ -23,12 +23,9 @@ Schema = tuple[tuple[str, str], ...]
 class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     """The payload of a `VERSION` entry, and of a `BOOTSTRAPPED` entry that is not empty.
 
-    Attributes:
-        version: The machine version in force from this entry on.
-        signature: The signature of the machine that wrote the record. After a rebind to another
-            machine, the schema no longer applies.
-        schema: The command schema of that version.
-        defaults: The items of `Internals.state_defaults`.
+    `version`, with its command `schema`, is in force from this entry on. `signature` is that of the machine
+    that wrote the record: after a rebind to another machine, the schema no longer applies. `defaults` are the
+    items of `Internals.state_defaults`.
     """
 
     version: MachineVersion = 1

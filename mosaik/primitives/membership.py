@@ -22,9 +22,7 @@ def next_store_id(previous: bytes, random: bytes) -> bytes:
 
     A node's first store id is random. Its last 8 bytes then count the replacements, so that the node can tell
     a deliberate one from a store that it finds by accident. Consensus only compares store ids for equality.
-
-    Args:
-        random: at least 8 random bytes.
+    `random` must have at least 8 bytes.
     """
     return random[:8] + ((int.from_bytes(previous[8:]) + 1) % (1 << 64)).to_bytes(8)
 
@@ -37,10 +35,7 @@ def is_successor(store: bytes, previous: bytes) -> bool:
 class Replica(NamedTuple):
     """The identity of a group member: one incarnation of one store on one peer.
 
-    Attributes:
-        peer: The peer's id, 32 bytes.
-        store: The store's id, 16 bytes; see `next_store_id`.
-        incarnation: The number of times that the replica erased its log on purpose, starting at 0.
+    `incarnation` counts the times that the replica erased its log on purpose. See also `next_store_id`.
     """
 
     peer: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
@@ -97,11 +92,8 @@ class Timeouts(msgspec.Struct, frozen=True, array_like=True):
 class GroupSettings(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """The settings that all members must agree on and that are not part of the group id.
 
-    Attributes:
-        max_voters: The leader promotes no learner beyond this number of voters.
-        reset_on_state_loss: If True, a volatile group whose majority lost its log bootstraps again
-            instead of blocking.
-        timeouts: None until the group is first reconfigured.
+    The leader promotes no learner beyond `max_voters`. With `reset_on_state_loss`, a volatile group whose
+    majority lost its log bootstraps again instead of blocking. `timeouts` is None until first reconfigured.
     """
 
     max_voters: Annotated[int, msgspec.Meta(ge=1)]
@@ -182,12 +174,8 @@ configuration_codec: Codec[Configuration] = Codec(Configuration, limit=1024 * 10
 class BootstrapProposal(msgspec.Struct, frozen=True, array_like=True):
     """A proposal to bootstrap a new cluster.
 
-    Attributes:
-        initial_config: The configuration in entry 1.
-        proposer: The replica that made the proposal. The initial voters vote for it in term 1.
-        nonce: 16 random bytes that distinguish otherwise equal proposals.
-        entry: Entry 1, sealed by the proposer.
-        cluster_id: The id of the new cluster; see `derive_cluster_id`.
+    `entry` is entry 1, which holds `initial_config`. The `proposer` sealed it, and gets the initial voters'
+    votes in term 1. `nonce`, 16 random bytes, tells otherwise equal proposals apart; see `derive_cluster_id`.
     """
 
     initial_config: Configuration

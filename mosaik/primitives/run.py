@@ -75,8 +75,6 @@ class Run(msgspec.Struct, gc=False):
     """One or more consecutive entries with the same kind, term and time. It must not be modified.
 
     Attributes:
-        first: The index of the first entry.
-        last: The index of the last entry.
         time_ms: The log time at which they were sealed, in Unix milliseconds.
         previous: The checksum of the entry before the first.
         checksums: The chained checksum of each entry.
@@ -147,12 +145,7 @@ class Run(msgspec.Struct, gc=False):
 
 
 class Entries(Sequence[Entry[C]]):
-    """Consecutive entries, held as runs. Each access builds the `Entry` that it returns.
-
-    Args:
-        runs: The runs, in order and without gaps.
-        decode: The function that `Entry.command` uses.
-    """
+    """Consecutive entries, held as runs without gaps. Each access builds the `Entry` that it returns."""
 
     __slots__ = ("_decode", "runs")
 
@@ -235,11 +228,7 @@ def seal_runs(
 ) -> list[Run]:
     """Seal new entries that follow the entry whose checksum is ``previous``.
 
-    Returns:
-        The entries from index ``first`` on, in runs of at most `RUN_BYTES` or of one entry.
-
-    Raises:
-        CodecError: An entry would exceed `MAX_ENTRY_SIZE`.
+    Each run has at most `RUN_BYTES`, or one entry. An entry above `MAX_ENTRY_SIZE` raises `CodecError`.
     """
     if (largest := max(map(len, payloads), default=0)) > MAX_ENTRY_SIZE - HEADER_SIZE:
         raise CodecError(
@@ -301,15 +290,7 @@ def _run_of_one(entry: Entry[Any]) -> Run:
 
 
 def decode_run(blob: bytes, offset: int = 0, *, expected: int = 0) -> Run:
-    """Decode and verify the record that starts at ``offset``.
-
-    Args:
-        expected: The index that the record's first entry must have, or 0 for any index.
-
-    Raises:
-        Corruption: The record is truncated, or has a wrong checksum, a wrong index, or an unknown
-            version or kind.
-    """
+    """Decode and verify the record at ``offset``. It must start at index ``expected``, unless that is 0."""
     if len(blob) - offset < HEADER_SIZE:
         raise Corruption(expected, f"truncated: {len(blob) - offset} of {HEADER_SIZE} header bytes")
     version, number, count, length, first, term, time_ms, previous, checksum = (
@@ -352,16 +333,10 @@ def _decode_body(body: bytes, first: int, count: int) -> tuple[Sequence[int], li
 
 
 def decode_runs(blob: bytes, *, first: int = 0) -> list[Run]:
-    """Decode and verify concatenated records.
+    """Decode and verify concatenated records. They must start at index ``first``, unless that is 0.
 
-    Each record must continue the chain, indices must be consecutive, and terms and times must not
-    decrease.
-
-    Args:
-        first: The index that the first entry must have, or 0 for any index.
-
-    Raises:
-        Corruption: For the first record that fails a check.
+    Each record must continue the chain, indices must be consecutive, and terms and times must not decrease.
+    The first record that fails raises `Corruption`.
     """
     runs: list[Run] = []
     offset = 0

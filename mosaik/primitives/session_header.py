@@ -56,11 +56,8 @@ _OPS: Final = {int(op): op for op in SessionOp}
 class SessionHeader(NamedTuple):
     """The header that precedes a session's command.
 
-    Attributes:
-        session: The session id, chosen by the client. A log index would not be unique across
-            clusters.
-        first_unanswered: The client has the results of all lower sequence numbers and will not
-            retry them.
+    The client chooses the `session` id, because a log index would not be unique across clusters. It has the
+    results of all sequence numbers below `first_unanswered` and will not retry them.
     """
 
     op: SessionOp
@@ -95,11 +92,7 @@ def has_session(payload: bytes) -> bool:
 
 
 def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:
-    """Split a payload into its session header, or None if it has none, and the encoded command.
-
-    Raises:
-        CodecError: The header is truncated or has an unknown version.
-    """
+    """Split a payload into its session header, or None if it has none, and the encoded command."""
     if not payload or payload[0] != SESSION_MARK:
         return None, payload
     if len(payload) < _HEAD.size:
@@ -116,11 +109,7 @@ def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:
 
 
 def command_of(payload: bytes) -> bytes | None:
-    """Return the encoded command in a payload, or None if the payload opens or closes a session.
-
-    Raises:
-        CodecError: As for `unwrap`.
-    """
+    """Return the encoded command in a payload, or None if the payload opens or closes a session."""
     if payload[:3] == _COMMAND_PREFIX and len(payload) >= SESSION_OVERHEAD:
         return payload[SESSION_OVERHEAD:]
     header, command = unwrap(payload)
@@ -136,8 +125,7 @@ def commands_of(payloads: Sequence[bytes]) -> list[bytes]:
 def group_by_session(payloads: Sequence[bytes]) -> list[tuple[bool, int]]:
     """Divide payloads into consecutive groups that have one session and operation, or no header.
 
-    Returns:
-        For each group, whether it has a session header, and its number of payloads.
+    Return, for each group, whether it has a session header and its number of payloads.
     """
     prefixes = [
         payload[:_PREFIX_SIZE] if payload and payload[0] == SESSION_MARK else b""

@@ -34,12 +34,8 @@ _ORDERED: Final = (
 class Elements(Generic[T]):
     """The codec of a collection's values. Equal values get equal bytes in every process.
 
-    Attributes:
-        shape: A description of the encoding, for the collection's signature.
-        decode: Returns a new object for an encoded value.
-
-    Raises:
-        ConfigError: The type cannot be encoded, or would decode to unequal values.
+    `shape` describes the encoding for the collection's signature. `decode` returns a new object. A type that
+    cannot be encoded, or would decode to unequal values, raises `ConfigError`.
     """
 
     def __init__(self, of: TypeOf[T]) -> None:
@@ -53,11 +49,7 @@ class Elements(Generic[T]):
         self.decode = self._codec.decode
 
     def encode(self, value: T) -> bytes:
-        """Encode a value.
-
-        Raises:
-            CodecError: The value is not of the type, is too large, or is nested too deeply.
-        """
+        """Encode a value. Raise `CodecError` if it is of another type, too large or too deeply nested."""
         codec = self._codec
         encoded = codec.encode(value)
         if type(value) is self._plain:
@@ -113,12 +105,7 @@ class Priorities(Elements[T]):
             )
 
     def encode(self, value: T) -> bytes:
-        """Encode a priority.
-
-        Raises:
-            CodecError: The priority is not of the type.
-            Rejected: The priority cannot be compared with all others.
-        """
+        """Encode a priority. Raise `Rejected` if it cannot be compared with all others."""
         encoded = super().encode(value)
         _require_comparable(self.decode(encoded))
         return encoded

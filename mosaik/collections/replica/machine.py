@@ -43,7 +43,6 @@ class Contents(ABC):
     """The state of one replica of a collection.
 
     Attributes:
-        version: See `Collection.version`.
         origin: Lower versions than this, except 0, belong to earlier clusters.
         arrivals: A counter for contents that number their items.
         has_changed: Set by a command that changes the contents, and cleared by the machine.
@@ -87,12 +86,7 @@ class Write(msgspec.Struct, Generic[R_co], frozen=True, array_like=True):
 class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
     """A state machine over `Contents`. Its only query, None, returns their version.
 
-    Args:
-        signature: The identity of the collection's kind, types and parameters.
-        create: Returns empty contents.
-
-    Attributes:
-        visible: The contents that handles read.
+    `create` returns empty contents. Handles read the contents in `visible`.
     """
 
     def __init__(self, signature: Digest, create: Callable[[], S]) -> None:

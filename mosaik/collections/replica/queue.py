@@ -142,11 +142,7 @@ class Clear(Write[int], frozen=True, tag=9):
 
 
 class Queue(Contents):
-    """Items with unique keys, ordered by priority and then by arrival.
-
-    Args:
-        capacity: The largest number of items, or None for no limit.
-    """
+    """At most `capacity` items, if given, with unique keys, ordered by priority and then by arrival."""
 
     command_type = (
         Insert | SetPriority | SetValue | Exchange | Remove | RemoveMany | RemoveRange | Pop | Clear

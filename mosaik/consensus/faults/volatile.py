@@ -60,9 +60,7 @@ def on_leader_contact(core: Core) -> None:
 def tick(core: Core) -> bool:
     """Evaluate the loss check when it is due.
 
-    Returns:
-        True if this replica must become the leader of its current term again. It then replaces the voter
-        that lost its state.
+    Return True if this replica must lead its current term again, to replace the voter that lost its state.
     """
     check = core.state_loss.check
     if check is None or core.now < check.decide_at:

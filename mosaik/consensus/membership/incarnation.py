@@ -16,8 +16,7 @@ from mosaik.primitives.membership import Replica
 def end_incarnation(core: Core, successor: bytes | None = None) -> None:
     """Erase this store and start its next incarnation, uninitialized.
 
-    Args:
-        successor: If the cluster was abandoned, the cluster that its members move to; empty for none.
+    If the cluster was abandoned, `successor` is the cluster that its members move to; empty for none.
     """
     if successor is not None and core.cluster_id:
         core.record_abandoned(successor)

@@ -185,8 +185,7 @@ def _add_learner(core: Core) -> None:
 def is_caught_up(core: Core, learner: Member, *, as_successor: bool = False) -> bool:
     """Return True if a learner has kept up with the log for long enough (thesis §4.2.1).
 
-    Args:
-        as_successor: It would replace a voter that said goodbye, so a shorter time is enough.
+    A shorter time is enough `as_successor` of a voter that said goodbye.
     """
     progress = core.leader.progress.get(learner.replica)
     if progress is None:
@@ -317,10 +316,7 @@ def _replace_departed(core: Core) -> bool:
 
     That is so when a learner can take its place. It is also so for an even number of at least four voters,
     where one fewer lowers the quorum: a successor that started first has usually been promoted already.
-    Otherwise the voter keeps its place, because it may only be restarting.
-
-    Returns:
-        True if a removal was started.
+    Otherwise the voter keeps its place, because it may only be restarting. Return True if a removal started.
     """
     voters = core.configuration.voters
     departed = [voter for voter in voters if voter in core.departures.departed]

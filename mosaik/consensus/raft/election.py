@@ -80,8 +80,7 @@ def start_pre_vote(core: Core) -> None:
 def become_candidate(core: Core, *, forced: bool = False) -> None:
     """Enter a new term, vote for this replica, and request votes (thesis §3.4).
 
-    Args:
-        forced: Voters ignore leader stickiness, because the leader itself wants this election.
+    If `forced`, voters ignore leader stickiness, because the leader itself wants this election.
     """
     core.advance_term(core.term + 1)
     core.vote_for(core.me)
@@ -256,9 +255,7 @@ def can_grant(core: Core, candidate: Replica, request: RequestVote, log_ok: bool
 def on_request_vote(core: Core, sender: Replica, request: RequestVote, *, log_ok: bool) -> None:
     """Handle a RequestVote or pre-vote that `reject_in_lease` has let through.
 
-    Args:
-        log_ok: The candidate's log is acceptable. This is `is_up_to_date`, unless the local log has a
-            suspect tail.
+    `log_ok` is `is_up_to_date` for the candidate's log, unless the local log has a suspect tail.
     """
     if request.pre_vote:
         if request.term <= core.term:

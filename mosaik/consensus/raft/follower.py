@@ -109,11 +109,7 @@ def on_snapshot(core: Core, index: int) -> None:
 
 
 def _validate_entries(core: Core, message: AppendEntries, runs: list[Run]) -> None:
-    """Reject entries that no correct leader creates. Once stored, they would make the log unusable.
-
-    Raises:
-        CodecError: An entry is invalid.
-    """
+    """Reject entries that no correct leader creates. Once stored, they would make the log unusable."""
     if not runs:
         return
     index, start, prev_log = runs[0].first, runs[0], message.prev_log

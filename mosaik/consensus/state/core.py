@@ -111,7 +111,6 @@ class Core:
         is_steady: Steps may skip housekeeping until the next deadline; see `mosaik.consensus.steady`.
         election_deadline: When the election timer expires; infinite while it is stopped.
         leaderless_since: When this replica last stopped knowing a leader.
-        peers: The bonded peers, by peer id.
     """
 
     def __init__(
@@ -277,12 +276,7 @@ class Core:
         )
 
     def status(self, *, nonce: int = 0, echo: int = 0) -> Status:
-        """Return this replica's current status.
-
-        Args:
-            nonce: If not 0, the receiver replies with its own status and echoes this value.
-            echo: The nonce of the request that this status replies to.
-        """
+        """Return this replica's current status. `Status` explains `nonce` and `echo`."""
         last = self.log.last_cursor
         if self.suspect:
             # The suspect tail may have been acknowledged. Claiming less would look like a rollback.
@@ -459,8 +453,7 @@ class Core:
     def append(self, kind: EntryKind, payloads: Sequence[bytes]) -> int:
         """Create entries in the current term and append them. Return the index of the first.
 
-        Raises:
-            CodecError: A payload is too large. Nothing was appended.
+        If a payload is too large, raise `CodecError` and append nothing.
         """
         time_ms = self.clock.read(self.log.last_time_ms)
         first, previous = self.log.last.index + 1, self.log.last.checksum

@@ -45,10 +45,8 @@ class AppliedState:
 class LossCheck:
     """An ongoing check of whether a majority of the voters has lost its state.
 
-    Attributes:
-        restarted: The volatile members that have restarted as new replicas.
-        nonce: The nonce with which all peers were asked for a fresh status.
-        decide_at: When the check is next evaluated, in monotonic seconds.
+    The volatile members in `restarted` are back as new replicas. All peers were asked for a fresh status with
+    `nonce`. The check is next evaluated at `decide_at`, in monotonic seconds.
     """
 
     restarted: frozenset[Replica]
@@ -60,8 +58,7 @@ class LossCheck:
 class StateLossState:
     """Whether a majority of volatile voters has lost the log. Owned by `faults.volatile`.
 
-    Attributes:
-        cluster_lost: The loss is confirmed, and this replica refuses writes.
+    Once `cluster_lost` is set, the loss is confirmed and this replica refuses writes.
     """
 
     check: LossCheck | None = None

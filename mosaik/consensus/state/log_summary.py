@@ -31,11 +31,10 @@ class SummaryIndices(NamedTuple):
 class LogSummary:
     """The indices of the control entries; 0 means that there is none. Owned by `Core`.
 
+    `bootstrapped`, `first_command` and `abandon` locate those entries.
+
     Attributes:
         configs: The two newest durable configurations and all that are not durable yet, oldest first.
-        bootstrapped: The index of the ``BOOTSTRAPPED`` entry.
-        first_command: The index of the first ``COMMAND`` entry.
-        abandon: The index of the ``ABANDON`` entry.
         corrupt: The control entries in a suspect tail. They are not in effect, but the hard state keeps
             their indices. Otherwise the next start would assume that the older voters decided on the tail.
     """

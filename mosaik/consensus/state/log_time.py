@@ -42,9 +42,7 @@ _NOISE_MS: Final = 20
 class LogClock:
     """One replica's log time. It reads no clock itself.
 
-    Args:
-        now: the monotonic time in seconds.
-        report_lifetime: seconds for which a voter's reported wall clock is used.
+    `now` is monotonic seconds. A voter's reported wall clock is used for `report_lifetime` seconds.
     """
 
     def __init__(self, now: float, report_lifetime: float) -> None:
@@ -89,9 +87,7 @@ class LogClock:
     def follow(self, leader_ms: int, *, first: bool) -> None:
         """Adopt the log time in a leader's message; 0 means that it sent none.
 
-        Args:
-            first: This is the leader's first message. Later ones only move the clock forward,
-                because a message may have been delayed.
+        After the leader's `first` message the clock only moves forward, because a message may be delayed.
         """
         self._ahead_since = inf
         if leader_ms and (first or self._ms is None or leader_ms > self._ms):
@@ -114,8 +110,7 @@ class LogClock:
     def step_forward(self, me: Replica, voters: Collection[Replica]) -> str | None:
         """Step a leader's log time to the wall clock if a majority has been ahead for long enough.
 
-        Returns:
-            A message to log, if it stepped.
+        Return a message to log if it stepped.
         """
         assert self._ms is not None
         majority_ms = self._majority_ms(me, voters)

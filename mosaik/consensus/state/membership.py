@@ -74,7 +74,6 @@ class LeaveState:
         tokens: The requests to remove this replica, each with its ``end_cluster`` flag.
         requested_at: When the leader was last asked to remove this replica.
         forwarded: The requests to remove other replicas, which are forwarded to the leader.
-        forwarded_at: When they were last forwarded.
         has_left: This replica was removed at its own request.
     """
 
@@ -105,9 +104,8 @@ class Removal:
 class ReconfigureState:
     """The configuration changes that wait at the leader. Owned by `membership.reconfigure`.
 
-    Attributes:
-        joiners: The replicas to add as learners, by peer id.
-        heartbeat_index: The last log index at the previous heartbeat. A caught-up member has reached it.
+    `joiners` are the replicas to add as learners, by peer id. `heartbeat_index` is the last log index at the
+    previous heartbeat, which a caught-up member has reached.
     """
 
     joiners: dict[bytes, Member] = field(default_factory=dict[bytes, Member])
@@ -136,9 +134,8 @@ class DepartureState:
 class MergeState:
     """What is known about other clusters of the same group. Owned by `membership.merge`.
 
-    Attributes:
-        divergent: The ids of clusters that were reported as impossible to merge.
-        fetch_index: The index of the ``ABANDON`` entry while it is fetched from the store; otherwise 0.
+    `divergent` has the ids of those that were reported as impossible to merge. `fetch_index` is the index of
+    the ``ABANDON`` entry while it is fetched from the store; otherwise 0.
     """
 
     divergent: frozenset[bytes] = frozenset()

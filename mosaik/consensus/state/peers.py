@@ -12,9 +12,8 @@ from mosaik.primitives.membership import Replica
 class RollbackSuspicion:
     """Whether a peer's store seems to have been rolled back. Owned by `faults.rollback`.
 
-    Attributes:
-        active: The peer's last status shows less than the peer once acknowledged.
-        reported: The peer has confirmed the rollback, and the event was reported.
+    It is `active` while the peer's last status shows less than the peer once acknowledged, and `reported`
+    once the peer has confirmed the rollback and the event is out.
     """
 
     active: bool = False
@@ -25,12 +24,8 @@ class RollbackSuspicion:
 class PeerState:
     """A bonded peer. Owned by `Core`, and discarded with the bond.
 
-    Attributes:
-        status_at: When the last status arrived; before that, when the bond was made.
-        status: The peer's last status; None until one arrives.
-        replica: The replica that sent that status.
-        cluster_id: The cluster id in its envelope.
-        echo: The last nonce of this replica that a status of the peer has echoed.
+    `status` is its last one, if any; `replica` and `cluster_id` come from that envelope. `status_at` is when
+    it arrived, or the bond was made. `echo` is this replica's last nonce that the peer has echoed.
     """
 
     status_at: float

@@ -18,9 +18,8 @@ from mosaik.primitives.hard_state import LogId
 class CatchUp:
     """How close a learner is to promotion. Owned by `membership.reconfigure`.
 
-    Attributes:
-        heartbeats: The number of consecutive heartbeats at which the member was caught up.
-        is_successor: A voter that said goodbye is being removed so that this learner can replace it.
+    It was caught up at `heartbeats` consecutive heartbeats. It `is_successor` if a voter that said goodbye is
+    being removed so that it can take that place.
     """
 
     heartbeats: int = 0

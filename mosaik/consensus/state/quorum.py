@@ -28,10 +28,7 @@ def committed_index(
 ) -> int:
     """Return the highest index that a majority of the voters has stored; 0 if there are no voters.
 
-    Args:
-        match: Each voter's match index. A missing voter counts as 0.
-        previous_voters: The voters of an earlier configuration. If given, a majority of them is
-            needed too.
+    A voter missing from `match` counts as 0. If `previous_voters` are given, their majority is needed too.
     """
     if not voters:
         return 0

@@ -18,12 +18,7 @@ class ProposalState:
 
 
 class QueuedRead(NamedTuple):
-    """A read at the leader.
-
-    Attributes:
-        token: The local caller's token, or the nonce of a forwarded read.
-        origin: The member that forwarded the read; None for a local caller.
-    """
+    """A read at the leader. `token` is the local caller's, or a nonce if `origin` forwarded the read."""
 
     token: int
     origin: Replica | None
@@ -48,10 +43,8 @@ class ForwardedRead(NamedTuple):
 class ReadState:
     """Linearizable reads in progress. Owned by `raft.read_index`.
 
-    Attributes:
-        queued: Reads for which the leader has not started a round yet.
-        pending: Reads whose round has started, oldest first.
-        forwarded: Reads that this follower forwarded, by nonce.
+    A read is `queued` until the leader starts its round, and then `pending`, oldest first. A follower keeps
+    those that it `forwarded` by nonce.
     """
 
     queued: list[QueuedRead] = field(default_factory=list[QueuedRead])
@@ -66,7 +59,6 @@ class TransferState:
     Attributes:
         target: The transfer target; None unless a transfer is in progress.
         token: The caller's token; None if the leader started the transfer in order to leave.
-        requested_peer: The peer that the caller asked for, if any.
         failed_at: When a transfer to each replica last failed during this leadership.
     """
 
@@ -93,8 +85,7 @@ class ReadinessState:
 class CompactionState:
     """A prune in progress. Owned by `raft.snapshot`.
 
-    Attributes:
-        fetch_index: The last index to prune, while its checksum is being fetched; 0 if none.
+    `fetch_index` is the last index to prune, while its checksum is being fetched; 0 if none.
     """
 
     fetch_index: int = 0

@@ -70,9 +70,8 @@ class FollowerState:
 class CandidateState:
     """The state of a campaign. Owned by `raft.election`.
 
-    Attributes:
-        votes: The votes or pre-votes received so far; True means granted.
-        fast_retry_until: Until when a failed campaign is retried quickly, after the leader's process died.
+    `votes` has the votes or pre-votes so far; True means granted. After the leader's process died, a failed
+    campaign is retried quickly until `fast_retry_until`.
     """
 
     votes: dict[Replica, bool] = field(default_factory=dict[Replica, bool])

@@ -21,9 +21,7 @@ _MAX_EVICTED: Final = 4096
 class Tail:
     """Consecutive runs that end with the last entry of the log. Owned by `Log`.
 
-    Args:
-        keep_entries: The number of entries above which `evict` removes some.
-        keep_bytes: The same for their total size.
+    `evict` removes entries above a count of `keep_entries` or a total size of `keep_bytes`.
     """
 
     __slots__ = ("_firsts", "_keep_bytes", "_keep_entries", "_offsets", "runs")

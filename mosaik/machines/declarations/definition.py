@@ -45,12 +45,8 @@ class _Nothing(msgspec.Struct, tag="", tag_field=NAME_FIELD):
 class Handler(NamedTuple):
     """What a machine needs to run one command or query.
 
-    Attributes:
-        method: The declaration.
-        call_type: Its struct, with the machine's type arguments.
-        result_type: The type of its result, likewise.
-        run: Calls the method of a machine with the arguments of a call.
-        arguments_version: Returns the version that a call's arguments need. None if it is always 1.
+    The types have the machine's type arguments filled in. `run` takes a machine and a call.
+    `arguments_version` returns the version that a call's arguments need; it is None if that is always 1.
     """
 
     method: Method
@@ -94,19 +90,9 @@ def declare_methods(cls: type, reserved: Collection[str]) -> None:
 class Definition:
     """Everything that is derived from a machine's class and its type arguments.
 
-    Args:
-        cls: The class.
-        bases: It and those of its bases that may declare something, in resolution order.
-        version: The machine's version.
-        arguments: Its type arguments. Type variables without one stand for any value.
-
-    Attributes:
-        commands: The handler of each command, by the class of its calls.
-        queries: The same for queries.
-        state: The declared state.
-
-    Raises:
-        ConfigError: A declaration is invalid.
+    `bases` are the class and those of its bases that may declare something, in resolution order. Type
+    variables without an argument stand for any value. `commands` and `queries` have the handlers by the class
+    of their calls. An invalid declaration raises `ConfigError`.
     """
 
     def __init__(

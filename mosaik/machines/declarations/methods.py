@@ -42,15 +42,8 @@ _EMPTY: Final = inspect.Parameter.empty
 class Method:
     """A decorated method. `Machine` calls `declare` when the class is defined.
 
-    Attributes:
-        function: The undecorated function.
-        base: `Command` or `Query`.
-        name: The name that identifies the method in the log.
-        since: The machine version that introduced the method.
-        owner: The class that defines it.
-        arguments: The type of each argument.
-        result: The type of the result.
-        call: The struct that holds the arguments of one call.
+    `name` identifies it in the log, and `since` is the machine version that introduced it. `call` is the
+    struct that holds the arguments of one call, derived from `base`: `Command` or `Query`.
     """
 
     owner: type
@@ -75,11 +68,7 @@ class Method:
         self.__doc__ = function.__doc__
 
     def declare(self, owner: type, attribute: str, overridden: Method | None) -> None:
-        """Check the method and create its struct.
-
-        Raises:
-            ConfigError: The method cannot be replicated.
-        """
+        """Create the method's struct. Raise `ConfigError` if the method cannot be replicated."""
         where = f"{owner.__name__}.{attribute}"
         self.owner = owner
         self._check_function(where)

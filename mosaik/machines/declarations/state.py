@@ -45,19 +45,10 @@ _END: Final = b"\0"
 
 
 class Attribute:
-    """One attribute of the declared state.
+    """One attribute of the declared state. `where` names it in errors.
 
-    Args:
-        where: The class and the name, for errors.
-        of: The attribute's type.
-        default: Its value in the empty state.
-
-    Attributes:
-        set_type: The class in which a value is stored if the attribute is a set, or None.
-        is_flat: Whether the attribute is a container whose items are declared immutable.
-
-    Raises:
-        ConfigError: The default is not of the declared type.
+    `default` is its value in the empty state. `set_type` is the class that stores it if it is a set, or None.
+    It `is_flat` if it is a container whose items are declared immutable.
     """
 
     def __init__(self, where: str, of: Any, default: Any) -> None:
@@ -84,11 +75,7 @@ class Attribute:
 class DeclaredState:
     """All declared attributes of a machine. Its methods take the instance's `__dict__`.
 
-    Attributes:
-        guardable: The names of the attributes that may be large dicts of mutable values.
-
-    Raises:
-        ConfigError: A default cannot be saved.
+    `guardable` names the attributes that may be large dicts of mutable values.
     """
 
     def __init__(self, machine: str, attributes: Mapping[str, Attribute]) -> None:

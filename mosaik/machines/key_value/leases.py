@@ -73,16 +73,10 @@ class LeaseRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class LeaseTable:
-    """The leases of a store, and the queues of its locks.
+    """The leases of a store, and the queues of its locks. Each change of a holder goes to `history`.
 
-    Args:
-        history: Receives an event for each change of a lock's holder.
-
-    Attributes:
-        records: The leases by id, in the order of their ids.
-        last_id: The id of the newest lease that was ever granted.
-        inherited: Ids up to this one belong to earlier clusters.
-        timers: One timer per lease, with the lease's id.
+    `records` is in the order of the ids, and `timers` has one timer per lease, with its id. `last_id` is the
+    newest id ever granted. Ids up to `inherited` belong to earlier clusters.
     """
 
     def __init__(self, history: EventHistory) -> None:

@@ -99,12 +99,7 @@ Condition = RevisionIs | ValueIs | LeaseIsAlive
 
 
 class Transaction(_Request, Command[int | None], frozen=True):
-    """Make all changes if all conditions hold, and return the store's new revision. Otherwise None.
-
-    Attributes:
-        when: The conditions.
-        then: The changes, which are made in order.
-    """
+    """If all conditions hold, make the changes in order and return the new revision. Otherwise None."""
 
     when: tuple[Condition, ...]
     then: tuple[Put | Delete, ...]
@@ -146,10 +141,7 @@ class Revoke(_Request, Command[bool], frozen=True):
 class Expire(_Request, Command[bool], frozen=True):
     """End a lease whose TTL has passed, and return True if that was valid. The leader proposes it.
 
-    Attributes:
-        lease: The lease's id.
-        renewed: The log index of the last renewal that the leader had applied.
-        term: The term in which the leader measured the TTL.
+    `renewed` is the log index of the last renewal that it had applied. It measured the TTL in `term`.
     """
 
     lease: int
@@ -158,13 +150,10 @@ class Expire(_Request, Command[bool], frozen=True):
 
 
 class Acquire(_Request, Command[Claim | None], frozen=True):
-    """Create a lease and append it to the queue of a lock.
+    """Create a lease of `ttl` seconds and append it to the queue of a lock.
 
-    Attributes:
-        name: The lock's name. Names are separate from keys.
-        ttl: The lease's TTL in seconds.
-        value: What observers see while the lease holds the lock.
-        wait: If False and the lock is held, change nothing and return None.
+    Lock names are separate from keys. Observers see `value` while the lease holds the lock. If the lock is
+    held and `wait` is False, change nothing and return None.
     """
 
     name: str

@@ -38,10 +38,7 @@ class Page(msgspec.Struct, frozen=True, array_like=True, tag=True):
 class Claim(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """A lease's place in the queue of a lock.
 
-    Attributes:
-        lease: The lease's id.
-        token: The fencing token if the lease holds the lock, or 0 while it waits.
-        revision: The store's current revision. A later event announces the grant.
+    `token` is the fencing token, or 0 while the lease waits. An event after `revision` announces the grant.
     """
 
     lease: int

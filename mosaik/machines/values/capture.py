@@ -32,11 +32,7 @@ _RELEASE_STEP: Final = 2000
 class Capture:
     """The saved parts of the objects that commands may have modified since the capture began.
 
-    Args:
-        is_reading: Returns True during a query, which modifies nothing.
-
-    Attributes:
-        flat: The `id` of each flat container.
+    `is_reading` is True during a query, which modifies nothing. `flat` has the `id` of each flat container.
     """
 
     def __init__(self, is_reading: Callable[[], bool] = lambda: False) -> None:
@@ -77,11 +73,7 @@ class Capture:
         return split[1]
 
     def split(self, value: Any, shape: Shape) -> Split:
-        """Return the parts that a value had when the capture began.
-
-        Raises:
-            UnsupportedValue: The value could not be split at that time.
-        """
+        """Return the parts that a value had when the capture began, or raise the error of that time."""
         if (split := self._saved.get(id(value))) is None:
             try:
                 split = shape.split(value)

@@ -50,11 +50,7 @@ def _classes_within(of: Any) -> Iterable[tuple[str, Any, Any]]:
 
 
 def require_storable(of: Any) -> None:
-    """Check that the values of a type can be saved.
-
-    Raises:
-        CodecError: The message names the path to the offending field and the remedy.
-    """
+    """Raise `CodecError`, with the field's path and a remedy, unless a type's values can be saved."""
     for path, part, cls in _classes_within(of):
         if problem := _unstorable(part, cls):
             raise CodecError(f"at {path}: {problem}" if path else problem)
@@ -195,12 +191,10 @@ _decode_header: Final = msgspec.msgpack.Decoder(Header).decode
 
 
 class Classes:
-    """The classes that may occur in the values of one machine.
+    """The classes that may occur in the values of one machine, given its declared `types`.
 
-    Args:
-        types: The declared types.
-        factories: Functions that may be the factory of a `defaultdict`, by a lasting name.
-        drop_factories: Save any other such function as None, instead of refusing it.
+    `factories` are the functions that may be the factory of a `defaultdict`, by a lasting name. With
+    `drop_factories`, any other such function is saved as None instead of being refused.
     """
 
     def __init__(
@@ -235,11 +229,7 @@ class Classes:
                     self._headers, self._layouts = {}, {}
 
     def header(self, cls: Any, names: Names, omitted: Names = ()) -> bytes:
-        """Return the encoded header of values with these parts. `omitted` fields are not mentioned.
-
-        Raises:
-            UnsupportedValue: The class is not declared.
-        """
+        """Return the encoded header of values with these parts. `omitted` fields are not mentioned."""
         key = (cls, names, omitted)
         if (encoded := self._headers.get(key)) is None:
             name, module = self._name(cls)
@@ -277,11 +267,7 @@ class Classes:
         return _name_of(cls), "" if is_unique else _module_of(cls)
 
     def layout(self, encoded: bytes) -> Layout:
-        """Return the layout for an encoded header.
-
-        Raises:
-            UnsupportedValue: No declared class matches it, or several do.
-        """
+        """Return a header's layout. Raise `UnsupportedValue` unless exactly one declared class matches."""
         if (layout := self._layouts.get(encoded)) is None:
             layout = _remember(self._layouts, encoded, self._layout(_decode_header(encoded)))
         return layout

@@ -43,8 +43,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 class UnavailableResult(NamedTuple):
     """The stand-in for a cached result that could not be restored from a snapshot.
 
-    Attributes:
-        encoded: The result as the snapshot held it. Another replica may be able to decode it.
+    It keeps the snapshot's bytes, because another replica may be able to decode them.
     """
 
     encoded: bytes
@@ -53,10 +52,8 @@ class UnavailableResult(NamedTuple):
 class ResultCodec:
     """The encoder and decoder of one machine's results. A result may be a `Rejected`.
 
-    Args:
-        declared: The machine's command, query and result types.
-        across_versions: Drop the fields that a record's class does not have. A client may run
-            another version.
+    `declared` has the machine's command, query and result types. `across_versions` drops the fields that a
+    record's class lacks, because a client may run another version.
     """
 
     def __init__(self, declared: Iterable[Any], *, across_versions: bool = False) -> None:

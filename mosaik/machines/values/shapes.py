@@ -64,7 +64,6 @@ class Shape:
     """The conversion between the values of one class and their parts.
 
     Attributes:
-        cls: The class.
         is_mutable: Whether a value can change, or is otherwise told apart by its identity.
         is_scalar: Whether the parts are always immutable.
         is_object: Whether a value has attributes. `new` then works even if it is frozen.

@@ -260,12 +260,7 @@ class Writer:
 
 
 class Reader:
-    """The reader of one stream.
-
-    Args:
-        classes: The classes that may occur.
-        drop_unknown: Drop a field that its class does not have, instead of refusing it.
-    """
+    """The reader of one stream. It refuses a field that its class lacks, unless `drop_unknown`."""
 
     def __init__(self, classes: Classes, *, drop_unknown: bool = False) -> None:
         self._classes = classes
@@ -274,11 +269,7 @@ class Reader:
         self._objects: list[Any] = []
 
     def read(self, tokens: Iterator[Any]) -> Any:
-        """Read one value, and take only its tokens from the iterator.
-
-        Raises:
-            CodecError: The tokens end early, or the declared classes cannot hold the value.
-        """
+        """Read one value, and take only its tokens from the iterator."""
         stack: list[tuple[Layout, Any, list[Any], int]] = []
         layout, empty, count = Layout(_ROOT, ()), None, 1
         parts: list[Any] = []

@@ -51,11 +51,7 @@ def encode_records(records: Iterable[Any], of: Any = Any) -> Iterator[bytes]:
 def decode_records(
     chunks: Iterator[bytes], of: Any, count: int, *, strict: bool = False
 ) -> Iterator[list[Any]]:
-    """Yield ``count`` records, one list per chunk, and take only those chunks from the iterator.
-
-    Raises:
-        CodecError: A chunk is invalid or missing.
-    """
+    """Yield ``count`` records, one list per chunk, and take only those chunks from the iterator."""
     codec: Codec[list[Any]] = Codec(list[of], limit=sys.maxsize, strict=strict)
     while count > 0:
         if (chunk := next(chunks, None)) is None:

@@ -60,10 +60,8 @@ def _json_converter(cls: Any) -> Convert | None:
 def decode_json(encoded: bytes | msgspec.Raw, of: Any, class_name: str = "") -> Any:
     """Decode JSON as a value of any type that `Codec` supports.
 
-    ``class_name`` names the value's class, and stands in for a missing tag.
-
-    Raises:
-        ValueError: The text is not a value of the type, or has a field that the type lacks.
+    ``class_name`` names the value's class, and stands in for a missing tag. Raise `ValueError` if the text is
+    not a value of the type, or has a field that the type lacks.
     """
     wire = wire_type(union_member(of, class_name))
     value, info = msgspec.json.decode(encoded, type=wire), inspect.type_info(wire)
@@ -117,17 +115,12 @@ def _analyse(of: Any) -> _Analysis:
 
 
 class Codec(Generic[T]):
-    """Encodes and decodes values of one type.
+    """Encodes and decodes values of one type. Failures raise `CodecError`.
 
-    Args:
-        of: The type. It may contain anything that msgspec supports, `Digest`, Pydantic models,
-            unions of dataclasses, attrs classes and models, and fields that are marked with `Since`.
-        limit: The maximum size of an encoded value in bytes.
-        strict: If True, `decode` refuses a value with a field that the type does not have, at any
-            depth. Otherwise such a field may be dropped. A missing field gets its default either way.
-
-    Raises:
-        CodecError: The type, or a type within it, cannot be encoded.
+    The type may contain anything that msgspec supports, `Digest`, Pydantic models, unions of dataclasses,
+    attrs classes and models, and fields marked with `Since`. An encoded value of more than `limit` bytes
+    raises `FrameTooLarge`. If `strict`, `decode` refuses a field that the type lacks, at any depth; otherwise
+    it may drop it. A missing field gets its default either way.
     """
 
     def __init__(self, of: Any, *, limit: int = 16 * 1024 * 1024, strict: bool = False) -> None:
@@ -155,12 +148,7 @@ class Codec(Generic[T]):
         self._ordered: bool | None = None
 
     def encode(self, value: T) -> bytes:
-        """Encode one value.
-
-        Raises:
-            CodecError: msgspec cannot encode the value.
-            FrameTooLarge: The encoded value exceeds the limit.
-        """
+        """Encode one value."""
         try:
             encoded = self._encode(value)
         except Exception as error:  # for example AttributeError for an unset field
@@ -206,12 +194,7 @@ class Codec(Generic[T]):
         return encode_canonical(value, self._encoder.encode)
 
     def encode_all(self, values: Iterable[T]) -> list[bytes]:
-        """Encode many values. This is much faster than calling `encode` for each.
-
-        Raises:
-            CodecError: A value cannot be encoded. Call `encode` on each to find out which.
-            FrameTooLarge: An encoded value exceeds the limit.
-        """
+        """Encode many values, much faster than `encode`. An error does not say which value failed."""
         encode = self._encode
         try:
             encoded = [encode(value) for value in values]
@@ -232,9 +215,6 @@ class Codec(Generic[T]):
         """Check that each encoded value decodes to the value that it was made from.
 
         msgspec's encoder ignores the declared type; see `mosaik.primitives.encoding.round_trip`.
-
-        Raises:
-            CodecError: A value cannot be decoded, or is changed by the round trip.
         """
         decode, unknown = self._decode, self._unknown
         try:
@@ -251,12 +231,7 @@ class Codec(Generic[T]):
             raise CodecError(f"one value is not a {self.of!r}: {error}") from error
 
     def decode(self, encoded: bytes) -> T:
-        """Decode and validate one value.
-
-        Raises:
-            CodecError: The bytes are not a valid value of the type.
-            FrameTooLarge: The bytes exceed the limit.
-        """
+        """Decode and validate one value."""
         if len(encoded) > self.limit:
             raise FrameTooLarge(
                 f"the encoded value has {len(encoded)} bytes; the limit is {self.limit}"
@@ -270,11 +245,7 @@ class Codec(Generic[T]):
         return value
 
     def decode_all(self, encoded: Sequence[bytes]) -> list[T]:
-        """Decode and validate many values. This is much faster than calling `decode` for each.
-
-        Raises:
-            CodecError: One is invalid or too large. Call `decode` on each to find out which.
-        """
+        """Decode many values, much faster than `decode`. An error does not say which value failed."""
         if max(map(len, encoded), default=0) > self.limit:
             raise FrameTooLarge(f"an encoded value exceeds the limit of {self.limit} bytes")
         try:

@@ -49,10 +49,8 @@ _ARRAYS: Final = (list, tuple, set, frozenset)
 def to_wire(root: inspect.Type, *, canonical: bool = False) -> Convert | None:
     """Return the function that prepares a value for the encoder, or None if values need none.
 
-    ``canonical`` leaves out which fields of a model are unset, because equality ignores that.
-
-    Raises:
-        TypeError: A field with `Since` cannot be left out. The message names the remedy.
+    ``canonical`` leaves out which fields of a model are unset, because equality ignores that. Raise
+    `TypeError` if a field with `Since` cannot be left out.
     """
     relevant = parts_leading_to(
         root,

@@ -74,10 +74,8 @@ _Node = tuple[str, Sequence[inspect.Type]]
 def describe_shape(of: Any) -> str:
     """Return a description that is equal for two types exactly if their values are encoded alike.
 
-    It has one line per distinct part: a number, a label, and the numbers of the parts within it.
-
-    Raises:
-        TypeError: The type cannot be encoded.
+    It has one line per distinct part: a number, a label, and the numbers of the parts within it. Raise
+    `TypeError` if the type cannot be encoded.
     """
     labels, children = _graph(type_info(of))
     classes = _numbered(labels)

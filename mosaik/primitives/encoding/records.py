@@ -42,11 +42,7 @@ class RecordField(NamedTuple):
         return self.default is not NODEFAULT or self.factory is not NODEFAULT
 
     def fixed_default(self) -> Any:
-        """Return the default, which must be the same on every node.
-
-        Raises:
-            TypeError: There is none, or the factory returns changing values, as `uuid4` does.
-        """
+        """Return the default. Raise `TypeError` unless there is one that is the same on every node."""
         if not self.has_default:
             raise TypeError(f"the field `{self.name}` has no default; give it one")
         if self.factory is NODEFAULT:
@@ -95,8 +91,7 @@ def is_record(cls: Any) -> bool:
 def fields_of(cls: Any) -> tuple[RecordField, ...]:
     """Return the fields of a record class in order. Type variables are not substituted.
 
-    Raises:
-        NameError: An annotation uses a name that is not defined.
+    An annotation that uses an undefined name raises `NameError`.
     """
     if is_model(cls):
         return tuple(_model_fields(cls))

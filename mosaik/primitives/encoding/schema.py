@@ -42,12 +42,8 @@ def describe_schema(of: Any, version: int) -> dict[str, str]:
     order of union members and of named fields, docstrings, and class names that are not tags do not
     matter. Fields and union members with a `Since` after ``version`` are left out.
 
-    Returns:
-        The shape of each part by its path, sorted by path. A path consists of tags and field names,
-        such as ``reserve.who`` or ``reserve.seats[item].row``.
-
-    Raises:
-        CodecError: The type cannot be encoded.
+    The result has the shape of each part by its path, sorted. A path consists of tags and field names, such
+    as ``reserve.seats[item].row``. A type that cannot be encoded raises `CodecError`.
     """
     Codec[Any](of)
     return dict(sorted(_Describer(_added_classes(of), version).describe(type_info(of), "", {})))
@@ -57,13 +53,8 @@ def required_version_of(of: Any) -> _Measure | None:
     """Return a function that gives the lowest machine version that can decode a value of the type.
 
     That is the highest `Since` among the value's union members, and its fields that differ from their
-    defaults, at any depth. It is 1 if there is none. A part of the wrong type counts as 1.
-
-    Returns:
-        The function, or None if the type contains no `Since`.
-
-    Raises:
-        CodecError: The type cannot be encoded.
+    defaults, at any depth. It is 1 if there is none. A part of the wrong type counts as 1. Return None if the
+    type contains no `Since`. Raise `CodecError` if it cannot be encoded.
     """
     Codec[Any](of)
     root, classes = type_info(of), _added_classes(of)

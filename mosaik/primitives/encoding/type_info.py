@@ -103,11 +103,7 @@ def is_positional(part: Record) -> bool:
 
 
 def added_fields(part: Record) -> dict[str, tuple[int, Any]]:
-    """Return the version and the default of each field that is marked with `Since`, by name.
-
-    Raises:
-        TypeError: Such a field has no fixed default, or an older field follows it in an array.
-    """
+    """Return the version and the default of each field that is marked with `Since`, by name."""
     cls = class_of(part)
     fields = fields_of(cls)
     versions = [field.since for field in fields]

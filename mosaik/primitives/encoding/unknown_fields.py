@@ -39,10 +39,8 @@ def _drops_fields(part: inspect.Type) -> bool:
 class UnknownFields:
     """The search for unknown fields in the values of one type.
 
-    Fields with a `Since` after ``version`` count as unknown.
-
-    Attributes:
-        are_possible: False if the decoder itself refuses every unknown field.
+    Fields with a `Since` after ``version`` count as unknown. `are_possible` is False if the decoder itself
+    refuses every unknown field.
     """
 
     def __init__(self, root: inspect.Type, version: int = sys.maxsize) -> None:

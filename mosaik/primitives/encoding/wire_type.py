@@ -48,8 +48,7 @@ _VALIDATED: Final[dict[str, Any]] = {
 def wire_type(of: Any) -> Any:
     """Return the type that msgspec decodes for `of`. It is `of` itself if that needs no stand-in.
 
-    Raises:
-        TypeError: A model cannot be replicated. The message names the remedy.
+    Raise `TypeError`, with a remedy, if a model cannot be replicated.
     """
     return _Translator().translate(of)
 
