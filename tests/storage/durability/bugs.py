@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -35,14 +36,13 @@ def _nothing(*_: object) -> None:
 
 def _syncs_nothing(*_: object) -> None:
     """Run LMDB without syncs."""
-    import lmdb
-
+    lmdb: Any = import_module("lmdb")
     open_ = lmdb.open
 
     def open_without_sync(path: str, **options: Any) -> Any:
         return open_(path, **{**options, "sync": False})
 
-    vars(lmdb)["open"] = open_without_sync
+    lmdb.open = open_without_sync
 
 
 def _forgets_directories(name: str, _: Path) -> None:
