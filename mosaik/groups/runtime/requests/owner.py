@@ -111,7 +111,8 @@ class Requests:
                 start = stop
         except Offline as error:
             full = error  # Python unbinds `error` after this block.
-            report(Outcomes(start, len(payloads), 0, (), lambda _: full))
+            rest = Request([], payloads[start:], [Pending()], partial(report_from, start))
+            rest.fail(lambda: full)
 
     def _submit(self, request: Request) -> None:
         """Queue a request. If it seems too new, pause it until this node has caught up; see `VersionGate`."""
