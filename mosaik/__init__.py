@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from mosaik.groups import ConsensusConfig, Consistency, Group, GroupKey, SnapshotPolicy
     from mosaik.machines import Machine, command, query
     from mosaik.network import Network
-    from mosaik.primitives.encoding.since import Since
+    from mosaik.primitives.encoding.records import Since
     from mosaik.primitives.ids import Digest, PeerId
     from mosaik.primitives.position import Applied, Cursor, Index, IndexRange, Term
 
@@ -95,7 +95,7 @@ _HOMES = {
     "Network": "mosaik.network",
     "Operator": "mosaik.client.operator",
     "PeerId": _DIGEST,
-    "Since": "mosaik.primitives.encoding.since",
+    "Since": "mosaik.primitives.encoding.records",
     "SnapshotPolicy": _GROUPS,
     "Term": _CURSOR,
     "command": _MACHINES,

@@ -22,7 +22,7 @@ from mosaik.consensus.inputs import Resumed
 from mosaik.consensus.membership.reconfigure import CAUGHT_UP_HEARTBEATS, needs_heartbeat
 from mosaik.consensus.raft import follower, leader
 from mosaik.consensus.state.core import Core
-from mosaik.consensus.state.progress import Progress
+from mosaik.consensus.state.peers import Progress
 from mosaik.consensus.state.quorum import has_majority
 from mosaik.primitives.membership import Replica
 

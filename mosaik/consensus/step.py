@@ -54,13 +54,11 @@ from mosaik.consensus.inputs import (
 )
 from mosaik.consensus.membership import (
     bootstrap,
-    departures,
     durability,
     join,
     leave,
     merge,
     reconfigure,
-    settings,
 )
 from mosaik.consensus.messages import Envelope, Status, Target
 from mosaik.consensus.parameters import Parameters
@@ -68,7 +66,6 @@ from mosaik.consensus.raft import (
     election,
     follower,
     leader,
-    proposals,
     read_index,
     readiness,
     snapshot,
@@ -263,7 +260,7 @@ def _handle(core: Core, item: Input) -> None:
             if not core.is_leader:
                 follower.acknowledge_persisted(core)
         case Submit():
-            proposals.on_submit(core, item)
+            leader.on_submit(core, item)
         case ReadRequest():
             read_index.on_read(core, item.token)
         case _:
@@ -294,7 +291,7 @@ def _handle_occasional(core: Core, item: OccasionalInput) -> None:
         case Leave():
             leave.on_leave(core, item)
         case ChangeSettings():
-            settings.on_change(core, item)
+            reconfigure.on_change(core, item)
         case Compact():
             snapshot.on_compact(core, item)
         case SnapshotReceived():
@@ -307,7 +304,7 @@ def _handle_occasional(core: Core, item: OccasionalInput) -> None:
 
 def _on_bonded(core: Core, peer: bytes) -> None:
     core.add_peer(peer)
-    departures.on_bonded(core, peer)
+    leave.on_bonded(core, peer)
     # Request the peer's status. The bond may be older than this core, so the peer may have sent it long ago.
     core.send_to_peer(peer, core.status(nonce=ANY_STATUS))
     leader.on_bonded(core, peer)
@@ -317,7 +314,7 @@ def _on_bonded(core: Core, peer: bytes) -> None:
 def _on_unbonded(core: Core, item: Unbonded) -> None:
     core.remove_peer(item.peer)
     if item.goodbye:
-        departures.on_goodbye(core, item.peer)
+        leave.on_goodbye(core, item.peer)
     if item.died and core.leader_id is not None and core.leader_id.peer == item.peer:
         follower.on_leader_lost(core)
         election.on_leader_died(core)
@@ -393,9 +390,9 @@ def _on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) -
         merge.on_abandoned_notice(core, sender, messages.AbandonedNotice(abandoned, successor))
     if previous != sender:
         bootstrap.on_new_replica(core)
-    departures.on_status(core, status)
+    leave.on_status(core, status)
     if previous is None:
-        departures.on_return(core, sender, cluster_id, status)
+        leave.on_return(core, sender, cluster_id, status)
     volatile.on_status(core)
     # Remove a superseded voter now. Its peer may disconnect again before the next heartbeat.
     reconfigure.next_change(core)
@@ -474,7 +471,7 @@ _HANDLERS: Final[dict[type, Callable[[Core, Replica, Any], None]]] = {
     messages.JoinReply: join.on_join_reply,
     messages.LeaveRequest: reconfigure.on_leave_request,
     messages.LeaveReply: leave.on_leave_reply,
-    messages.SettingsRequest: settings.on_settings_request,
+    messages.SettingsRequest: reconfigure.on_settings_request,
     messages.ClusterInfo: merge.on_cluster_info,
     messages.AbandonedNotice: merge.on_abandoned_notice,
     messages.RolledBack: rollback.on_rolled_back,
@@ -541,16 +538,16 @@ def _conclude(core: Core) -> None:
         if core.reconfigure.removals:
             reconfigure.next_change(core)  # A reply may have completed a barrier without a commit.
         if core.is_bootstrap_committed or core.is_fenced:
-            proposals.retry_deferred(core)
+            leader.retry_deferred(core)
         read_index.start_queued(core)
         leader.broadcast(core)
     else:
-        proposals.retry_deferred(core)
+        leader.retry_deferred(core)
         read_index.refuse_all(core)
         leave.forward_pending_removals(core)
     read_index.refuse_stale_forwarded(core)
     merge.apply_abandon(core)
-    settings.update_timeouts(core)
+    reconfigure.update_timeouts(core)
     readiness.update_catch_up_index(core)
     durability.report_mismatch(core)
     if message := core.clock.check():

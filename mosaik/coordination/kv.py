@@ -24,7 +24,7 @@ from mosaik.machines.key_value import (
     Transaction,
     ValueIs,
 )
-from mosaik.machines.key_value.limits import MAX_KEYS_PER_COMMAND, MAX_PAGE_ITEMS, check_prefix
+from mosaik.machines.key_value.requests import MAX_KEYS_PER_COMMAND, MAX_PAGE_ITEMS, check_prefix
 
 
 class KV:

@@ -187,7 +187,6 @@ class EventHistory:
         return EventPage(tuple(found), position)
 
     def clear(self) -> None:
-        """Return to the empty state, at revision 0."""
         self.revision, self._beginning, self._events, self._bytes = 0, 0, {}, 0
 
     def snapshot(self) -> Iterator[bytes]:

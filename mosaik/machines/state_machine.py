@@ -9,8 +9,7 @@ from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from mosaik.errors import Rejected
 from mosaik.machines.events import EventHistory
-from mosaik.machines.timers import Timers
-from mosaik.machines.values.rejections import detach
+from mosaik.machines.values.copying import detach
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
@@ -22,6 +21,46 @@ R = TypeVar("R")
 
 #: A class that defines one of these may keep state that an inherited `snapshot` omits.
 _STATE_CHANGERS: Final = ("apply", "apply_batch", "reset")
+
+
+class Timers:
+    """The running timers of a state machine. See `Internals.leader_timers`.
+
+    A machine cannot read a clock, but it can ask for a command after a delay. It starts and cancels
+    timers in ``apply``, and rebuilds them in ``reset`` and ``restore``. The leader measures each
+    delay on its monotonic clock, from the moment at which it applied the start. A new leader starts
+    every timer again. So a timer may fire late, but never early.
+
+    When a timer fires, the leader proposes a command, which must cancel or restart the timer. The
+    command is applied later, and possibly twice or under another leader. It must therefore carry
+    enough for ``apply`` to tell whether it is still valid.
+
+    `command` builds it from the timer's id and the leader's term, and must not change the state. `delays` are
+    in seconds, by id. The leader sets `on_change`, which gets the id of each timer started or cancelled.
+    """
+
+    def __init__(self, command: Callable[[int, int], Any]) -> None:
+        self.command: Final = command
+        self.delays: Final[dict[int, float]] = {}
+        self.on_change: Callable[[int], None] | None = None
+
+    def start(self, id: int, delay: float) -> None:
+        """Start or restart a timer that fires after ``delay`` seconds."""
+        self.delays[id] = delay
+        if self.on_change is not None:
+            self.on_change(id)
+
+    def cancel(self, id: int) -> None:
+        if self.delays.pop(id, None) is not None and self.on_change is not None:
+            self.on_change(id)
+
+    def clear(self) -> None:
+        """Stop all timers. Call this only in ``reset`` and ``restore``."""
+        self.delays.clear()
+
+    def __getstate__(self) -> dict[int, float]:
+        """Limit comparisons of replicas to the replicated state."""
+        return self.delays
 
 
 class ApplyContext(NamedTuple):

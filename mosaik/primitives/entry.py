@@ -126,7 +126,6 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
 
     @property
     def cursor(self) -> Cursor:
-        """The term and index of the entry."""
         return Cursor(self.term, self.index)
 
     def __eq__(self, other: object) -> bool:

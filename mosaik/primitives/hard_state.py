@@ -137,7 +137,6 @@ class WriteBatch(msgspec.Struct, Generic[C], frozen=True):
 
     @property
     def is_empty(self) -> bool:
-        """True if the batch changes nothing."""
         return (
             self.hard_state is None
             and self.reset_to is None

@@ -17,8 +17,7 @@ import pytest
 import mosaik.consensus
 from mosaik.consensus.state.faults import LossCheck
 from mosaik.consensus.state.membership import Removal
-from mosaik.consensus.state.peers import PeerState
-from mosaik.consensus.state.progress import Progress
+from mosaik.consensus.state.peers import PeerState, Progress
 from tests.consensus.rules.helpers import core_of, group
 
 PACKAGE = Path(mosaik.consensus.__file__).parent
@@ -29,7 +28,7 @@ PART_OWNERS = {
     "follower": "raft/follower.py",
     "candidate": "raft/election.py",
     "leader": "raft/leader.py",
-    "proposals": "raft/proposals.py",
+    "proposals": "raft/leader.py",
     "reads": "raft/read_index.py",
     "transfer": "raft/transfer.py",
     "readiness": "raft/readiness.py",
@@ -38,7 +37,7 @@ PART_OWNERS = {
     "join": "membership/join.py",
     "leave": "membership/leave.py",
     "reconfigure": "membership/reconfigure.py",
-    "departures": "membership/departures.py",
+    "departures": "membership/leave.py",
     "merge": "membership/merge.py",
     "durability": "membership/durability.py",
     "recovery": "faults/corrupt_tail.py",

@@ -16,7 +16,7 @@ from mosaik.groups.runtime.machine.timers import LeaderClock
 from mosaik.machines.key_value import Get, Grant, Put, Renew
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire
-from mosaik.machines.timers import Timers
+from mosaik.machines.state_machine import Timers
 from mosaik.primitives.position import Cursor
 from tests.coordination.cluster import Cluster, simulated
 from tests.simulation.world.node import SimNode

@@ -29,7 +29,7 @@ from mosaik.machines.key_value import (
     Transaction,
     ValueIs,
 )
-from mosaik.machines.key_value.items import SortedItems
+from mosaik.machines.key_value.store import SortedItems
 from mosaik.primitives.encoding.codec import Codec
 
 KEYS = st.sampled_from(["a", "a/", "a/1", "a/2", "b", "é"])

@@ -26,7 +26,7 @@ from mosaik import Applied, ConsensusConfig, Digest, GroupKey, SnapshotPolicy, t
 from mosaik.coordination import Put
 from mosaik.discovery import Catalog, DiscoveryConfig
 from mosaik.groups import AppliedRange
-from mosaik.primitives.encoding.since import Since
+from mosaik.primitives.encoding.records import Since
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry

@@ -16,7 +16,7 @@ from mosaik.cli.output import print_result, print_warning, printable
 from mosaik.client import Client
 from mosaik.coordination import KV
 from mosaik.errors import QueryOffline
-from mosaik.machines.key_value.limits import MAX_VALUE_BYTES
+from mosaik.machines.key_value.requests import MAX_VALUE_BYTES
 
 _prefix_option: Final = click.option(
     "--prefix", is_flag=True, help="Match all keys that start with KEY."

@@ -1,9 +1,8 @@
 """Automatic membership: how a cluster starts and changes without an operator listing its members.
 
 * `bootstrap`: uninitialized replicas agree on the initial configuration.
-* `join` and `leave`: a replica asks the leader to add or remove a member.
-* `reconfigure`: the leader makes single-server changes (thesis §4).
-* `departures`: members that shut down gracefully.
+* `join` and `leave`: a replica asks the leader to add or remove a member, or says goodbye.
+* `reconfigure`: the leader makes single-server changes (thesis §4), and changes the settings.
 * `merge`: two clusters of the same group meet.
 * `durability`: which replicas may vote in a durable or a volatile group.
 * `incarnation`: a replica erases its state and starts again.

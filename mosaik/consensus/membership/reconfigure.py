@@ -1,8 +1,8 @@
-"""Configuration changes at the leader: adding, promoting, replacing and removing members (thesis §4).
+"""Configuration changes: adding, promoting, replacing and removing members (thesis §4), and settings.
 
 Theory of operation
 -------------------
-Each change adds, promotes or removes a single replica. A change may start only when
+A change of the members adds, promotes or removes a single replica. Any change may start only when
 
 * the leader has committed an entry of its own term (the 2015 correction to thesis §4.1),
 * the newest configuration in its log is committed, and
@@ -16,6 +16,19 @@ its quorum. `durability` says which learners may become voters in each kind of g
 A voter that said goodbye is replaced as soon as a learner has caught up. This takes two changes: the leader
 removes the voter, then promotes the learner. In this order the quorum never depends on the new member. A
 goodbye only shortens a wait. The removal passes the same checks as any other, so a stale goodbye is safe.
+
+The settings are part of the configuration. Like the members, they take effect when their entry is appended,
+return to the previous values if it is truncated, and are kept by snapshots. No safety property depends on a
+timeout, so members may disagree about them for a while.
+
+A change of the settings is a compare-and-swap. It names the configuration that it was validated against, and
+the leader ignores it unless that is still the newest one. Concurrent changes therefore cannot combine into
+invalid settings, and a delayed request does nothing. There is no reply: the caller watches the log and tries
+again.
+
+A member that lacks the newest configuration may expect heartbeats more often than the leader now sends them.
+So the leader repeats the timeouts in every AppendEntries to such a member, and those take precedence over the
+member's log.
 """
 
 from __future__ import annotations
@@ -26,8 +39,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from mosaik.consensus.effects import LAST_VOTER, Done, Refused
+from mosaik.consensus.inputs import ChangeSettings
 from mosaik.consensus.membership import durability
-from mosaik.consensus.messages import JoinReply, JoinRequest, LeaveReply, LeaveRequest
+from mosaik.consensus.messages import (
+    JoinReply,
+    JoinRequest,
+    LeaveReply,
+    LeaveRequest,
+    SettingsRequest,
+)
 from mosaik.consensus.raft import leader
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.membership import Removal
@@ -451,3 +471,36 @@ def _refuse_removal(core: Core, replica: Replica, waiter: int | Replica, reason:
         core.respond(Refused(waiter, core.me, reason))
     else:
         core.send(waiter, LeaveReply(replica, 0, core.me, reason))
+
+
+def on_change(core: Core, change: ChangeSettings) -> None:
+    """Pass a local caller's change to the leader, which may be this replica."""
+    request = SettingsRequest(change.config_index, change.settings)
+    if core.is_leader:
+        on_settings_request(core, core.me, request)
+    elif core.leader_id is not None:
+        core.send(core.leader_id, request)
+
+
+def on_settings_request(core: Core, sender: Replica, request: SettingsRequest) -> None:
+    """Append the settings, if a change is allowed and the request is based on the newest configuration."""
+    del sender
+    if can_change(core) and _is_current(core, request):
+        propose(core, core.configuration, request.settings)
+
+
+def _is_current(core: Core, request: SettingsRequest) -> bool:
+    return request.config_index == core.config_index
+
+
+def update_timeouts(core: Core) -> None:
+    """Put changed timeouts into force, and adjust the running timers to them."""
+    timeouts = core.follower.leader_timeouts or core.recorded_timeouts
+    if timeouts == core.timeouts:
+        return
+    previous = core.parameters
+    core.set_timeouts(timeouts)
+    if core.is_leader:
+        leader.on_timeouts_changed(core, previous.election_timeout)
+    elif core.election_deadline > core.now:
+        core.reset_election_timer()

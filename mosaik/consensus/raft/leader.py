@@ -1,4 +1,4 @@
-"""The leader's side of AppendEntries: replication, commitment and heartbeats (thesis §3.5, §3.6, §6.2).
+"""The leader: client commands, replication, commitment and heartbeats (thesis §3.5, §3.6, §6.2).
 
 Theory of operation
 -------------------
@@ -31,14 +31,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from math import inf
 
-from mosaik.consensus.effects import EventKind
-from mosaik.consensus.inputs import Fetched
+from mosaik.consensus.effects import Accepted, EventKind, Refused
+from mosaik.consensus.inputs import Fetched, Submit
 from mosaik.consensus.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 from mosaik.consensus.raft import follower
 from mosaik.consensus.state.core import ANY_STATUS, Core
-from mosaik.consensus.state.progress import Progress
+from mosaik.consensus.state.peers import Progress
 from mosaik.consensus.state.quorum import committed_index, has_majority
 from mosaik.consensus.state.roles import RaftRole
+from mosaik.errors import CodecError
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica, Timeouts
@@ -256,7 +257,7 @@ def _send_append(
 
 
 def _timeouts_for(core: Core, progress: Progress) -> Timeouts | None:
-    """Return the timeouts for a member that may not have them in its log; see `membership.settings`."""
+    """Return the timeouts for a member that may not have them in its log; see `membership.reconfigure`."""
     return core.recorded_timeouts if progress.match_index < core.config_index else None
 
 
@@ -512,3 +513,40 @@ def _request_missing_statuses(core: Core) -> None:
     for peer_id, peer in core.peers.items():
         if peer.status is None:
             core.send_to_peer(peer_id, core.status(nonce=ANY_STATUS))
+
+
+def on_submit(core: Core, submit: Submit) -> None:
+    """Append a caller's commands, if this replica is a leader that may do so now."""
+    if not core.is_leader:
+        core.respond(Refused(submit.token, core.leader_id, "this replica is not the leader"))
+    elif core.is_fenced:
+        core.respond(Refused(submit.token, None, "the cluster is being abandoned"))
+    elif not core.is_bootstrap_committed or _is_term_unconfirmed(core):
+        # The wait is short: either the entry commits, or leadership ends and the commands are refused.
+        core.proposals.deferred.append(submit)
+    elif core.transfer.target is not None:
+        core.respond(Refused(submit.token, None, "a leadership transfer is in progress"))
+    else:
+        try:
+            first = core.append(submit.kind, submit.payloads)
+        except CodecError as error:
+            core.respond(Refused(submit.token, core.leader_id, str(error)))
+            return
+        on_proposal(core, is_forwarded=submit.is_forwarded)
+        core.respond(Accepted(submit.token, first, core.term, len(submit.payloads)))
+
+
+def _is_term_unconfirmed(core: Core) -> bool:
+    """Return True if this replica is the sole voter and its term may not be durable yet.
+
+    A sole voter becomes leader without waiting for a write. If that write fails, it leads the same term
+    again, and could accept a second command at the same index and term.
+    """
+    return core.is_sole_voter and not has_committed_in_term(core)
+
+
+def retry_deferred(core: Core) -> None:
+    """Submit the deferred commands again, in their original order."""
+    deferred, core.proposals.deferred = core.proposals.deferred, []
+    for submit in deferred:
+        on_submit(core, submit)

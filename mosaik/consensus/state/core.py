@@ -99,7 +99,7 @@ class Core:
 
     Attributes:
         parameters: The replica's settings, with the timeouts in force.
-        timeouts: The timeouts that replace the declared ones, if any; see `membership.settings`.
+        timeouts: The timeouts that replace the declared ones, if any; see `membership.reconfigure`.
         cluster_id: The cluster that this incarnation is bound to; empty while it is uninitialized.
         bootstrap_proposal: The proposal that this incarnation accepted; None if it joined later.
         abandoned: The successor of each abandoned cluster that this store belonged to; empty for none.

@@ -118,7 +118,7 @@ class ReconfigureState:
 
 @dataclass(slots=True)
 class DepartureState:
-    """The members that said goodbye and have not reconnected. Owned by `membership.departures`."""
+    """The members that said goodbye and have not reconnected. Owned by `membership.leave`."""
 
     departed: set[Replica] = field(default_factory=set[Replica])
 

@@ -1,11 +1,121 @@
-"""What a replica knows about each bonded peer."""
+"""What a replica knows about each bonded peer, and the leader about each member's log.
+
+`Progress` is modelled on etcd's. A member starts in the *probe* state: the leader sends one message at a time
+until it finds where the two logs match. In the *replicate* state the leader pipelines a window of messages
+(thesis §10.2.2). A member that rejects a probe at the last pruned entry stays in the probe state, and is
+offered a snapshot.
+"""
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass, field
+from math import inf
 
 from mosaik.consensus.messages import Status
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica
+
+
+@dataclass(slots=True)
+class CatchUp:
+    """How close a learner is to promotion. Owned by `membership.reconfigure`.
+
+    It was caught up at `heartbeats` consecutive heartbeats. It `is_successor` if a voter that said goodbye is
+    being removed so that it can take that place.
+    """
+
+    heartbeats: int = 0
+    is_successor: bool = False
+
+
+@dataclass(slots=True)
+class Progress:
+    """The replication progress of one member. Owned by `raft.leader`.
+
+    Attributes:
+        last_heard: When the member last replied in this term; at first, when tracking began.
+        match_index: The highest index known to be durable on the member and equal to the leader's.
+        replicating: True in the replicate state, False in the probe state.
+        inflights: The last index and the entry bytes of each unacknowledged message, oldest first.
+        probe_sent: A probe with entries is in flight.
+        last_probe: The last index and the entry bytes of that probe; zeros if there is none.
+        fetch_index: The first index being fetched from the leader's store for this member; 0 if none.
+        prev_log: The entry before ``next_index``, if it was the last one sent or fetched.
+        acked_round: The newest round that the member has acknowledged.
+        acked_round_at: When it first did so.
+        sent_commit: The commit index that the member can derive from the last message.
+        positions_sent_at: When it was last sent the acknowledged positions of all members.
+        needs_new_term: The member has a suspect tail that only an entry of a later term can clear.
+        needs_snapshot: The member lacks the last pruned entry, so it is sent offers instead of entries.
+        offered_index: The last index of the first snapshot offered to it; 0 once it has caught up with the
+            pruned entries.
+    """
+
+    next_index: int
+    last_heard: float
+    match_index: int = 0
+    replicating: bool = False
+    inflights: deque[tuple[int, int]] = field(default_factory=deque[tuple[int, int]])
+    inflight_bytes: int = 0
+    probe_sent: bool = False
+    last_probe: tuple[int, int] = (0, 0)
+    fetch_index: int = 0
+    prev_log: LogId | None = None
+    acked_round: int = 0
+    acked_round_at: float = -inf
+    sent_commit: int = 0
+    positions_sent_at: float = -inf
+    needs_new_term: bool = False
+    needs_snapshot: bool = False
+    offered_index: int = 0
+    offered_at: float = -inf
+    catch_up: CatchUp = field(default_factory=CatchUp)
+
+    def become_probe(self, next_index: int) -> None:
+        """Enter the probe state at ``next_index``, and forget all messages in flight."""
+        self.next_index = next_index
+        self.replicating = self.needs_snapshot = False
+        self.probe_sent = False
+        self.last_probe = (0, 0)
+        self.inflights.clear()
+        self.inflight_bytes = 0
+
+    def record_sent(self, last_index: int, size: int) -> bool:
+        """Record a message with entries. Return True if another may follow without waiting for a reply."""
+        if not self.replicating:
+            self.probe_sent = True
+            self.last_probe = (last_index, size)
+            return False
+        self.next_index = last_index + 1
+        self._add_inflight(last_index, size)
+        return True
+
+    def _add_inflight(self, last_index: int, size: int) -> None:
+        self.inflights.append((last_index, size))
+        self.inflight_bytes += size
+
+    def acknowledge(self, match_index: int, *, counted: bool) -> bool:
+        """Record a successful reply. Return True if the match index advanced.
+
+        A reply that does not count towards a quorum still frees space in the window.
+        """
+        while self.inflights and self.inflights[0][0] <= match_index:
+            self.inflight_bytes -= self.inflights.popleft()[1]
+        advanced = counted and match_index > self.match_index
+        if advanced:
+            self.match_index = match_index
+        if match_index >= self.next_index:
+            self.next_index = match_index + 1
+        if not self.replicating:
+            # The logs match, so the member has the probe's entries, though perhaps not durably yet.
+            self.replicating = True
+            last_index, size = self.last_probe
+            self.next_index = max(self.next_index, last_index + 1)
+            if last_index > match_index:
+                self._add_inflight(last_index, size)
+        self.probe_sent = self.needs_snapshot = False
+        return advanced
 
 
 @dataclass(slots=True)

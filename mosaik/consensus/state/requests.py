@@ -12,7 +12,7 @@ from mosaik.primitives.membership import Replica
 
 @dataclass(slots=True)
 class ProposalState:
-    """Commands that the leader cannot append yet. Owned by `raft.proposals`."""
+    """Commands that the leader cannot append yet. Owned by `raft.leader`."""
 
     deferred: list[Submit] = field(default_factory=list[Submit])
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from math import inf
 
-from mosaik.consensus.state.progress import Progress
+from mosaik.consensus.state.peers import Progress
 from mosaik.primitives.membership import Replica, Timeouts
 
 

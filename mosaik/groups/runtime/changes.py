@@ -100,7 +100,7 @@ async def _request_change(
 async def reconfigure(running: RunningGroup, changes: Mapping[str, Any]) -> ConsensusConfig:
     """Change the settings, and return them once they are committed and applied on this node.
 
-    The leader does not reply to a change; see `mosaik.consensus.membership.settings`. So each round
+    The leader does not reply to a change; see `mosaik.consensus.membership.reconfigure`. So each round
     reads the committed settings as a strong query would, and requests a compare-and-swap if they differ.
     """
     for name in changes:

@@ -63,7 +63,6 @@ class Attribute:
         self.default: Final = self.initial()
 
     def initial(self) -> Any:
-        """Return a new copy of the default."""
         return self.stored(copy_value(self._default))
 
     def stored(self, value: Any) -> Any:
@@ -106,7 +105,6 @@ class DeclaredState:
         return dict(sorted(self._fingerprints.items()))
 
     def reset(self, values: dict[str, Any]) -> None:
-        """Give every attribute its default."""
         values.update({name: each.initial() for name, each in self.attributes.items()})
 
     def guard_large_dicts(self, values: dict[str, Any]) -> None:

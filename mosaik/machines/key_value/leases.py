@@ -33,9 +33,8 @@ import msgspec
 from msgspec.structs import replace
 
 from mosaik.machines.events import INTERNAL, EventHistory
-from mosaik.machines.key_value.requests import Acquire, Expire
-from mosaik.machines.key_value.results import Claim, Holder, LockState
-from mosaik.machines.timers import Timers
+from mosaik.machines.key_value.requests import Acquire, Claim, Expire, Holder, LockState
+from mosaik.machines.state_machine import Timers
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 

@@ -8,9 +8,10 @@ from typing import Any, Final, assert_never
 
 from mosaik.errors import Rejected
 from mosaik.machines.events import EventHistory
-from mosaik.machines.key_value.limits import MAX_KEYS_PER_COMMAND
 from mosaik.machines.key_value.requests import (
+    MAX_KEYS_PER_COMMAND,
     Acquire,
+    Claim,
     Condition,
     Delete,
     DeletePrefix,
@@ -21,16 +22,18 @@ from mosaik.machines.key_value.requests import (
     GetPage,
     GetRevision,
     Grant,
+    Item,
     KeyValueCommand,
     KeyValueQuery,
     LeaseIsAlive,
+    LockState,
+    Page,
     Put,
     Renew,
     RevisionIs,
     Revoke,
     Transaction,
 )
-from mosaik.machines.key_value.results import Claim, Item, LockState, Page
 from mosaik.machines.key_value.store import Store
 from mosaik.machines.state_machine import (
     ApplyContext,

@@ -1,22 +1,138 @@
-"""The commands and queries of `KeyValue`. Creating one that exceeds a limit raises at once."""
+"""The commands and queries of `KeyValue`, with their limits and results.
+
+A request checks the limits when it is created, and again when it is decoded.
+"""
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
-from mosaik.errors import ConfigError
+from mosaik.errors import ConfigError, FrameTooLarge
 from mosaik.machines.calls import Command, Query
-from mosaik.machines.key_value.limits import (
-    MAX_OPERATIONS,
-    MAX_PAGE_ITEMS,
-    MAX_TRANSACTION_BYTES,
-    check_key,
-    check_prefix,
-    check_size,
-    check_ttl,
-    check_value,
-)
-from mosaik.machines.key_value.results import Claim, Item, LockState, Page
+
+#: The longest key or lock name, in UTF-8.
+MAX_KEY_BYTES: Final = 4096
+_MAX_SHORT_KEY: Final = MAX_KEY_BYTES // 4
+MAX_VALUE_BYTES: Final = 1 << 20
+#: The most conditions and changes in one transaction, and the most bytes of their keys and values.
+MAX_OPERATIONS: Final = 128
+MAX_TRANSACTION_BYTES: Final = 4 << 20
+#: The most keys that one command deletes, and therefore the most keys of one lease.
+MAX_KEYS_PER_COMMAND: Final = 1000
+MAX_PAGE_ITEMS: Final = 1000
+#: The range of a time to live, in seconds.
+MIN_TTL: Final = 0.1
+MAX_TTL: Final = 366 * 86400
+
+
+def check_size(what: str, size: int, limit: int, unit: str, remedy: str) -> None:
+    """Raise `FrameTooLarge` if ``size`` exceeds ``limit``."""
+    if size > limit:
+        raise FrameTooLarge(f"{what} has {size:,} {unit}; the limit is {limit:,}. {remedy}")
+
+
+def check_prefix(prefix: object) -> None:
+    """Raise `ConfigError` or `FrameTooLarge` unless the argument is a valid key or empty."""
+    if not isinstance(prefix, str):
+        raise ConfigError(f"a key must be a str, not {type(prefix).__name__}")
+    size = len(prefix.encode(errors="replace"))
+    check_size("the key", size, MAX_KEY_BYTES, "bytes", "Use a shorter key")
+    if "\0" in prefix:
+        raise ConfigError(f"the key {prefix!r} contains a NUL character, which is reserved")
+
+
+def check_key(key: object) -> None:
+    """Raise `ConfigError` or `FrameTooLarge` unless the argument is a valid key or lock name."""
+    # Every replica checks every command, so accept a short key at once. A character has up to 4 bytes.
+    if type(key) is str and 0 < len(key) <= _MAX_SHORT_KEY and "\0" not in key:
+        return
+    check_prefix(key)
+    if not key:
+        raise ConfigError("a key must not be empty")
+
+
+def check_value(value: object) -> None:
+    """Raise `ConfigError` or `FrameTooLarge` unless the argument is a valid value."""
+    if not isinstance(value, bytes):
+        raise ConfigError(f"a value must be bytes, not {type(value).__name__}; encode it first")
+    if len(value) > MAX_VALUE_BYTES:
+        remedy = "Store large values elsewhere and replicate a reference"
+        check_size("the value", len(value), MAX_VALUE_BYTES, "bytes", remedy)
+
+
+def check_ttl(ttl: object) -> None:
+    """Raise `ConfigError` unless the argument is a valid time to live."""
+    if not isinstance(ttl, int | float) or not MIN_TTL <= ttl <= MAX_TTL:
+        raise ConfigError(f"ttl must be from {MIN_TTL} to {MAX_TTL:,} seconds, not {ttl!r}")
+
+
+class Item(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
+    """A key with its value.
+
+    Attributes:
+        key: The key.
+        value: The value.
+        revision: The revision of the last put of this key.
+        lease: The id of the lease whose end deletes the key, or 0. A key with a TTL has its own.
+    """
+
+    key: str
+    value: bytes
+    revision: int
+    lease: int = 0
+
+
+class Page(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """Consecutive items, all read at one revision.
+
+    Attributes:
+        items: The items in the order of their keys.
+        revision: The store's revision at the time of the read.
+        more: Whether further keys have the prefix. Pass the last key as ``after`` to read them.
+    """
+
+    items: tuple[Item, ...]
+    revision: int
+    more: bool
+
+
+class Claim(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """A lease's place in the queue of a lock.
+
+    `token` is the fencing token, or 0 while the lease waits. An event after `revision` announces the grant.
+    """
+
+    lease: int
+    token: int
+    revision: int
+
+
+class Holder(msgspec.Struct, frozen=True, array_like=True):
+    """The holder of a lock, or the winner of an election.
+
+    Attributes:
+        value: The value that it passed when it asked for the lock.
+        token: Its fencing token.
+    """
+
+    value: bytes
+    token: int
+
+
+class LockState(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The state of a lock.
+
+    Attributes:
+        holder: The holder, or None if the lock is free.
+        waiters: The number of leases that wait for the lock.
+        revision: The store's revision at the time of the read.
+    """
+
+    holder: Holder | None
+    waiters: int
+    revision: int
 
 
 class _Request(

@@ -216,7 +216,6 @@ class Classes:
         self.declare(types)
 
     def declare(self, types: Iterable[Any]) -> None:
-        """Add the classes within these types."""
         for cls in (cls for of in types for _, _, cls in _classes_within(of)):
             found = [cls]
             if is_model(cls):  # `Box(...)` may stand for a `Box[int]`.

@@ -29,7 +29,7 @@ from msgspec.structs import astuple
 
 from mosaik.errors import Rejected
 from mosaik.machines.values.classes import Classes
-from mosaik.machines.values.rejections import declared_types, find_rejection, lineage, rebuild
+from mosaik.machines.values.copying import declared_types, find_rejection, lineage, rebuild
 from mosaik.machines.values.shapes import ATOMS, UnsupportedValue
 from mosaik.machines.values.stream import Reader, Writer, pack, unpack
 from mosaik.primitives.encoding.records import fields_of

@@ -1,5 +1,5 @@
 """One view of the classes that have fields: structs, dataclasses, attrs classes, Pydantic models,
-named tuples and typed dicts.
+named tuples and typed dicts. `Since` marks a field that a later machine version added.
 
 Pydantic and attrs are optional. Their classes are recognized by their attributes, without an import.
 """
@@ -11,6 +11,7 @@ import dataclasses
 import sys
 import typing
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from datetime import date, time
 from functools import lru_cache, partial
 from typing import Annotated, Any, ClassVar, Final, NamedTuple, get_args, get_origin
@@ -18,10 +19,32 @@ from typing import Annotated, Any, ClassVar, Final, NamedTuple, get_args, get_or
 import msgspec
 from msgspec import NODEFAULT
 
-from mosaik.primitives.encoding.since import Since
+from mosaik.errors import ConfigError
 
 _OBJECT_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
 _MARKS: Final = ("__struct_fields__", "__total__", "_fields", *_OBJECT_MARKS)
+
+
+@dataclass(frozen=True, slots=True)
+class Since:
+    """Marks a field, an argument or a member of a union with the machine version that added it.
+
+    A field is written as `note: Annotated[str, Since(2)] = ""` and must have a default. It is left
+    out of the encoding while it equals that default, so code that predates it can decode the value.
+    A member of a union is written as `Reserve | Annotated[Release, Since(2)]`.
+
+    Args:
+        version: The first version of the machine that has the field or member, at least 1.
+
+    Raises:
+        ConfigError: `version` is not a positive integer.
+    """
+
+    version: int
+
+    def __post_init__(self) -> None:
+        if type(self.version) is not int or self.version < 1:
+            raise ConfigError(f"Since takes a machine version of at least 1, not {self.version!r}")
 
 
 class RecordField(NamedTuple):

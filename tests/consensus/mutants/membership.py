@@ -17,7 +17,7 @@ from mosaik.consensus.messages import (
     ClusterInfo,
     CommandStatus,
 )
-from mosaik.consensus.raft import proposals
+from mosaik.consensus.raft import leader
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.quorum import has_majority
 from mosaik.primitives.entry import EntryKind
@@ -228,8 +228,8 @@ def a_command_is_appended_after_abandon(patch: pytest.MonkeyPatch) -> None:
         else:
             before(core, item)
 
-    before = proposals.on_submit
-    patch.setattr(proposals, "on_submit", submit)
+    before = leader.on_submit
+    patch.setattr(leader, "on_submit", submit)
 
 
 @mutant(Property.ABANDONED_IS_EMPTY, scenario=MERGE_UNDER_LOAD)

@@ -14,11 +14,11 @@ from mosaik.consensus.messages import (
     AppendEntriesReply,
     RequestVote,
 )
-from mosaik.consensus.raft import election, follower, leader, proposals
+from mosaik.consensus.raft import election, follower, leader
 from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.log import Tail
 from mosaik.consensus.state.outbox import Outbox, SendContext
 from mosaik.consensus.state.quorum import VoteResult, committed_index
-from mosaik.consensus.state.tail import Tail
 from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.run import Run
@@ -272,8 +272,8 @@ def a_command_is_reported_at_the_index_of_another(patch: pytest.MonkeyPatch) -> 
     def submit(core: Core, item: Submit) -> None:
         before(core, Submit(item.token, list(reversed(item.payloads))))
 
-    before = proposals.on_submit
-    patch.setattr(proposals, "on_submit", submit)
+    before = leader.on_submit
+    patch.setattr(leader, "on_submit", submit)
 
 
 @mutant(Property.ANSWERED)
@@ -282,5 +282,5 @@ def a_command_is_answered_twice(patch: pytest.MonkeyPatch) -> None:
         before(core, item)
         core.effects.results += core.effects.results[-1:]
 
-    before = proposals.on_submit
-    patch.setattr(proposals, "on_submit", submit)
+    before = leader.on_submit
+    patch.setattr(leader, "on_submit", submit)

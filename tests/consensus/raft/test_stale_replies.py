@@ -13,7 +13,7 @@ import pytest
 
 from mosaik.consensus import Received, step
 from mosaik.consensus.messages import AppendEntriesReply, Envelope, ReadIndex, Target
-from mosaik.consensus.raft import proposals, read_index
+from mosaik.consensus.raft import leader, read_index
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.requests import ForwardedRead
 from mosaik.primitives.membership import Replica
@@ -152,7 +152,7 @@ def drops_queued_commands(patch: pytest.MonkeyPatch) -> None:
     def resubmit(core: Core) -> None:
         core.proposals.deferred = []
 
-    patch.setattr(proposals, "retry_deferred", resubmit)
+    patch.setattr(leader, "retry_deferred", resubmit)
 
 
 def test_command_during_bootstrap_is_queued() -> None:

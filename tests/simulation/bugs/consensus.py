@@ -10,7 +10,7 @@ import pytest
 
 from mosaik.consensus import step
 from mosaik.consensus.faults import corrupt_tail
-from mosaik.consensus.membership import departures, reconfigure
+from mosaik.consensus.membership import leave, reconfigure
 from mosaik.consensus.messages import AppendEntries, RolledBack
 from mosaik.consensus.raft import election, leader
 from mosaik.consensus.state import quorum
@@ -177,7 +177,7 @@ def goodbye_is_ignored(patch: pytest.MonkeyPatch) -> None:
     def on_goodbye(*_: object) -> None:
         pass
 
-    patch.setattr(departures, "on_goodbye", on_goodbye)
+    patch.setattr(leave, "on_goodbye", on_goodbye)
 
 
 @bug(Property.LIVENESS, seeds=20)

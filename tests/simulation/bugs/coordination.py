@@ -19,7 +19,7 @@ from mosaik.groups.runtime.machine.timers import LeaderClock
 from mosaik.machines.events import EventHistory, EventPage, EventRequest
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire
-from mosaik.machines.timers import Timers
+from mosaik.machines.state_machine import Timers
 from mosaik.primitives.position import Cursor
 from tests.simulation import NetworkQuality, Property, Scenario
 from tests.simulation.bugs.bug import bug

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from mosaik.consensus import Submit
-from mosaik.consensus.raft import election, proposals
+from mosaik.consensus.raft import election, leader
 from mosaik.consensus.state.core import Core
-from mosaik.consensus.state.progress import Progress
+from mosaik.consensus.state.peers import Progress
 from tests.consensus.mutants import counts_old_terms, scenarios
 from tests.consensus.mutants.mutant import nothing
 from tests.simulation.core import Property, Scenario, Simulation, Violation
@@ -168,9 +168,9 @@ def test_unanswered_command_is_detected() -> None:
         if item.token % 7:
             before(core, item)
 
-    before = proposals.on_submit
+    before = leader.on_submit
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(proposals, "on_submit", submit)
+        patch.setattr(leader, "on_submit", submit)
         with pytest.raises(Violation, match="neither accepted nor rejected"):
             # some commands arrive without a leader and are rejected before they reach the bug
             churn(range(5))

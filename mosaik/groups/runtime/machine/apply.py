@@ -54,7 +54,7 @@ from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.calls import preview
 from mosaik.machines.state_machine import ApplyContext, StateMachine
-from mosaik.machines.values.rejections import detach
+from mosaik.machines.values.copying import detach
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata

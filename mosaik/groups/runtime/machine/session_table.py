@@ -39,8 +39,7 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from mosaik.errors import Rejected
-from mosaik.machines.values.copying import copy_value
-from mosaik.machines.values.rejections import detach
+from mosaik.machines.values.copying import copy_value, detach
 from mosaik.primitives.session_header import SESSION_OVERHEAD, SessionCommands, SessionHeader
 
 #: How long an unused session is kept, in milliseconds of log time: one day.

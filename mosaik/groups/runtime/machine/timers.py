@@ -1,4 +1,4 @@
-"""The leader's side of a state machine's timers; see `mosaik.machines.timers.Timers`."""
+"""The leader's side of a state machine's timers; see `mosaik.machines.state_machine.Timers`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, Final
 from sortedcontainers import SortedList
 
 from mosaik.errors import Offline
-from mosaik.machines.timers import Timers
+from mosaik.machines.state_machine import Timers
 
 #: The most timers to start in one turn of the event loop, after this node has become the leader.
 _STARTS_PER_TURN: Final = 500

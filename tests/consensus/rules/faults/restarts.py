@@ -19,7 +19,7 @@ from mosaik.consensus.messages import (
     Status,
     Target,
 )
-from mosaik.consensus.raft import proposals
+from mosaik.consensus.raft import leader
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.outbox import Outbox, SendContext
 from mosaik.primitives.hard_state import HardState
@@ -460,7 +460,7 @@ def loss_is_rechecked_before_decision() -> None:
 
 @rule(
     "a sole voter accepts no command until its term is durable",
-    bug("it accepts at once", returns(proposals._is_term_unconfirmed, False)),
+    bug("it accepts at once", returns(leader._is_term_unconfirmed, False)),
 )
 def sole_voter_defers_commands_until_term_is_durable() -> None:
     """An observer with a torn tail makes n1 start a new term. If that write failed, n1 would lead the

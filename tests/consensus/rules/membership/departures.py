@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from mosaik.consensus.membership import (
-    departures,
     join,
+    leave,
     reconfigure,
 )
 from tests.consensus.rules.helpers import core_of, do, group, voters
@@ -13,7 +13,7 @@ from tests.planting import bug, edits, replaces, returns, skips
 
 __all__: list[str] = []
 
-GOODBYE_IGNORED = bug("the goodbye is ignored", skips(departures.on_goodbye))
+GOODBYE_IGNORED = bug("the goodbye is ignored", skips(leave.on_goodbye))
 
 
 @rule(
@@ -67,7 +67,7 @@ def restart_without_a_learner_changes_nothing() -> None:
 
 @rule(
     "a voter that crashes keeps its place until `dead_voter_timeout`, even after an earlier goodbye",
-    bug("the goodbye is remembered", skips(departures.on_bonded)),
+    bug("the goodbye is remembered", skips(leave.on_bonded)),
 )
 def return_cancels_a_goodbye() -> None:
     transcript = group(1, 2, 3)
@@ -78,7 +78,7 @@ def return_cancels_a_goodbye() -> None:
 
 @rule(
     "a leader that missed a goodbye learns of it from its peers",
-    bug("their statuses are ignored", skips(departures.on_status)),
+    bug("their statuses are ignored", skips(leave.on_status)),
 )
 def goodbye_survives_restarts_of_the_other_voters() -> None:
     transcript = group(1, 2, 3)
@@ -128,7 +128,7 @@ def one_learner_replaces_one_of_two_departed_voters() -> None:
 
 @rule(
     "a replaced voter that restarts with its log becomes a member again at once",
-    bug("the leader does not notify it", skips(departures.on_return)),
+    bug("the leader does not notify it", skips(leave.on_return)),
     bug("it does not ask to join", returns(join._can_rejoin, False)),
 )
 def replaced_voter_rejoins_with_its_log() -> None:

@@ -8,7 +8,7 @@ from mosaik.consensus.membership import (
     merge,
 )
 from mosaik.consensus.messages import ClusterInfo, CommandStatus
-from mosaik.consensus.raft import proposals
+from mosaik.consensus.raft import leader
 from mosaik.primitives.entry import EntryKind
 from tests.consensus.rules.helpers import core_of, do, group, inject, kinds, matching, status
 from tests.consensus.rules.membership.bootstrap_decision import proposal_without_third_voter
@@ -250,7 +250,7 @@ def clusters_with_commands_report_divergence() -> None:
 
 @rule(
     "no command is accepted after an ABANDON entry, because it would be lost",
-    bug("commands are accepted", edits(proposals.on_submit, "elif core.is_fenced:", "elif False:")),
+    bug("commands are accepted", edits(leader.on_submit, "elif core.is_fenced:", "elif False:")),
 )
 def no_command_after_abandon() -> None:
     transcript = with_foreign_peer(group(1, 2, 3))
@@ -262,7 +262,7 @@ def no_command_after_abandon() -> None:
 
 @rule(
     "a new leader accepts no command after an earlier leader's ABANDON entry",
-    bug("commands are accepted", edits(proposals.on_submit, "elif core.is_fenced:", "elif False:")),
+    bug("commands are accepted", edits(leader.on_submit, "elif core.is_fenced:", "elif False:")),
 )
 def new_leader_respects_abandon() -> None:
     transcript = with_foreign_peer(group(1, 2, 3))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from mosaik.consensus import ChangeSettings, Consensus, View
-from mosaik.consensus.membership import reconfigure, settings
+from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.raft import leader
 from mosaik.primitives.membership import GroupSettings, Timeouts
 from tests.consensus.rules.rule import rule
@@ -96,7 +96,7 @@ def lagging_member_follows_slow_heartbeats() -> None:
     "The election timer restarts when the timeouts change.",
     bug(
         "timers keep their old deadlines",
-        edits(settings.update_timeouts, "core.reset_election_timer()", "pass"),
+        edits(reconfigure.update_timeouts, "core.reset_election_timer()", "pass"),
     ),
 )
 def one_message_with_longer_timeouts_is_enough() -> None:
@@ -111,7 +111,7 @@ def one_message_with_longer_timeouts_is_enough() -> None:
 
 @rule(
     "A change that was validated against an earlier configuration is ignored.",
-    bug("the leader appends any change", returns(settings._is_current, True)),
+    bug("the leader appends any change", returns(reconfigure._is_current, True)),
 )
 def stale_change_is_ignored() -> None:
     simulation, nodes = _cluster()
