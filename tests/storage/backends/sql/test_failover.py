@@ -47,7 +47,9 @@ async def test_group_ends_when_its_server_loses_an_applied_entry(
     monkeypatch.setattr("mosaik.groups.runtime.lifecycle._OWNERSHIP_CHECK_INTERVAL", 1000.0)
     node = Node(subject, tmp_path)
     async with Network("test", data_dir=tmp_path) as network:
-        stage = network.groups().with_key(KEY).with_consensus_config(fast(bootstrap_expect=1))
+        # The last command must outlast the reopening of the store.
+        config = fast(bootstrap_expect=1, forward_timeout=30.0)
+        stage = network.groups().with_key(KEY).with_consensus_config(config)
         async with stage.with_state_machine(Counter()).with_log_storage(node.url).join() as group:
             await group.when().online()
             await group.execute(Counter.Increment(1))
