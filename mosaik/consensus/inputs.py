@@ -190,11 +190,9 @@ class ChangeSettings(msgspec.Struct, frozen=True):
 class BootstrapGate(msgspec.Struct, frozen=True):
     """The driver's restrictions on bootstrapping. They apply until the next `BootstrapGate`.
 
-    Attributes:
-        closed: An unbonded peer may be running this group, so neither propose nor accept a
-            bootstrap.
-        isolated: No bootstrap address has answered, so do not bootstrap alone.
-        record: The payload for the ``BOOTSTRAPPED`` entry, should this replica append it.
+    If `closed`, an unbonded peer may be running this group, so neither propose nor accept a bootstrap. If
+    `isolated`, no bootstrap address has answered, so do not bootstrap alone. `record` is the payload of the
+    ``BOOTSTRAPPED`` entry, should this replica append it.
     """
 
     closed: bool = False

@@ -121,10 +121,9 @@ class BootstrapReply(Body, frozen=True, tag=3):
 class RequestVote(Body, frozen=True, tag=4):
     """A request for a vote (§3.4), or for a pre-vote (§9.6), which changes no replica's term.
 
-    Attributes:
-        forced: The leader wants this election, so leader stickiness does not apply (§3.10).
-        last_led_term: The last term that the candidate's process has led, and whose entries it
-            therefore has in full; 0 if none.
+    `last` is the candidate's log position. If `forced`, the leader wants this election, so leader stickiness
+    does not apply (§3.10). `last_led_term` is the last term that the candidate's process has led, and whose
+    entries it therefore has in full; 0 if none.
     """
 
     term: Count

@@ -15,18 +15,10 @@ def dead_voter_timeout(own: float, timeouts: Timeouts) -> float:
 
 
 class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
-    """The settings that a replica starts with. Times are in seconds.
+    """The settings that a replica starts with. Times are in seconds. `ConsensusConfig` explains the rest.
 
     Attributes:
-        election_timeout: The minimum time without a leader after which a voter campaigns.
-        election_timeout_jitter: The maximum of the uniformly random time that is added to each
-            timeout.
-        bootstrap_delay: How long an uninitialized replica looks for a cluster before it proposes
-            one.
-        bootstrap_expect: The minimum number of initial voters. A peer's larger value takes
-            precedence.
         max_voters: The maximum number of voters. Used only while the log has no settings.
-        dead_voter_timeout: How long a voter may be silent before it is replaced.
         reluctance: A factor on this replica's election timeout and bootstrap delay. A value above 1
             makes it less likely to lead.
         observer: This replica never becomes a voter.

@@ -104,13 +104,10 @@ class GroupSettings(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
 class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):
     """The members of a cluster, as recorded by one `CONFIG` entry.
 
-    Attributes:
-        members: The members, sorted by peer id.
-        volatile: True if volatile replicas bootstrapped the group. No configuration change alters
-            it.
-        settings: Chosen at bootstrap and copied by every change of the members. None after a new
-            cluster was forced from one that was never reconfigured; the leader then records its own
-            settings with the next change.
+    `members` are sorted by peer id. `volatile` is True if volatile replicas bootstrapped the group, and never
+    changes. `settings` are chosen at bootstrap and copied by every change of the members. They are None after
+    a new cluster was forced from one that was never reconfigured; the leader then records its own with the
+    next change.
     """
 
     members: tuple[Member, ...] = ()

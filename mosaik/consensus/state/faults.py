@@ -30,10 +30,8 @@ class RecoveryState:
 class AppliedState:
     """What was applied before the store was reopened. Owned by `faults.applied`.
 
-    Attributes:
-        entry: The last applied entry, until it is committed again.
-        members: The other peers that were members as of that entry.
-        lacking: The peers whose latest status shows that they cannot read it.
+    `entry` is the last applied one, until it is committed again. `members` are the other peers that were
+    members as of that entry. `lacking` are the peers whose latest status shows that they cannot read it.
     """
 
     entry: LogId | None = None

@@ -33,10 +33,9 @@ class LogSummary:
 
     `bootstrapped`, `first_command` and `abandon` locate those entries.
 
-    Attributes:
-        configs: The two newest durable configurations and all that are not durable yet, oldest first.
-        corrupt: The control entries in a suspect tail. They are not in effect, but the hard state keeps
-            their indices. Otherwise the next start would assume that the older voters decided on the tail.
+    `configs` has the two newest durable configurations and all that are not durable yet, oldest first.
+    `corrupt` has the control entries in a suspect tail. They are not in effect, but the hard state keeps
+    their indices. Otherwise the next start would assume that the older voters decided on the tail.
     """
 
     def __init__(self) -> None:

@@ -56,10 +56,8 @@ class ReadState:
 class TransferState:
     """A leadership transfer. Owned by `raft.transfer`.
 
-    Attributes:
-        target: The transfer target; None unless a transfer is in progress.
-        token: The caller's token; None if the leader started the transfer in order to leave.
-        failed_at: When a transfer to each replica last failed during this leadership.
+    `target` is None unless a transfer is in progress. `token` is None if the leader started it in order to
+    leave. `failed_at` has when a transfer to each replica last failed during this leadership.
     """
 
     target: Replica | None = None
