@@ -17,7 +17,7 @@ from playwright.async_api import Page
 
 from bench.browser import chromium, cpu_seconds, find_chromium
 from bench.groups.compare import Measurement, measure
-from bench.groups.on_mosaik import Mosaik
+from bench.groups.on_mosaik import Mosaik, monitoring_url
 from bench.groups.relay import routes
 from bench.groups.system import Workload
 
@@ -90,9 +90,9 @@ async def _watching(
     system: Mosaik, page: Page | None, browser_shares: list[float]
 ) -> AsyncGenerator[None]:
     """Scrape all nodes and keep the leader's dashboard open. Record the browser's share of a core."""
-    leader = (await system.cluster.leader()).monitoring_url
+    leader = monitoring_url(await system.cluster.leader())
     async with AsyncExitStack() as stack:
-        targets = [f"{node.monitoring_url}/metrics" for node in system.cluster]
+        targets = [f"{monitoring_url(node)}/metrics" for node in system.cluster]
         await stack.enter_async_context(_fetching(targets, _SCRAPE_INTERVAL))
         if page is None:
             await stack.enter_async_context(_fetching([f"{leader}/dashboard/data"], _POLL_INTERVAL))

@@ -15,6 +15,7 @@ from typing import Any, Final
 from PIL import Image
 
 from bench.browser import chromium, find_chromium
+from bench.groups.on_mosaik import enable_monitoring, monitoring_url
 from bench.report import DOCS
 from mosaik import Client
 from mosaik.machines.key_value import Put
@@ -36,8 +37,8 @@ async def main() -> None:
             network="orders",
             machine="mosaik.machines:KeyValue",
             snapshots={"entries": 20_000},
-            monitoring=True,
         )
+        enable_monitoring(cluster)
         async with chromium() as browser, cluster, cluster.client(timeout=60) as client:
             await cluster.wait_online()
             load = asyncio.create_task(_put_forever(client))
@@ -48,7 +49,7 @@ async def main() -> None:
                 if node is not first
             }
             for node, page in pages.items():
-                await page.goto(node.monitoring_url)
+                await page.goto(monitoring_url(node))
             await asyncio.sleep(9)
             await first.kill()
             page = pages[await cluster.leader()]  # Only the leader measures the commit latency.

@@ -20,7 +20,7 @@ from mosaik.cli.node.run import run_async
 from mosaik.groups import Observer
 from mosaik.machines import Map
 
-__all__ = ["Join", "peak_memory"]
+__all__ = ["Join", "LongestStall", "WatchedMap", "peak_memory"]
 
 
 class Join(msgspec.Struct, frozen=True):
@@ -60,6 +60,30 @@ async def _wait_caught_up(group: Group[Any, Any, Any]) -> None:
         except QueryOffline:
             continue  # The replay can outlast the query timeout.
         return
+
+
+class LongestStall(msgspec.Struct, frozen=True, array_like=True, tag=9):
+    """A query for the longest stall of a node's event loop since the previous one, in seconds."""
+
+
+class WatchedMap(Map[str, str]):
+    """A map of strings that also answers `LongestStall`."""
+
+    def __init__(self) -> None:
+        super().__init__(str, str)
+        self._stalls: list[float] = []
+        self._watcher = asyncio.create_task(record_stalls(self._stalls))
+
+    @property
+    def query_type(self) -> Any:
+        return super().query_type | LongestStall
+
+    def query(self, query: Any) -> Any:
+        if not isinstance(query, LongestStall):
+            return super().query(query)
+        longest = max(self._stalls, default=0.0)
+        self._stalls.clear()
+        return longest
 
 
 async def record_stalls(stalls: list[float]) -> None:

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 from bench.groups.on_mosaik import NETWORK
 from bench.load import KEYS, VALUE
 from bench.processes import run_client
-from bench.snapshot_member import Join, peak_memory
+from bench.snapshot_member import Join, LongestStall, WatchedMap, peak_memory
 from mosaik import Group, Network, SnapshotPolicy
 from mosaik.groups import Observer
 from mosaik.machines import Map
@@ -117,10 +117,14 @@ def _on_off(enabled: bool) -> str:
 
 
 @asynccontextmanager
-async def _start(growth: Growth, keys: int) -> AsyncGenerator[_Load, None]:
+async def _start(
+    growth: Growth, keys: int, machine: str | None = None
+) -> AsyncGenerator[_Load, None]:
     settings = {"enabled": growth.snapshots}
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as directory:
-        cluster = Cluster(directory, storage=growth.storage, network=NETWORK, snapshots=settings)
+        cluster = Cluster(
+            directory, storage=growth.storage, network=NETWORK, snapshots=settings, machine=machine
+        )
         async with cluster, Network(NETWORK, bootstrap=cluster.addresses) as network:
             await cluster.wait_online()
             config = cluster.consensus.with_leadership(Observer())
@@ -161,23 +165,27 @@ async def measure(storage: str, checkpoints: Sequence[int], *, snapshots: bool) 
     return growth
 
 
+async def _longest_stall(cluster: Cluster) -> float:
+    return max([float(await node.query(LongestStall(), strong=False)) for node in cluster])
+
+
 async def join_under_load(storage: str, keys: int) -> str:
     """Let a member join a group with this many keys under full load. Return the result as a sentence."""
-    async with _start(Growth(storage, snapshots=True), keys) as load:
+    machine = f"{WatchedMap.__module__}:{WatchedMap.__name__}"
+    async with _start(Growth(storage, snapshots=True), keys, machine) as load:
         await load.put_until(keys)
         term = load.group.term
+        await _longest_stall(load.cluster)  # Discard those of the filling.
         putting = asyncio.create_task(load.put_until(sys.maxsize))
-        joining = asyncio.create_task(load.join())
-        stalls = [0.0]
-        while not joining.done():
-            stalls += await asyncio.gather(*(node.longest_stall(1) for node in load.cluster.nodes))
+        join = await load.join()
+        stall = await _longest_stall(load.cluster)
         load.limit = 0
         await putting
-        join, elections = await joining, load.group.term - term
+        elections = load.group.term - term
     return (
         f"A member joined a `{storage}` group with {keys:,} keys under full load and caught up in "
         f"{join.seconds:.1f} s. Snapshots downloaded: {join.downloads}. Elections: {elections}. Longest "
-        f"event-loop stall: {max(stalls) * 1000:.0f} ms on the voters, {join.stall * 1000:.0f} ms on "
+        f"event-loop stall: {stall * 1000:.0f} ms on the voters, {join.stall * 1000:.0f} ms on "
         "the new member."
     )
 

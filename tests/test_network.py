@@ -24,7 +24,7 @@ from mosaik.machines import NoOp
 from mosaik.network import Network
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
-from mosaik.testing.processes.ports import free_ports
+from mosaik.testing import free_ports
 from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
 from mosaik.transport import CloseReason, Identity, Link, MemoryHub
 from mosaik.transport.identity import write_key_file

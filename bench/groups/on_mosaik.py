@@ -16,9 +16,9 @@ from bench.load import KEYS, key_names
 from mosaik import Client, GroupKey
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
-from mosaik.testing import Cluster
+from mosaik.testing import Cluster, ClusterNode, free_ports
 
-__all__ = ["NETWORK", "Mosaik", "connect"]
+__all__ = ["NETWORK", "Mosaik", "connect", "enable_monitoring", "monitoring_url"]
 
 NETWORK: Final = "mosaik-bench"
 
@@ -43,8 +43,9 @@ class Mosaik:
             storage=self._storage,
             network=NETWORK,
             machine="mosaik.machines:KeyValue",
-            monitoring=self._monitoring,
         )
+        if self._monitoring:
+            enable_monitoring(self.cluster)
         self.addresses = [each.public for each in routes[:3]]
         for node, route in zip(self.cluster, routes, strict=False):
             node.settings["network"].update(_network_settings(route, self.addresses))
@@ -88,3 +89,17 @@ async def connect(target: Target, workload: Workload, done: Done) -> AsyncGenera
 
     async with Client(NETWORK, bootstrap=target.addresses, key=key, machine=KeyValue()) as client:
         yield put if workload.operation == "put" else get
+
+
+def enable_monitoring(cluster: Cluster) -> Cluster:
+    """Give each node of a cluster that has not started a monitoring endpoint. Return the cluster."""
+    taken = {node.settings["network"]["listen"] for node in cluster}
+    free = {f"127.0.0.1:{port}" for port in free_ports(2 * len(cluster.nodes))} - taken
+    for node in cluster:
+        node.settings["monitoring"] = {"listen": free.pop()}
+    return cluster
+
+
+def monitoring_url(node: ClusterNode) -> str:
+    """Return the URL of the endpoint that `enable_monitoring` gave a node."""
+    return f"http://{node.settings['monitoring']['listen']}"

@@ -1,8 +1,10 @@
-"""Creating an event loop, and checking that a handle is used on the loop that it belongs to."""
+"""Creating an event loop, running coroutines together, and checking that a handle is on its loop."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Coroutine, Iterable
+from typing import Any
 
 from mosaik.errors import WrongContext
 
@@ -33,3 +35,19 @@ def require_loop(loop: asyncio.AbstractEventLoop, handle: object) -> None:
         "another thread, make the call inside an 'async def' function, and pass that coroutine to "
         "asyncio.run_coroutine_threadsafe() with the handle's loop. Or open a handle on each loop"
     )
+
+
+async def run_together(coroutines: Iterable[Coroutine[Any, Any, Any]], *, until: str) -> None:
+    """Run coroutines until an `asyncio.wait` condition holds, and cancel the rest.
+
+    Unlike a task group, this raises a coroutine's exception unwrapped.
+    """
+    tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=until)
+        for task in done:
+            task.result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

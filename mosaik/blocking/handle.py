@@ -26,7 +26,6 @@ class Handle(Generic[A_co]):
     """A blocking handle of an asynchronous object.
 
     Args:
-        wrapped: The asynchronous object.
         recreate: Creates an equivalent object in a forked child. Without it, a child cannot use the
             handle.
         timeout: Seconds after which a method raises `TimeoutError`.

@@ -71,7 +71,6 @@ class LoopThread:
         """Call and await `work` on the loop, and return its result. An interruption cancels it.
 
         Args:
-            work: Starts the operation.
             undo: Called with the result if the caller was interrupted too late to cancel `work`.
 
         Raises:

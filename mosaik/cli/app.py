@@ -86,14 +86,9 @@ def cli() -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command line.
+    """Run the command line, by default ``sys.argv[1:]``, and return the exit status.
 
-    Args:
-        arguments: The arguments after the program name. Defaults to ``sys.argv[1:]``.
-
-    Returns:
-        The exit status: 0 on success, 1 on failure, 2 on a usage error, 130 if interrupted. The
-        commands for a running cluster have more; see `mosaik.cli.cluster.connection.Exit`.
+    The commands for a running cluster have more statuses; see `mosaik.cli.cluster.connection.Exit`.
     """
     try:
         allow_local_stores(sys.argv[1:] if arguments is None else arguments)

@@ -13,23 +13,14 @@ from mosaik._util.validation import did_you_mean
 
 
 class LazyCommand(NamedTuple):
-    """A command that has not been imported yet.
-
-    Attributes:
-        import_path: Where the command is defined, as ``package.module:name``.
-        summary: One line for the list of commands.
-    """
+    """A command that has not been imported yet. ``import_path`` is ``package.module:name``."""
 
     import_path: str
     summary: str
 
 
 class LazyGroup(click.Group):
-    """A command group that imports its commands on demand.
-
-    Args:
-        lazy: The commands by name, in the order in which help lists them.
-    """
+    """A command group that imports its commands on demand. Help lists them in the order of ``lazy``."""
 
     def __init__(self, *args: Any, lazy: Mapping[str, LazyCommand], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)

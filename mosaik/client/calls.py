@@ -116,7 +116,6 @@ class Deadlines:
         self.due, self._timer = due, self._loop.call_at(due, self._on_timer)
 
     def stop(self) -> None:
-        """Cancel the timer."""
         if self._timer is not None:
             self._timer.cancel()
         self.due, self._timer = inf, None

@@ -32,7 +32,6 @@ class MemberSearch(Generic[C]):
     """The addresses of a group's members, and the search among them.
 
     Args:
-        connect: Dials an address and authenticates the member.
         stagger: Seconds after which the next address is dialled although the last has not answered.
     """
 
@@ -68,7 +67,6 @@ class MemberSearch(Generic[C]):
 
         Args:
             among: The addresses to dial instead of the known ones.
-            stop: Ends the search when it is set.
         """
         found: list[C] = []
 

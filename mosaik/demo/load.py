@@ -96,11 +96,7 @@ class CommandLedger:
 
 
 class LoadGenerator:
-    """Sends generations of records until `finish` is called, then completes the current generation.
-
-    Args:
-        on_progress: Called after each acknowledgement.
-    """
+    """Sends generations of records until `finish` is called, then completes the current generation."""
 
     def __init__(
         self,
@@ -108,27 +104,21 @@ class LoadGenerator:
         generations: Iterator[list[DemoRecord]],
         *,
         window: int,
-        on_progress: Callable[[], None],
+        on_acknowledged: Callable[[], None],
     ) -> None:
         self.ledger: Final = CommandLedger()
         self._group = group
         self._generations = generations
         self._window = window
-        self._on_progress = on_progress
+        self._on_acknowledged = on_acknowledged
         self._queue: deque[DemoRecord] = deque(next(generations))
-        self._in_flight = 0
+        self.in_flight = 0
         self._rejected = False
         self._finishing = False
         self._failure: BaseException | None = None
         self._completed = asyncio.Event()
 
-    @property
-    def in_flight(self) -> int:
-        """The number of commands without an outcome."""
-        return self._in_flight
-
     def finish(self) -> None:
-        """Make the current generation the last one."""
         self._finishing = True
 
     async def run(self) -> None:
@@ -138,13 +128,13 @@ class LoadGenerator:
             MosaikError: A command failed for a reason other than a lost leader, such as the group
                 terminating.
         """
-        while not (self._finishing and not self._queue and not self._in_flight):
+        while not (self._finishing and not self._queue and not self.in_flight):
             if self._rejected:
                 await self._wait_for_leader()
             # A generation may be smaller than the window.
-            while self._in_flight < self._window and self._refill():
+            while self.in_flight < self._window and self._refill():
                 self._send(self._queue.popleft())
-            if self._in_flight:
+            if self.in_flight:
                 self._completed.clear()
                 await self._completed.wait()
             if self._failure is not None:
@@ -167,12 +157,12 @@ class LoadGenerator:
 
     def _send(self, record: DemoRecord) -> None:
         self.ledger.sent[record.key] = record.value
-        self._in_flight += 1
+        self.in_flight += 1
         pending = self._group.execute(Map.Insert(record.key, record.value))
         pending.add_done_callback(lambda future: self._record_outcome(record, future))
 
     def _record_outcome(self, record: DemoRecord, future: asyncio.Future[Applied[Any]]) -> None:
-        self._in_flight -= 1
+        self.in_flight -= 1
         self._completed.set()
         error = future.exception()
         if error is None:
@@ -180,7 +170,7 @@ class LoadGenerator:
             self.ledger.acknowledged[record.key] = int(applied)
             if applied.result is not None:
                 self.ledger.duplicates.append(record.key)
-            self._on_progress()
+            self._on_acknowledged()
         elif isinstance(error, Offline):
             # Callbacks run in the order of sending, so appending preserves that order.
             self._queue.append(record)

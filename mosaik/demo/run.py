@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from mosaik._util.loops import run_together
 from mosaik.demo.load import DemoRecord, LoadGenerator, generations
 from mosaik.demo.verify import verify
 from mosaik.errors import ConfigError, MosaikError
@@ -60,10 +61,8 @@ class DemoReport(msgspec.Struct, kw_only=True):
     """The result of one run.
 
     Attributes:
-        seed: The seed for the timing of the kills.
         unknown: Number of commands with an unknown outcome.
         unknown_applied: How many of those were applied.
-        resent: Number of times a rejected command was resent.
         lost: Number of acknowledged commands that are missing, changed or duplicated on any node.
         generations: Number of times the data was replicated.
         entries: The length of the log.
@@ -88,11 +87,9 @@ class DemoReport(msgspec.Struct, kw_only=True):
 
     @property
     def ok(self) -> bool:
-        """Whether no command was lost and no other problem was detected."""
         return not self.lost and not self.findings
 
     def details(self) -> str:
-        """Format the statistics for a human reader."""
         failover = (
             f"failover (kill to next acknowledgement): median {median(self.failover):.3f} s, "
             f"max {max(self.failover):.3f} s\n"
@@ -161,6 +158,7 @@ async def run_demo(options: DemoOptions, directory: Path, progress: DemoProgress
     report.unknown_applied = len(findings.unknown_applied)
     report.resent, report.lost = ledger.resent, len(findings.lost)
     report.entries, report.term = last.index, last.term
+    report.generations = len(ledger.sent) // len(options.records)
     report.findings = findings.messages
     report.seconds = time.monotonic() - started
     return report
@@ -184,32 +182,13 @@ async def _replicate(
             killer = _Killer(options, cluster, group, report, progress)
             load = LoadGenerator(
                 group,
-                _count_generations(generations(options.records), report),
+                generations(options.records),
                 window=WINDOW,
-                on_progress=killer.on_acknowledged,
+                on_acknowledged=killer.on_acknowledged,
             )
             # Start the killer first, so that with no kills to do the first generation is the last.
-            await _run_all(killer.run(load), load.run())
+            await run_together([killer.run(load), load.run()], until=asyncio.FIRST_EXCEPTION)
     return load
-
-
-async def _run_all(*jobs: Coroutine[Any, Any, None]) -> None:
-    """Run all jobs. The first failure cancels the others and is raised unwrapped."""
-    tasks = [asyncio.ensure_future(job) for job in jobs]
-    try:
-        await asyncio.gather(*tasks)
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-
-
-def _count_generations(
-    source: Iterator[list[DemoRecord]], report: DemoReport
-) -> Iterator[list[DemoRecord]]:
-    for generation in source:
-        report.generations += 1
-        yield generation
 
 
 class _Killer:
@@ -233,7 +212,6 @@ class _Killer:
         self._arrived = asyncio.Event()
 
     def on_acknowledged(self) -> None:
-        """Count one acknowledged command."""
         self._acknowledged += 1
         self._arrived.set()
         if self._acknowledged % PROGRESS_INTERVAL == 0:

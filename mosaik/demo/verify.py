@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import zip_longest
@@ -12,9 +11,8 @@ from mosaik.demo.load import CommandLedger
 from mosaik.machines import Map
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.position import Cursor
-from mosaik.testing.offline import StoredLog, read_log
+from mosaik.testing.offline import StoredLog
 from mosaik.testing.processes.cluster import Cluster
-from mosaik.testing.processes.node import ClusterNode
 
 #: Seconds to wait for a node to replay its log.
 REPLAY_TIMEOUT: Final = 120.0
@@ -64,16 +62,15 @@ async def verify(cluster: Cluster, ledger: CommandLedger) -> tuple[DemoFindings,
         )
     # Kill the nodes: a leader that stops gracefully transfers leadership, which appends to the log.
     await cluster.kill()
-    logs = await asyncio.gather(*(asyncio.to_thread(_read, node) for node in cluster.nodes))
-    for node, log in zip(cluster.nodes, logs, strict=True):
-        check_log(findings, node.name, log, ledger)
-    check_logs_equal(findings, [node.name for node in cluster.nodes], logs)
-    ends = [Cursor(log[-1].term, log[-1].index) if log else log.last_pruned.cursor for log in logs]
+    logs = await cluster.read_logs(Map(str, str).command_type)
+    for name, log in logs.items():
+        check_log(findings, name, log, ledger)
+    check_logs_equal(findings, list(logs), list(logs.values()))
+    ends = [
+        Cursor(log[-1].term, log[-1].index) if log else log.last_pruned.cursor
+        for log in logs.values()
+    ]
     return findings, max(ends, key=lambda end: end.index)
-
-
-def _read(node: ClusterNode) -> StoredLog:
-    return read_log(node.storage, data_dir=node.data_dir, command_type=Map(str, str).command_type)
 
 
 def check_results(findings: DemoFindings, ledger: CommandLedger) -> None:

@@ -20,15 +20,14 @@ from mosaik.testing.harness import MachineHarness, StateChanged
 from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.container import Container, containers
-from mosaik.testing.processes.fault_injection import NodeDisk
-from mosaik.testing.processes.node import ClusterNode
-from mosaik.testing.processes.ports import free_ports
+from mosaik.testing.processes.node import ClusterNode, NodeDisk
 from mosaik.testing.processes.process import (
     NotRunning,
     Process,
     ProcessEnded,
     ProcessEvent,
     RequestFailed,
+    free_ports,
 )
 from mosaik.testing.recorder import AcknowledgedCommand, Recorder
 

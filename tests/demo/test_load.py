@@ -69,7 +69,7 @@ async def replicate(
             load.finish()
 
     load = LoadGenerator(
-        cast("Any", group), generations(records), window=window, on_progress=progress
+        cast("Any", group), generations(records), window=window, on_acknowledged=progress
     )
     await load.run()
     return load, group

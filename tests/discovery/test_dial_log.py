@@ -14,7 +14,7 @@ from mosaik.discovery import DiscoveryConfig
 from mosaik.discovery.dial_log import DialLog
 from mosaik.errors import DialCause, DialError
 from mosaik.primitives.peer import SecretKey
-from mosaik.testing.processes.ports import free_ports
+from mosaik.testing import free_ports
 from mosaik.transport import resolver
 from tests.waiting import until
 

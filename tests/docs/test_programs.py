@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from mosaik.cli import main
-from mosaik.testing.processes.ports import free_ports
+from mosaik.testing import free_ports
 from tests.docs.pages import DOCS, README, files, python_blocks
 
 TUTORIAL = DOCS / "tutorial.md"

@@ -16,6 +16,7 @@ from starlette.applications import Starlette
 from starlette.routing import Mount
 
 from bench.browser import chromium, find_chromium
+from bench.groups.on_mosaik import enable_monitoring, monitoring_url
 from mosaik import Network
 from mosaik.machines import Map
 from mosaik.monitoring.server import MonitoringServer
@@ -60,13 +61,13 @@ async def page(browser: Browser) -> AsyncIterator[Page]:
 async def test_page_shows_a_killed_leader_a_lost_quorum_and_its_own_node_stopping(
     page: Page, tmp_path: Path
 ) -> None:
-    async with Cluster(
-        tmp_path, storage="lmdb", consensus={"bootstrap_delay": 0.3}, monitoring=True
+    async with enable_monitoring(
+        Cluster(tmp_path, storage="lmdb", consensus={"bootstrap_delay": 0.3})
     ) as cluster:
         await cluster.wait_online()
         leader = await cluster.leader()
         shown, other = (node for node in cluster if node is not leader)
-        await page.goto(shown.monitoring_url)
+        await page.goto(monitoring_url(shown))
         health = page.get_by_role("status")
         row = page.get_by_role("row").filter(has_text=leader.peer.short)
         await expect(health).to_contain_text("stays available if 1 of them fails")

@@ -17,8 +17,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from mosaik.machines import Map
-from mosaik.testing import Cluster
-from mosaik.testing.processes.ports import free_ports
+from mosaik.testing import Cluster, free_ports
 from tests.monitoring.test_metrics import RULES, dashboard_queries
 
 pytestmark = [

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from bench.groups.on_mosaik import enable_monitoring, monitoring_url
 from mosaik import GroupKey, Network
 from mosaik.errors import NetworkError
 from mosaik.machines import Map
@@ -164,10 +165,10 @@ async def test_cluster_nodes_serve_their_status_and_stay_alive_without_a_quorum(
     tmp_path: Path,
 ) -> None:
     consensus = {"bootstrap_delay": 0.3, "heartbeat_interval": 0.1, "election_timeout": 1.0}
-    async with Cluster(tmp_path, storage="lmdb", consensus=consensus, monitoring=True) as cluster:
+    async with enable_monitoring(Cluster(tmp_path, storage="lmdb", consensus=consensus)) as cluster:
         await cluster.wait_online()
         first, *others = cluster.nodes
-        async with http_client(first.monitoring_url) as http:
+        async with http_client(monitoring_url(first)) as http:
             await get_until(http, "/readyz", 200)
             assert (await http.get("/status")).json()["peer"] == first.peer.hex()
             await asyncio.gather(*(node.kill() for node in others))

@@ -14,7 +14,8 @@ from mosaik.machines import Map
 from mosaik.network import Network
 from mosaik.storage import list_backends
 from mosaik.testing import Cluster
-from tests.waiting import turns
+from tests.processes.support.loopwatch import worst
+from tests.processes.support.replay import stalls_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone]
 
@@ -44,16 +45,19 @@ async def test_slow_sync_does_not_stall_event_loop(tmp_path: Path, backend: str)
     if not row.importable:
         pytest.skip(row.problem)
     consensus = {"bootstrap_delay": 0.3}
-    async with Cluster(tmp_path, storage=backend, consensus=consensus, wrapper=SLOW) as cluster:
+    machine = "tests.processes.support.watched:watched_map"
+    async with Cluster(
+        tmp_path, storage=backend, consensus=consensus, machine=machine, wrapper=SLOW
+    ) as cluster:
         await cluster.wait_online()
         stalls: list[float] = []
         # Other programs can occasionally delay a node for longer than the limit. A loop that blocks
         # on the disk would stall in every window, so one good window suffices.
         for _ in range(WINDOWS):
-            worst, latency = await under_load(cluster, seconds=2.0)
+            longest, latency = await under_load(cluster, seconds=2.0)
             assert latency >= SYNC, "the syncs were not slowed down, so the test is vacuous"
-            stalls.append(worst)
-            if worst <= STALL:
+            stalls.append(longest)
+            if longest <= STALL:
                 break
     assert min(stalls) <= STALL, stalls
 
@@ -70,27 +74,14 @@ async def under_load(cluster: Cluster, seconds: float) -> tuple[float, float]:
 
             async def client(number: int) -> None:
                 nonlocal quickest
-                while not watching.done():
+                while loop.time() < deadline:
                     started = loop.time()
                     await group.execute(Map.Insert(f"key-{number}", "x" * 100))
                     quickest = min(quickest, loop.time() - started)
 
-            watching = asyncio.gather(*(node.longest_stall(seconds) for node in cluster.nodes))
+            await asyncio.gather(*(stalls_of(node, clear=True) for node in cluster))
+            deadline = loop.time() + seconds
             async with asyncio.TaskGroup() as clients:
                 for number in range(64):
                     clients.create_task(client(number))
-            return max(await watching), quickest
-
-
-async def test_planted_blocking_machine_is_detected(tmp_path: Path) -> None:
-    machine = "tests.processes.support.blocking:blocking_map"
-    consensus = {"bootstrap_delay": 0.3}
-    async with Cluster(
-        tmp_path, nodes=1, storage="memory", consensus=consensus, machine=machine
-    ) as cluster:
-        await cluster.wait_online()
-        node = cluster.nodes[0]
-        watching = asyncio.create_task(node.longest_stall(1.0))
-        await turns()  # let the measurement start first
-        await node.execute(Map.Insert("key", "value"))
-        assert await watching > STALL
+            return max([worst(await stalls_of(node)).seconds for node in cluster]), quickest

@@ -36,7 +36,8 @@ async def test_suspended_leader_serves_stale_read_only_with_planted_bug(
             new = await cluster.leader(among=[node for node in cluster if node is not old])
             await new.execute(Counter.Increment(1))
             old.resume()
-            await old.longest_stall(0.2)  # A leader whose clock had run on would step down now.
+            await old.status()
+            await asyncio.sleep(0.2)  # A leader whose clock had run on would step down now.
             read = asyncio.gather(old.query(Counter.Value()), return_exceptions=True)
         (result,) = await read
     if planted:

@@ -8,8 +8,8 @@ import pytest
 from cluster import Node, three_nodes
 from load import Load, http, status, wait_until
 
+from mosaik.testing import free_ports
 from mosaik.testing.faults import DiskFaults, write_faults
-from mosaik.testing.processes.ports import free_ports
 
 
 @pytest.fixture(autouse=True)

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from mosaik._util.loops import new_event_loop
+from mosaik._util.loops import new_event_loop, run_together
 from mosaik.cli.config import load_key_and_machine
 from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.cli.output import format_error
@@ -46,7 +46,6 @@ class JsonFormatter(logging.Formatter):
     """Formats a record as one line of JSON, including the fields that were passed as ``extra``."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the line, without a line break."""
         created = datetime.fromtimestamp(record.created, UTC)
         line: dict[str, object] = {
             "time": created.isoformat(timespec="milliseconds"),
@@ -72,13 +71,9 @@ def configure_logging(settings: LoggingSection) -> None:
 
 
 def run_node(load: Callable[[], Config], *, events: bool, control: bool, apply_trace: bool) -> None:
-    """Set up logging and run a node until it stops.
+    """Set up logging and run a node until it stops. ``load`` is called again on SIGHUP.
 
-    Args:
-        load: Loads the configuration, at startup and on SIGHUP.
-        events: Print events as JSON lines instead of logging them.
-        control: Serve requests on standard input, and stop when it ends.
-        apply_trace: Record every applied command, for tests that compare replicas.
+    The flags are the options of ``mosaik node``.
     """
     config = load()
     # Each client takes a file descriptor, and the usual soft limit is only 1,024.
@@ -187,7 +182,7 @@ async def _serve(
             ]
             if control:
                 coroutines.append(serve_requests(group, machine, report))
-            await _wait_first(coroutines)
+            await run_together(coroutines, until=asyncio.FIRST_COMPLETED)
             if config.group.leave_on_shutdown:
                 await _leave(group, report)
     report("stopped")
@@ -220,19 +215,6 @@ async def _renew_tickets(
         await requested.wait()
         requested.clear()
         network.renew_tickets(reload)
-
-
-async def _wait_first(coroutines: list[Coroutine[Any, Any, Any]]) -> None:
-    """Wait for the first coroutine to finish, propagate its exception, and cancel the others."""
-    tasks = [asyncio.ensure_future(coroutine) for coroutine in coroutines]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            task.result()
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 async def _watch(group: Group[Any, Any, Any], report: ReportEvent) -> None:

@@ -34,8 +34,6 @@ _CLOSE_TIMEOUT: Final = 2.0
 _RETRY_DELAY: Final = 0.5
 #: Maximum length of a request, in bytes. A longer one stops the node.
 _MAX_LINE: Final = 64 * 1024 * 1024
-#: Seconds between two probes of the event loop in ``measure_stall``.
-_TICK: Final = 0.002
 
 #: Called with an event's name, and its fields as keywords.
 ReportEvent = Callable[..., None]
@@ -90,11 +88,8 @@ class StdioRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         op: ``execute`` and ``query`` take a command or a query as ``value``. ``status`` returns the
-            leader, the log position and the machine version. ``transfer_leadership`` transfers
-            leadership to another voter. ``upgrade`` calls `Group.upgrade`. ``wait_applied`` waits
-            until the applied index reaches ``value``.
-            ``measure_stall`` watches the event loop for ``value`` seconds and returns its longest
-            stall.
+            leader, the log position and the machine version. ``upgrade`` calls `Group.upgrade`.
+            ``wait_applied`` waits until the applied index reaches ``value``.
         value: The argument, in msgspec's JSON encoding.
         class_name: The class of ``value``, which selects a member of a union that has no tags.
         strong: Whether a query must be linearizable.
@@ -102,15 +97,7 @@ class StdioRequest(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     id: int
-    op: Literal[
-        "execute",
-        "query",
-        "wait_applied",
-        "measure_stall",
-        "status",
-        "transfer_leadership",
-        "upgrade",
-    ]
+    op: Literal["execute", "query", "wait_applied", "status", "upgrade"]
     value: msgspec.Raw = msgspec.Raw(b"null")
     class_name: str = ""
     strong: bool = True
@@ -140,16 +127,6 @@ async def serve_requests(
                 tasks.create_task(_respond(request, group, machine, report))
     finally:
         transport.close()
-
-
-async def _longest_stall(seconds: float) -> float:
-    """Return the longest delay, in seconds, with which the event loop ran a due timer."""
-    loop = asyncio.get_running_loop()
-    longest, deadline = 0.0, loop.time() + seconds
-    while (now := loop.time()) < deadline:
-        await asyncio.sleep(_TICK)  # the timer being measured
-        longest = max(longest, loop.time() - now - _TICK)
-    return longest
 
 
 async def _respond(
@@ -186,11 +163,6 @@ async def _perform(
         case "wait_applied":
             index = msgspec.json.decode(request.value, type=int)
             return int(await group.when().committed().reaches(index))
-        case "measure_stall":
-            return await _longest_stall(msgspec.json.decode(request.value, type=float))
-        case "transfer_leadership":
-            await group.transfer_leadership()
-            return None
         case "upgrade":
             return await group.upgrade()
         case "status":

@@ -209,9 +209,7 @@ class Reply(msgspec.Struct, array_like=True, gc=False):
 class Replies(msgspec.Struct, array_like=True):
     """A frame from the member.
 
-    Attributes:
-        cluster: The id of the cluster that the replies' indices refer to.
-        status: The member's status, if it has changed.
+    ``cluster`` is the one that the replies' indices refer to. ``status`` is set only if it has changed.
     """
 
     cluster: _Short

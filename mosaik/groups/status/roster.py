@@ -21,7 +21,6 @@ class Totals:
     refused: Counter[str] = field(default_factory=Counter[str])
 
     def add(self, running: RunningGroup) -> None:
-        """Add those of one group."""
         self.activity = total_activity([self.activity, running.activity.report()])
         self.refused.update(running.bonds.refused)
 

@@ -48,14 +48,12 @@ class PartSnapshot(msgspec.Struct, frozen=True, array_like=True):
 
 
 class TraceRecord(msgspec.Struct, frozen=True, array_like=True):
-    """The record of one applied command.
+    """The record of one applied command. `command` and `result` are truncated `repr`s.
 
     Attributes:
         result_digest: The digest of the result, or of the exception's class.
         state: The parts of the state after the command, by name. None for all but the last command
             of an `apply_batch` call.
-        command: The command's truncated `repr`.
-        result: The truncated `repr` of the result or exception.
         version: The version of the machine's code.
         precedes_migration: Whether the state was migrated before the next command.
     """
@@ -75,7 +73,6 @@ class QueryMutation(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         index: The index of the last command applied before the query, or 0.
-        parts: The names of the parts that changed.
         message: The error message that the caller received.
     """
 

@@ -19,6 +19,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Protocol, Self
 
+from mosaik._util.loops import run_together
 from mosaik.client import Client
 from mosaik.errors import ConfigError
 from mosaik.groups.config import ConsensusConfig
@@ -29,15 +30,14 @@ from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference
 from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.processes.container import Container
-from mosaik.testing.processes.fault_injection import (
-    NodeDisk,
+from mosaik.testing.processes.node import DEFAULT_TIMEOUT, ClusterNode, NodeDisk
+from mosaik.testing.processes.process import NotRunning, free_ports
+from mosaik.testing.processes.proxy import (
+    Proxy,
+    ProxyThread,
     check_source_addresses,
     source_address,
 )
-from mosaik.testing.processes.node import DEFAULT_TIMEOUT, ClusterNode
-from mosaik.testing.processes.ports import free_ports
-from mosaik.testing.processes.process import NotRunning
-from mosaik.testing.processes.proxy import Proxy, ProxyThread
 from mosaik.transport.tls import TlsTransport
 
 
@@ -85,8 +85,6 @@ class Cluster:
         path: Extra directories from which the nodes import modules. With containers, pass `path` to
             `containers` instead.
         hosts: One host per node, from `containers`. By default all nodes run directly on this machine.
-        monitoring: Give each node a monitoring endpoint on a free port of 127.0.0.1; see
-            `ClusterNode.monitoring_url`. It needs the extra `monitoring`.
 
     Attributes:
         nodes: The nodes, named `node-1`, `node-2` and so on.
@@ -94,7 +92,7 @@ class Cluster:
 
     Raises:
         ConfigError: The number of machines or `hosts` differs from `nodes`, or `hosts` is combined
-            with `instrumented` or `monitoring`, or containers are combined with `path`.
+            with `instrumented`, or containers are combined with `path`.
     """
 
     def __init__(
@@ -112,12 +110,10 @@ class Cluster:
         instrumented: bool = False,
         path: Sequence[str | os.PathLike[str]] = (),
         hosts: Sequence[Host] | None = None,
-        monitoring: bool = False,
     ) -> None:
-        if hosts is not None and (instrumented or monitoring or len(hosts) != nodes):
+        if hosts is not None and (instrumented or len(hosts) != nodes):
             raise ConfigError(
-                f"{nodes} nodes need {nodes} hosts, and hosts= cannot be combined with "
-                "instrumented=True or monitoring=True"
+                f"{nodes} nodes need {nodes} hosts, and hosts= cannot be combined with instrumented=True"
             )
         if path and any(isinstance(host, Container) for host in hosts or ()):
             raise ConfigError(
@@ -135,13 +131,12 @@ class Cluster:
         self.key: Final = self._load_or_create_key()
         self._result_type: Final = result_type
         self.instrumented: Final = instrumented
-        free = [f"127.0.0.1:{port}" for port in free_ports(3 * nodes)]
+        free = [f"127.0.0.1:{port}" for port in free_ports(2 * nodes)]
         self.addresses: Final[Sequence[str]] = (
             free[:nodes] if hosts is None else [host.address for host in hosts]
         )
         """The addresses at which the nodes can be reached, for use as bootstrap addresses."""
-        self._listen_addresses: Final = free[nodes : 2 * nodes]
-        self._monitoring_addresses: Final = free[2 * nodes :] if monitoring else []
+        self._listen_addresses: Final = free[nodes:]
         shared: dict[str, Any] = {
             "consensus": self.settings,
             **({"snapshots": dict(snapshots)} if snapshots else {}),
@@ -194,8 +189,6 @@ class Cluster:
             }
         group = {"key_file": "group.key", "machine": machine or "mosaik.machines:string_map"}
         settings = {"network": network, "storage": {"url": url}, "group": group, **shared}
-        if self._monitoring_addresses:
-            settings["monitoring"] = {"listen": self._monitoring_addresses[number - 1]}
         python = [*wrapper, sys.executable] if host is None else host.python_command(wrapper)
         kill = os.kill if host is None else host.kill
         return ClusterNode(
@@ -399,15 +392,8 @@ class Cluster:
             ProcessEnded: A node exited, or the timeout expired.
         """
         candidates = _require_running(self.nodes if among is None else among)
-        tasks = [asyncio.create_task(node.wait_leader(timeout=timeout)) for node in candidates]
-        try:
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                task.result()
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+        waits = (node.wait_leader(timeout=timeout) for node in candidates)
+        await run_together(waits, until=asyncio.FIRST_COMPLETED)
         leaders = [node for node in candidates if node.leader_term is not None]
         return max(leaders, key=lambda node: node.leader_term or 0)
 

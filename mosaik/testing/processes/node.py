@@ -1,4 +1,4 @@
-"""One node process of a test cluster."""
+"""One node process of a test cluster, and its disk."""
 
 from __future__ import annotations
 
@@ -10,9 +10,18 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from mosaik.errors import ConfigError
 from mosaik.primitives.encoding.codec import convert_json, to_json
 from mosaik.primitives.ids import PeerId
+from mosaik.testing.faults.disks import (
+    MAX_DELAY,
+    DiskFaults,
+    read_failed_syncs,
+    read_faults,
+    write_faults,
+)
 from mosaik.testing.processes.process import Process, ProcessEvent, SignalSender
 
 #: The default timeout for waits and requests, in seconds.
@@ -39,7 +48,7 @@ class ClusterNode:
         directory: Path,
         address: str,
         storage: str,
-        settings: Mapping[str, Any],
+        settings: dict[str, Any],
         python: Sequence[str] = (sys.executable,),
         options: Sequence[str] = (),
         environ: Mapping[str, str] | None = None,
@@ -64,19 +73,6 @@ class ClusterNode:
         """The node's peer id. It is available after the first `start`."""
         assert self._peer is not None, f"{self.name} was never started"
         return self._peer
-
-    @property
-    def monitoring_url(self) -> str:
-        """The URL of the node's monitoring endpoint, such as `http://127.0.0.1:20001`. Restarts keep it.
-
-        Raises:
-            ConfigError: The cluster was created without `monitoring=True`.
-        """
-        if "monitoring" not in self.settings:
-            raise ConfigError(
-                f"{self.name} has no monitoring endpoint; use Cluster(..., monitoring=True)"
-            )
-        return f"http://{self.settings['monitoring']['listen']}"
 
     @property
     def event_count(self) -> int:
@@ -225,13 +221,6 @@ class ClusterNode:
         """
         await self.process.request("wait_applied", value=index, timeout=timeout)
 
-    async def longest_stall(self, seconds: float) -> float:
-        """Monitor the node's event loop for `seconds`, and return its longest stall in seconds."""
-        stall: float = await self.process.request(
-            "measure_stall", value=seconds, timeout=seconds + DEFAULT_TIMEOUT
-        )
-        return stall
-
     async def status(self) -> Mapping[str, Any]:
         """Return the node's status.
 
@@ -292,6 +281,56 @@ class ClusterNode:
 
     def __repr__(self) -> str:
         return f"ClusterNode({self.name}, {self.address}, running={self.is_running})"
+
+
+class NodeDisk:
+    """A handle for injecting faults into one node's disk. Get it from `Cluster.disk`.
+
+    A fault takes effect at the node's next commit and persists across restarts. Several faults can
+    be active at once.
+    """
+
+    def __init__(self, data_dir: Path) -> None:
+        self._data_dir = data_dir
+
+    @property
+    def failed_syncs(self) -> int:
+        """The number of injected sync failures so far. Use it to assert that a fault occurred."""
+        return read_failed_syncs(self._data_dir)
+
+    def fail_sync(self, times: int = 1) -> None:
+        """Make the sync of the next commits fail after their data has been written.
+
+        The node acknowledges nothing from such a commit, and reopens its store. After three
+        consecutive failures its group terminates and its process exits.
+
+        Args:
+            times: The number of syncs to fail, in addition to any that are still pending.
+        """
+        faults = read_faults(self._data_dir)
+        until = max(faults.fail_until, self.failed_syncs) + times
+        write_faults(self._data_dir, replace(faults, fail_until=until))
+
+    def fill(self) -> None:
+        """Make every commit fail with `StorageFull` until `heal` is called."""
+        write_faults(self._data_dir, replace(read_faults(self._data_dir), full=True))
+
+    def slow_down(self, seconds: float) -> None:
+        """Delay every commit until `heal` is called.
+
+        Args:
+            seconds: The delay per commit, from 0 to 60.
+
+        Raises:
+            ConfigError: The delay is out of range.
+        """
+        if not 0 <= seconds <= MAX_DELAY:
+            raise ConfigError(f"the delay must be from 0 to {MAX_DELAY} s, not {seconds}")
+        write_faults(self._data_dir, replace(read_faults(self._data_dir), delay=seconds))
+
+    def heal(self) -> None:
+        """Remove all faults, including sync failures that are still pending."""
+        write_faults(self._data_dir, DiskFaults())
 
 
 def _to_toml(sections: Mapping[str, Mapping[str, Any]]) -> str:

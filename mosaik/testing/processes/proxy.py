@@ -16,11 +16,14 @@ every link.
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from threading import Thread
 from typing import Any, Final
+
+from mosaik.errors import ConfigError
 
 _CHUNK: Final = 64 * 1024
 
@@ -196,11 +199,9 @@ class ProxyThread:
             loop.call_soon_threadsafe(loop.stop)
 
     def cut(self, pairs: Iterable[tuple[str, str]]) -> None:
-        """See `Proxy.cut`."""
         self._call_in_loop(self._proxy.cut, pairs)
 
     def heal(self) -> None:
-        """See `Proxy.heal`."""
         self._call_in_loop(self._proxy.heal)
 
     def _call_in_loop(self, action: Callable[..., None], *arguments: Any) -> None:
@@ -213,3 +214,26 @@ class ProxyThread:
             action(*arguments)
         else:
             asyncio.run_coroutine_threadsafe(call(), self._loop).result()
+
+
+def source_address(number: int) -> str:
+    """Return the loopback address from which node `number` dials. The proxy identifies it by that."""
+    return f"127.0.1.{number}"
+
+
+def check_source_addresses(count: int) -> None:
+    """Check that the source addresses of `count` nodes can be bound.
+
+    Raises:
+        ConfigError: This system does not have one of the addresses.
+    """
+    for number in range(1, count + 1):
+        with socket.socket() as probe:
+            try:
+                probe.bind((source_address(number), 0))
+            except OSError as error:
+                raise ConfigError(
+                    f"an instrumented cluster needs the address {source_address(number)}, "
+                    f"which cannot be bound ({error}). Add it to the loopback interface, "
+                    "or run on Linux, where all of 127.0.0.0/8 is local."
+                ) from error

@@ -20,7 +20,7 @@ from mosaik.cli import main
 from mosaik.cli.app import cli
 from mosaik.coordination import KV
 from mosaik.machines import Counter, KeyValue
-from mosaik.testing.processes.ports import free_ports
+from mosaik.testing import free_ports
 from mosaik.tickets import Es256SigningKey, Jwt
 from tests.client.member import ALONE, KEY
 

@@ -9,7 +9,7 @@ import pytest
 
 from mosaik import ConsensusConfig, GroupKey, Network
 from mosaik.machines import Map
-from mosaik.testing.processes.ports import free_ports
+from mosaik.testing import free_ports
 from mosaik.transport.connection import CHUNK, Connection
 
 #: The link's bandwidth in bytes per second.

@@ -14,7 +14,7 @@ from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, open_storage
 from mosaik.testing.faults import switched as wrapper
 from mosaik.testing.faults.wrapper import WrappedEngine
-from mosaik.testing.processes.fault_injection import NodeDisk
+from mosaik.testing.processes.node import NodeDisk
 from tests.storage.support import PEER, entries, identity
 
 Open = Callable[[], GroupLog[Any]]

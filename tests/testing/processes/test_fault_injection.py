@@ -28,7 +28,7 @@ from mosaik.testing import (
     assert_replicas_agree,
 )
 from mosaik.testing.checks.apply_trace import RESTORED, read_traces
-from mosaik.testing.processes import fault_injection
+from mosaik.testing.processes import proxy
 
 FAST: dict[str, Any] = {
     "bootstrap_delay": 0.3,
@@ -432,7 +432,7 @@ async def test_missing_source_address_is_reported_with_remedy(
     def unavailable(number: int) -> str:
         return f"192.0.2.{number}"
 
-    monkeypatch.setattr(fault_injection, "source_address", unavailable)
+    monkeypatch.setattr(proxy, "source_address", unavailable)
     with pytest.raises(ConfigError, match=r"needs the address 192\.0\.2\.1.*on Linux"):
         await make_cluster(tmp_path).start()
 

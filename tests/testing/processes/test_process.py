@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from mosaik.testing import free_ports
 from mosaik.testing.processes.node import ClusterNode
-from mosaik.testing.processes.ports import free_ports
 from mosaik.testing.processes.process import Process, ProcessEnded, RequestFailed
 
 Make = Callable[[str], Process]

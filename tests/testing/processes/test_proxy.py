@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from mosaik.testing import free_ports
 from mosaik.testing.processes import proxy as proxy_module
-from mosaik.testing.processes.ports import free_ports
 from mosaik.testing.processes.proxy import Proxy
 
 pytestmark = pytest.mark.skipif(

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from mosaik.errors import StorageError, StorageLocked, StorageUnavailable
 from mosaik.storage import Capability, StorageURL, open_storage
 from mosaik.storage.registry import open_existing
-from mosaik.testing.processes.ports import free_ports
+from mosaik.testing import free_ports
 from tests.storage.durability.restarts import add, refusal
 from tests.storage.support import PEER, entries, identity
 
