@@ -2,6 +2,7 @@
 
 Arguments override environment variables, which override the file, which overrides the defaults. The
 variable for a setting is `MOSAIK_<SECTION>__<NAME>`, and lists in variables are comma-separated.
+docs/reference/configuration.md describes each setting.
 
 ```toml
 [network]
@@ -58,20 +59,7 @@ _Positive = Annotated[int, msgspec.Meta(ge=1)]
 
 
 class NetworkSection(msgspec.Struct, frozen=True, kw_only=True):
-    """The `[network]` section: the node's directory and addresses.
-
-    Attributes:
-        name: The name of the network. Nodes of different networks do not connect.
-        data_dir: The directory for the node's key, lock and stores. With None, nothing is
-            persisted.
-        listen: The `host:port` to listen on. Port 0 selects a free port.
-        advertise: The addresses that peers should dial, if they differ from `listen`, as behind
-            NAT.
-        source: The local IP address for outgoing connections. With None, the system selects one.
-        bootstrap: The addresses of nodes to contact first.
-        allow_group_access: Accept key files that their group can read or write, as on a Kubernetes
-            volume or secret with `fsGroup`. Secrets that all users can access are still refused.
-    """
+    """The `[network]` section: the node's directory and addresses. Without `data_dir`, nothing is kept."""
 
     name: str | None = None
     data_dir: str | None = None
@@ -83,23 +71,13 @@ class NetworkSection(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StorageSection(msgspec.Struct, frozen=True, kw_only=True):
-    """The `[storage]` section: the log store.
-
-    Attributes:
-        url: A storage URL, or the name of a backend for a store in the data directory. With None,
-            logs are kept in memory.
-    """
+    """The `[storage]` section: the log store. Without `url`, logs are kept in memory."""
 
     url: str | None = None
 
 
 class LoggingSection(msgspec.Struct, frozen=True, kw_only=True):
-    """The `[logging]` section: the log output of `mosaik node`. An embedded node ignores it.
-
-    Attributes:
-        format: `text`, or `json` for one object per line.
-        level: The lowest level that is printed.
-    """
+    """The `[logging]` section: the log output of `mosaik node`. An embedded node ignores it."""
 
     format: Literal["text", "json"] = "text"
     level: Literal["debug", "info", "warning", "error"] = "info"
@@ -132,19 +110,8 @@ class SnapshotsSection(_Overrides, frozen=True, kw_only=True):
 class GroupSection(msgspec.Struct, frozen=True, kw_only=True):
     """The `[group]` section: the group that `mosaik node` joins.
 
-    The ticket settings also apply to every group of an embedded `Network`.
-
-    Attributes:
-        key_file: The file that holds the group key. Only its owner may have access to it.
-        machine: The state machine's class or factory, as `package.module:name`. It is called
-            without arguments.
-        issuer_keys: Files with the public keys of ticket issuers. If there are any, members must
-            present a ticket.
-        issuer: The required `iss` claim of tickets.
-        audience: The required `aud` claim of tickets.
-        ticket_file: The file that holds this node's ticket.
-        leave_on_shutdown: If True, `mosaik node` leaves the group and deletes its log on SIGTERM or
-            SIGINT. Use it for nodes whose data directory is discarded when they stop.
+    The ticket settings also apply to every group of an embedded `Network`. With any `issuer_keys`,
+    members must present a ticket.
     """
 
     key_file: str | None = None
@@ -188,15 +155,8 @@ class ConsensusSection(_Overrides, frozen=True, kw_only=True):
 class ClientsSection(msgspec.Struct, frozen=True, kw_only=True):
     """The `[clients]` section: a member's limits for its clients, and a client's own settings.
 
-    Attributes:
-        max_clients: The most clients that the node serves, over all its groups. With 0, it refers
-            clients to the other members. The maximum leaves the node enough links for its peers.
-        max_requests: The most unanswered requests per client. Further calls wait in the client.
-        max_bytes: The bytes of unanswered requests at which a client must wait.
-        allow_admin: Let operators make changes and take backups. With False, an
-            operator can only read the status.
-        timeout: For `Client.from_config`, the seconds for connecting and for each call.
-        identity_file: For `Client.from_config`, the client's key file. A ticket is issued for it.
+    With a `max_clients` of 0, the node refers clients to the other members. Its maximum leaves the
+    node enough links for its peers. `timeout` is in seconds.
     """
 
     max_clients: Annotated[int, msgspec.Meta(ge=0, le=3072)] = 2048
@@ -208,12 +168,7 @@ class ClientsSection(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MonitoringSection(msgspec.Struct, frozen=True, kw_only=True):
-    """The `[monitoring]` section: the read-only HTTP endpoint with metrics, probes and the dashboard.
-
-    Attributes:
-        listen: The `host:port` to listen on. Port 0 selects a free port. With None, the endpoint is
-            off.
-    """
+    """The `[monitoring]` section: the read-only HTTP endpoint. Without `listen`, it is off."""
 
     listen: str | None = None
 

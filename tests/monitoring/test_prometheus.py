@@ -10,7 +10,7 @@ import subprocess
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
@@ -69,7 +69,7 @@ async def test_no_leader_alert_fires_when_two_of_three_nodes_are_killed(tmp_path
     port, *monitoring_ports = free_ports(4)
     targets = [f"127.0.0.1:{each}" for each in monitoring_ports]
     for node, target in zip(cluster, targets, strict=True):
-        cast("dict[str, Any]", node.settings)["monitoring"] = {"listen": target}
+        node.settings["monitoring"] = {"listen": target}
     with prometheus(tmp_path, port, targets):
         async with cluster:
             await (await cluster.leader()).execute(Map.Insert("key", "value"))

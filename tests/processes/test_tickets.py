@@ -7,7 +7,7 @@ import signal
 from collections.abc import AsyncIterator
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import pytest
 
@@ -46,7 +46,7 @@ class TicketCluster:
     def configure(self, node: ClusterNode, issuer: str) -> None:
         group: dict[str, Any] = {"issuer_keys": ["ops.pub", "guests.pub"]}
         group |= {"issuer": issuer, "ticket_file": f"{node.name}.ticket"}
-        cast("dict[str, Any]", node.settings)["group"] = node.settings["group"] | group
+        node.settings["group"] = node.settings["group"] | group
 
     def issue(self, node: ClusterNode, key: Es256SigningKey, seconds: float) -> None:
         """Write a node's ticket, and make the node reload it if it is running."""
