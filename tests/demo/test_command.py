@@ -57,7 +57,7 @@ def test_demo_replicates_lines_from_stdin(tmp_path: Path) -> None:
     ("arguments", "message"),
     [
         (["--backend", "sqllite"], "no storage backend is called 'sqllite'"),
-        (["--backend", "sqlite:///nowhere?snyc=os"], "no option 'snyc'; did you mean sync?"),
+        (["--backend", "sqlite:///nowhere?snyc=os"], "sqlite storage has no option 'snyc'"),
         (["--directory", "/proc/nowhere"], "cannot use /proc/nowhere as the demo's directory"),
     ],
 )
