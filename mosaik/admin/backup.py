@@ -54,17 +54,9 @@ def back_up_store(
 ) -> BackupResult:
     """Write all logs of a stopped node, with their snapshots, to a backup. Blocks.
 
-    Args:
-        target: A file that does not exist yet, a directory in which to create one, or the URL of either
-            in a snapshot store.
-        salvage: Back up a corrupt log up to its first corrupt entry, instead of failing. Later entries
-            are omitted even if they were acknowledged.
-
-    Raises:
-        ConfigError: The store has no logs.
-        CorruptEntry: A log is corrupt and cannot be salvaged, or is an incomplete copy.
-        StorageUnavailable: The store cannot be opened, or the file exists or cannot be written.
-        SnapshotUnavailable, InvalidSnapshot: A log is pruned, and has no usable snapshot.
+    ``target`` is a new file, a directory in which to create one, or the URL of either in a snapshot
+    store. With ``salvage``, a corrupt log is backed up to its first corrupt entry instead of failing.
+    Later entries are omitted even if they were acknowledged.
     """
     files = SnapshotFiles(url, data_dir, snapshots)
     with open_offline(url, data_dir=data_dir) as store:
@@ -108,9 +100,6 @@ def _salvage(
     """Return a log, with a header that ends before its first corrupt entry.
 
     Corrupt entries that the snapshot covers are skipped instead.
-
-    Raises:
-        CorruptEntry: The log lost more than entries, or its first entry is corrupt.
     """
     inspected = inspect_log(store, group)
     log, url = inspected.log, store.describe().url
@@ -150,12 +139,7 @@ def _salvage(
 def local_backup(
     location: str | os.PathLike[str], progress: ProgressTracker = no_progress
 ) -> Generator[Path]:
-    """Yield the path of a backup. One in a remote store is downloaded to a temporary file first.
-
-    Raises:
-        ConfigError: The URL is invalid.
-        StorageError: The backup cannot be downloaded.
-    """
+    """Yield the path of a backup. One in a remote store is downloaded to a temporary file first."""
     source = parse_location(location)
     if isinstance(source, Path):
         yield source

@@ -49,11 +49,7 @@ _SLICE: Final = 1 << 20
 
 
 def require_finished(headers: Sequence[LogHeader], url: str) -> None:
-    """Refuse a store that an interrupted copy or restore left behind, because its logs are incomplete.
-
-    Raises:
-        CorruptEntry: The store is such a leftover.
-    """
+    """Refuse a store that an interrupted copy or restore left behind, because its logs are incomplete."""
     begun = [
         header
         for header in headers
@@ -77,11 +73,7 @@ def require_finished(headers: Sequence[LogHeader], url: str) -> None:
 def read_entries(
     log: GroupLog[Any], header: LogHeader, report: ProgressCallback = ignore_progress
 ) -> Iterator[Sequence[Entry[Any]]]:
-    """Yield the entries in a header's range, verified, in runs of about one megabyte.
-
-    Raises:
-        CorruptEntry: An entry is corrupt or missing, or does not continue the previous one.
-    """
+    """Yield the entries in a header's range, verified, in runs of about one megabyte."""
     previous = header.last_pruned
     while previous.index < header.last_id.index:
         run = log.get_range(previous.index + 1, header.last_id.index, limit=_SLICE)
@@ -109,11 +101,7 @@ def require_new_target(store: Store) -> None:
 
 
 def begin_log(store: Store, header: LogHeader) -> GroupLog[Any]:
-    """Create an empty, quarantined log for the replica in ``header``, or reset one that was begun earlier.
-
-    Raises:
-        StorageError: The write failed.
-    """
+    """Create an empty, quarantined log for the replica in ``header``, or reset one that was begun earlier."""
     log = store.log(header.identity)
     hard_state = HardState(
         store=header.hard_state.store, incarnation=header.hard_state.incarnation, quarantine=True
@@ -123,22 +111,14 @@ def begin_log(store: Store, header: LogHeader) -> GroupLog[Any]:
 
 
 def complete_log(log: GroupLog[Any], header: LogHeader) -> None:
-    """Write the hard state and snapshot reference of a filled log. The log stays quarantined.
-
-    Raises:
-        CorruptEntry: The log does not have all its entries.
-    """
+    """Write the hard state and snapshot reference of a filled log. The log stays quarantined."""
     if log.last_id != header.last_id:
         raise CorruptEntry(log.last_id.index + 1, "it is missing from the source")
     log.write(WriteBatch(hard_state=_quarantined(header).hard_state, snapshot=header.snapshot))
 
 
 def activate_logs(store: Store, headers: Iterable[LogHeader]) -> None:
-    """End the quarantine of completed logs, all in one transaction.
-
-    Raises:
-        StorageError: The write failed.
-    """
+    """End the quarantine of completed logs, all in one transaction."""
     store.commit(
         [
             (store.log(header.identity), WriteBatch[Any](hard_state=header.hard_state))
@@ -158,15 +138,7 @@ def copy_log(
     identity: LogIdentity,
     report: ProgressCallback = ignore_progress,
 ) -> LogHeader:
-    """Copy one log, keeping its replica id. The copy stays quarantined until `activate_logs`.
-
-    Returns:
-        The header of the source log, to be passed to `activate_logs`.
-
-    Raises:
-        CorruptEntry: An entry of the source is corrupt.
-        StorageError: A write to the destination failed.
-    """
+    """Copy one log with its replica id, quarantined. Return the source's header, for `activate_logs`."""
     log = source.log(identity)
     header = read_header(identity, log)
     copy = begin_log(destination, header)
@@ -185,9 +157,6 @@ def require_equal(
     """Compare a log in two stores: its identity, its hard state, and the bytes of every entry.
 
     Only the quarantine flag may differ, as it does until a copy is activated.
-
-    Raises:
-        StorageError: The logs differ. The message names the first difference.
     """
     logs = source.log(identity), destination.log(identity)
     if identity not in destination.logs():
@@ -240,17 +209,9 @@ def copy_store(
 
     The copy is the same replica as the source. Run only one of the two.
 
-    Args:
-        data_dir: The node's data directory. Required if the source is on a database server.
-        target_snapshots: The URL of a snapshot store to copy the snapshots to. Defaults to the source's,
-            or to that of the target's own data directory if it has one.
-
-    Raises:
-        ConfigError: The source has no logs, or the target is the source or is not durable.
-        StorageMismatch: The target already holds logs, or belongs to another node.
-        CorruptEntry: The source is corrupt.
-        SnapshotUnavailable, InvalidSnapshot: A log is pruned, and has no usable snapshot.
-        StorageError: The target cannot be written, or differs from the source afterwards.
+    ``data_dir`` is required if the source is on a database server. ``target_snapshots`` is the URL of a
+    snapshot store. It defaults to the source's, or to that of the target's own data directory if it has
+    one.
     """
     with open_offline(source, data_dir=data_dir) as old:
         source_url = old.describe().url

@@ -32,12 +32,7 @@ class LogIdReport(msgspec.Struct, frozen=True):
 
 
 class StoredSnapshotReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The snapshot that a log records. Its file was not read.
-
-    Attributes:
-        digest: The BLAKE3 hash of the file, in hex.
-        machine_version: The machine version in force at its last entry.
-    """
+    """The snapshot that a log records, whose file was not read. ``digest`` is its BLAKE3 hash in hex."""
 
     name: str
     last_included: LogIdReport
@@ -87,10 +82,8 @@ class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
 class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     """A summary of a store. Ids are in hex.
 
-    Attributes:
-        url: The store's URL, without a password.
-        bytes: The size of its files; 0 for a store on a database server.
-        corruption: Why the store could not be opened; empty if it could.
+    ``url`` has no password. ``bytes`` is the size of its files, or 0 on a database server.
+    ``corruption`` says why it could not be opened, and is empty if it could.
     """
 
     url: str
@@ -115,12 +108,6 @@ def inspect_store(url: str, *, data_dir: Path | None = None) -> StoreReport:
     """Summarize a stopped node's store. Corruption is reported, not raised.
 
     No entry, term or vote is changed, but the engine may run its own crash recovery.
-
-    Raises:
-        StorageLocked: A process has the store open.
-        StorageUnavailable: The store does not exist or cannot be accessed.
-        StorageMismatch: A newer mosaik wrote the store.
-        ConfigError: The URL is invalid.
     """
     size = storage_size(url, data_dir=data_dir)
     try:
@@ -196,11 +183,7 @@ def _visible_corruption(inspected: InspectedLog) -> str:
 
 
 def select_groups(groups: list[bytes], prefix: str | None) -> list[bytes]:
-    """Return the one group whose hex id starts with a prefix, or all groups if the prefix is None.
-
-    Raises:
-        ConfigError: The prefix matches no group, or several.
-    """
+    """Return the one group whose hex id starts with a prefix, or all groups if the prefix is None."""
     if prefix is None:
         return groups
     matches = [group for group in groups if group.hex().startswith(prefix.lower())]

@@ -33,11 +33,7 @@ def ignore_progress(_: int) -> None:
 
 
 def index_reporter(start: int, report: ProgressCallback) -> Callable[[int], None]:
-    """Adapt ``report`` to a function that reports the index it has reached, such as `Store.verify`.
-
-    Args:
-        start: The index before the first entry.
-    """
+    """Adapt ``report`` to a function that reports the index it has reached, counting from after ``start``."""
 
     def reached(index: int) -> None:
         nonlocal start

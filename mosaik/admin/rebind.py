@@ -49,16 +49,9 @@ def rebind(
 
     After a crash at any point, the log is complete under either the old or the new identity.
 
-    Args:
-        snapshot: The log's snapshot, already stored for the new identity. A pruned log needs one.
-        group: A prefix of the log's hex id. By default, the key and the machine select the log.
-
-    Returns:
-        The log's previous identity. It equals ``identity`` if there was nothing to do.
-
-    Raises:
-        ConfigError: The store has no such log or several, or does not support rebinding.
-        StorageMismatch: The store belongs to another node.
+    Returns the log's previous identity, which equals ``identity`` if there was nothing to do. A pruned
+    log needs ``snapshot``, already stored for the new identity. ``group`` is a prefix of the log's hex
+    id; by default, the key and the machine select the log.
     """
     old = _select(store, identity, group)
     if old.group != identity.group:
@@ -120,15 +113,7 @@ def rebind_store(
 ) -> RebindResult:
     """Move a stopped node's log to a new identity, and update the node's manifest.
 
-    Args:
-        data_dir: The node's data directory. The caller should hold its lock.
-        identity: The new identity. Its key selects the log.
-
-    Raises:
-        ConfigError: No log has this key, the machine cannot decode the log's recent commands, or the log
-            is pruned and the machine does not support snapshots.
-        SnapshotUnavailable, InvalidSnapshot: The log is pruned, and has no usable snapshot.
-        StorageMismatch: The store belongs to another node.
+    The key of ``identity`` selects the log. The caller should hold the lock of ``data_dir``.
     """
     location = _node_store_url(url, identity.peer)
     files = SnapshotFiles(url, data_dir, snapshots)

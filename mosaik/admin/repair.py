@@ -43,12 +43,7 @@ _MAX_READ: Final = 256 * 1024 * 1024
 
 
 class RepairResult(NamedTuple):
-    """The result of repairing one log.
-
-    Attributes:
-        repaired: The number of corrupt entries that were replaced.
-        snapshot: The last index of a snapshot that the log took as a repair, or 0.
-    """
+    """How many corrupt entries of a log were replaced, and the last index of a snapshot it took, or 0."""
 
     url: str
     group: bytes
@@ -62,17 +57,8 @@ def repair_stores(
 ) -> list[RepairResult]:
     """Replace each corrupt entry in these stores with an intact copy from another of them.
 
-    Args:
-        snapshots: The URLs of snapshot stores to search besides the stores' data directories.
-
-    Returns:
-        One result for each log in each store.
-
-    Raises:
-        CorruptEntry: A store is too corrupt to be opened.
-        StorageLocked: A node is running on a store.
-        StorageUnavailable: A store does not exist or cannot be read.
-        ConfigError: A URL is invalid, or its store does not support repair.
+    Returns one result for each log in each store. The snapshot stores at the URLs ``snapshots`` are
+    searched besides the stores' data directories.
     """
     logs: list[_LogRepair] = []
     unreadable: list[RepairResult] = []

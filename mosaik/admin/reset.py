@@ -27,14 +27,9 @@ from mosaik.storage.url import StorageURL, is_memory_url
 
 
 class ResetPlan(NamedTuple):
-    """The changes that a reset will make.
+    """The logs that a reset will empty, and the manifest entries that it will mark as reset.
 
-    Attributes:
-        url: The store's URL as passed by the caller, or None if the store is gone.
-        redacted_url: The URL for display; empty if there is none.
-        logs: The logs to empty.
-        entries: The manifest entries to mark as reset.
-        files: The node's snapshot store, or None if the store is gone.
+    If the store is gone, ``url`` and ``files`` are None and ``redacted_url`` is empty.
     """
 
     url: str | None
@@ -64,15 +59,8 @@ def plan_reset(
 ) -> ResetPlan:
     """Determine what a reset would discard, without changing any log.
 
-    Args:
-        url: A storage URL or a bare backend name. Pass None if the store is gone, to change only the
-            manifest.
-        group: A prefix of the hex id of the only group to reset. Defaults to all groups.
-
-    Raises:
-        ConfigError: The arguments identify no store or no group.
-        CorruptEntry: The store is too corrupt to open.
-        StorageLocked: A process has the store open.
+    ``url`` may be a bare backend name, or None if the store is gone, to change only the manifest.
+    ``group`` is a prefix of the hex id of the only group to reset.
     """
     if url is None and data_dir is None:
         raise ConfigError("pass the store's URL or, if the store is gone, only --data-dir")
@@ -91,12 +79,9 @@ def plan_reset(
 def apply_reset(plan: ResetPlan) -> Iterator[tuple[str, str | None]]:
     """Carry out a reset as the result is iterated. Exhaust the iterator to complete it.
 
-    Yields:
-        Each group's id once its log is discarded, with the new store id, both in hex. The store id is
-        None if the node will create the log at its next start.
-
-    Raises:
-        StorageError: The store or the manifest cannot be written. Groups yielded so far stay reset.
+    Yields each group's id once its log is discarded, with the new store id, both in hex. The store id
+    is None if the node will create the log at its next start. After an error, the groups yielded so far
+    stay reset.
     """
     if plan.url is not None and plan.logs:
         with open_offline(plan.url, data_dir=plan.data_dir) as store:

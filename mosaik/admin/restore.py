@@ -93,8 +93,7 @@ def is_bootstrapped(header: LogHeader) -> bool:
 def as_new_replica(header: LogHeader, peer: bytes, replaces: bytes = b"") -> LogHeader:
     """Return the header that the log gets as a new replica. A log that is not bootstrapped becomes empty.
 
-    Args:
-        replaces: The store id that the new one succeeds. Defaults to the one in ``header``.
+    The new store id succeeds ``replaces``, or by default the one in ``header``.
     """
     old = header.hard_state
     store = next_store_id(replaces or old.store, os.urandom(STORE_ID_SIZE))
@@ -123,16 +122,8 @@ def force_new_cluster(
 ) -> tuple[LogHeader, Entry[bytes]]:
     """Start a new cluster that continues a log, with the log's replica as the only voter.
 
-    Args:
-        header: The header of a log that already has a new store id; see `as_new_replica`.
-        time_ms: The timestamp of the log's last entry, in milliseconds since the Unix epoch.
-        settings: The settings to keep; see `reconfigured_settings`.
-
-    Returns:
-        The log's new header, and the configuration entry to append.
-
-    Raises:
-        ConfigError: The log's cluster was never bootstrapped, or was being abandoned.
+    Returns the log's new header, and the configuration entry to append. ``header`` must already have a
+    new store id; see `as_new_replica`. ``time_ms`` is the timestamp of the log's last entry.
     """
     hard_state, previous = header.hard_state, header.last_id
     if not is_bootstrapped(header):
@@ -205,20 +196,7 @@ def restore_log(
     replaces: bytes = b"",
     report: ProgressCallback = ignore_progress,
 ) -> LogHeader:
-    """Restore one log of a backup as a new replica. It stays quarantined until `activate_logs`.
-
-    Args:
-        header: The header of the log in the backup.
-        files: That node's snapshot store.
-        replaces: See `as_new_replica`.
-
-    Returns:
-        The header of the restored log, to be passed to `activate_logs`.
-
-    Raises:
-        ConfigError: A new cluster cannot be started from this log.
-        StorageError: A write to the destination failed.
-    """
+    """Restore one log of a backup as a new replica, quarantined. Return its header, for `activate_logs`."""
     restored = as_new_replica(header, peer, replaces)
     if new_cluster:
         force_new_cluster(restored, 0)  # a dry run, to fail before anything is written
@@ -261,11 +239,7 @@ class RestoreResult(NamedTuple):
 def select_new_clusters(contents: BackupContents, prefixes: Sequence[str]) -> list[bytes]:
     """Return the groups of a backup for which to force a new cluster.
 
-    Args:
-        prefixes: Prefixes of hex group ids. May be empty if the backup holds only one group.
-
-    Raises:
-        ConfigError: The selection is ambiguous, or a selected log cannot start a new cluster.
+    ``prefixes`` are of hex group ids, and may be empty if the backup holds only one group.
     """
     headers = {header.identity.group: header for header in contents.logs}
     groups = [*headers]
@@ -295,17 +269,8 @@ def restore_store(
 ) -> RestoreResult:
     """Create a store from a backup, with a new replica id for each log, and verify it.
 
-    Args:
-        contents: The result of `check_backup` for that file.
-        data_dir: The data directory of the node that will own the store. A node key is created there if
-            there is none. Without a directory, the store belongs to the node that was backed up.
-        new_clusters: Groups that start a new cluster with this node as the only voter.
-
-    Raises:
-        ConfigError: The store is not durable, or a log cannot start a new cluster.
-        StorageMismatch: The store already holds logs, or belongs to another node.
-        StorageError: The store cannot be written, or fails verification.
-        SnapshotUnavailable: The backup has a snapshot, and the snapshot store is unknown or unreachable.
+    A node key is created in ``data_dir`` if there is none. Without a directory, the store belongs to
+    the node that was backed up. Each of ``new_clusters`` starts with this node as the only voter.
     """
     require_file_owner(url, data_dir=data_dir)
     files = SnapshotFiles(url, data_dir, snapshots)

@@ -39,9 +39,7 @@ _LOCATE: Final = "pass the node's --data-dir, or its snapshot store with --snaps
 class SnapshotFiles:
     """Blocking access to a stopped node's snapshot store. Only the methods access it.
 
-    Args:
-        data_dir: The node's data directory. Defaults to the one that contains the log store.
-        url: The URL of the snapshot store. Defaults to ``snapshots`` in the data directory.
+    ``url`` defaults to ``snapshots`` in ``data_dir``, which defaults to the one with the log store.
     """
 
     def __init__(
@@ -61,12 +59,7 @@ class SnapshotFiles:
 
     @asynccontextmanager
     async def open(self, identity: LogIdentity) -> AsyncGenerator[SnapshotArchive, None]:
-        """Open the archive of one log.
-
-        Raises:
-            SnapshotUnavailable: It is not known where the snapshots are.
-            ConfigError: The URL is invalid, or names a store that is not durable.
-        """
+        """Open the archive of one log."""
         if not self.is_located:
             raise SnapshotUnavailable(f"the location of the snapshots is unknown; {_LOCATE}")
         store = open_snapshot_store(self._url, data_dir=self.data_dir)
@@ -110,10 +103,8 @@ class SnapshotFiles:
         """Return a verified snapshot from which the log continues, as a starting node would.
 
         This is the recorded snapshot if it is valid, and otherwise another one whose later entries the
-        log still has. The result is None if there is none and the log is not pruned.
-
-        Raises:
-            SnapshotUnavailable, InvalidSnapshot: The log is pruned, and no snapshot is usable.
+        log still has. The result is None if there is none and the log is not pruned. For a pruned log,
+        that raises instead.
         """
         identity, recorded, pruned = log.identity, log.snapshot, log.last_pruned.index
         if recorded is None or recorded.last_included.index < pruned:
@@ -235,11 +226,7 @@ class SnapshotFiles:
 
 
 def search_snapshots(store_url: str, urls: Sequence[str], log: GroupLog[Any]) -> SnapshotFiles:
-    """Return the place of a log's snapshots, for a tool that works on the stores of several nodes.
-
-    Args:
-        urls: Snapshot stores to search besides the data directory.
-    """
+    """Return the place of a log's snapshots, looking in its data directory and in the stores at ``urls``."""
     default = SnapshotFiles(store_url)
     places = [SnapshotFiles(store_url, url=url) for url in urls]
     if not places or (default.data_dir is not None and (default.data_dir / "snapshots").is_dir()):

@@ -27,11 +27,7 @@ _QUARANTINED: Final = (
 
 
 class LogFindings(msgspec.Struct, frozen=True):
-    """The result of verifying one log.
-
-    Attributes:
-        snapshot: The index of the last entry in the snapshot that was checked, or 0.
-    """
+    """The result of verifying one log. ``snapshot`` is the last index of the checked snapshot, or 0."""
 
     group: str
     entries: int
@@ -40,11 +36,7 @@ class LogFindings(msgspec.Struct, frozen=True):
 
 
 class StoreFindings(msgspec.Struct, frozen=True):
-    """The result of verifying a store.
-
-    Attributes:
-        corruption: Why the store could not be opened; empty if it could.
-    """
+    """The result of verifying a store. ``corruption`` says why it could not be opened, or is empty."""
 
     url: str
     ok: bool
@@ -59,14 +51,7 @@ def verify_store(
     snapshots: str | None = None,
     progress: ProgressTracker = no_progress,
 ) -> StoreFindings:
-    """Check all entries and snapshots of a stopped node's logs. Corruption is reported, not raised.
-
-    Raises:
-        StorageLocked: A process has the store open.
-        StorageUnavailable: The store does not exist or cannot be accessed.
-        StorageMismatch: A newer mosaik wrote the store.
-        ConfigError: The URL is invalid.
-    """
+    """Check all entries and snapshots of a stopped node's logs. Corruption is reported, not raised."""
     redacted = str(StorageURL.parse(url))
     files = SnapshotFiles(url, data_dir, snapshots)
     try:

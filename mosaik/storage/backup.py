@@ -75,11 +75,9 @@ _MAX_FRAME: Final = 64 * 1024 * 1024
 
 
 class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
-    """The first frame of a backup, which says where it came from.
+    """The first frame of a backup. A ``hot`` one is of a running node, and holds only committed entries.
 
-    Attributes:
-        made_ms: The creation time, in milliseconds since the Unix epoch.
-        hot: Whether the node was running. If so, the backup holds only committed entries.
+    ``made_ms`` counts from the Unix epoch.
     """
 
     made_ms: int
@@ -94,11 +92,7 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BackupTrailer(msgspec.Struct, frozen=True, array_like=True):
-    """The last frame of a backup.
-
-    Attributes:
-        digest: The BLAKE3 hash of the file up to this frame.
-    """
+    """The last frame of a backup, with the BLAKE3 hash of the file up to this frame."""
 
     entries: int
     digest: bytes
@@ -107,9 +101,7 @@ class BackupTrailer(msgspec.Struct, frozen=True, array_like=True):
 class LogHeader(msgspec.Struct, frozen=True, array_like=True):
     """Everything about a log except its entries.
 
-    Attributes:
-        term_starts: The first index and the term of each run of entries with the same term.
-        snapshot: The latest snapshot. Its file is not part of the store.
+    ``term_starts`` has the first index and the term of each run of entries with the same term.
     """
 
     identity: LogIdentity
@@ -137,11 +129,7 @@ BlockingRunner = Callable[[Callable[[], Sequence[Entry[Any]]]], Awaitable[Sequen
 
 
 def read_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
-    """Return the header of an open log.
-
-    Raises:
-        CorruptEntry: The log has a suspect tail, which a copy cannot represent.
-    """
+    """Return the header of an open log. Refuse a suspect tail, which a copy cannot represent."""
     if log.suspect is not None:
         raise CorruptEntry(
             log.suspect.start,
@@ -208,11 +196,7 @@ def start_at_snapshot(header: LogHeader, snapshot: SnapshotRef) -> LogHeader:
 
 
 def verify_run(previous: LogId, run: Sequence[Entry[Any]]) -> LogId:
-    """Verify that ``run`` directly follows the entry ``previous``, and return the id of its last entry.
-
-    Raises:
-        CorruptEntry: The run is empty, or has the wrong index, term or chained checksum.
-    """
+    """Verify that ``run`` directly follows the entry ``previous``, and return the id of its last entry."""
     first, last = (run[0], run[-1]) if run else (None, None)
     if first is None or last is None or first.index != previous.index + 1:
         raise CorruptEntry(previous.index + 1, "it is missing")
@@ -243,16 +227,7 @@ async def stream_backup(
     call: BlockingRunner,
     open_archive: Callable[[LogIdentity], AbstractAsyncContextManager[SnapshotArchive]],
 ) -> AsyncGenerator[bytes, None]:
-    """Yield the content of a backup, one frame at a time.
-
-    Args:
-        logs: Each log to include, with a header that says which range of it to read.
-        open_archive: Opens the archive of a log whose header names a snapshot.
-
-    Raises:
-        SnapshotUnavailable, InvalidSnapshot: A log's snapshot is missing or corrupt.
-        CorruptEntry: An entry is corrupt, or was removed after the log's header was read.
-    """
+    """Yield a backup, one frame at a time. Each log's header says which range of it to read."""
     digest = blake3()
     count = 0
 
@@ -318,14 +293,7 @@ class BackupContents(NamedTuple):
 
 
 def check_backup(path: Path, report: Callable[[int], None] | None = None) -> BackupContents:
-    """Read and verify a whole backup, and ``report`` the number of entries in each run.
-
-    Raises:
-        CorruptEntry: The backup is corrupt or truncated.
-        StorageMismatch: A newer version of mosaik wrote it.
-        StorageUnavailable: The file cannot be read or is not a backup.
-        SnapshotUnavailable: It holds a pruned log without its snapshot.
-    """
+    """Read and verify a whole backup, and ``report`` the number of entries in each run."""
     headers: list[BackupHeader] = []
     logs: list[LogHeader] = []
     for piece in read_backup(path):
@@ -384,11 +352,7 @@ def read_backup(path: Path) -> Iterator[Piece]:
 
 
 async def verify_stream(blocks: AsyncIterator[bytes], name: str) -> AsyncGenerator[bytes, None]:
-    """Yield the blocks of a backup, and verify it meanwhile. It buffers about one frame.
-
-    Raises:
-        CorruptEntry, InvalidSnapshot: Instead of ending, if the backup is corrupt or truncated.
-    """
+    """Yield the blocks of a backup, buffering about one frame. Raise instead of ending if it is invalid."""
     unread = bytearray()
     start = _PREAMBLE.size
 

@@ -24,11 +24,7 @@ _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 def parse_location(location: str | os.PathLike[str]) -> Path | StorageURL:
-    """Return a path for a path or a ``file://`` URL, and the parsed URL otherwise.
-
-    Raises:
-        ConfigError: The URL is invalid.
-    """
+    """Return a path for a path or a ``file://`` URL, and the parsed URL otherwise."""
     if not isinstance(location, str) or "://" not in location:
         return Path(location)
     url = StorageURL.parse(location)
@@ -62,11 +58,7 @@ async def save_backup(
     pieces: AsyncIterator[bytes],
     report: Callable[[int], None] | None = None,
 ) -> tuple[Path | str, int]:
-    """Write a backup to a file, a directory or a URL; see `write_backup` and `upload_backup`.
-
-    Returns:
-        The backup's path or URL, and its size in bytes.
-    """
+    """Write a backup to a file, a directory or a URL. Return its path or URL, and its size in bytes."""
     location = parse_location(target)
     if not isinstance(location, Path):
         return await upload_backup(location, _default_name(peer), pieces, report)
@@ -79,15 +71,7 @@ async def write_backup(
 ) -> int:
     """Write a backup to a new file with mode 0600. The file appears complete and synced, or not at all.
 
-    Args:
-        path: The file to create. Until it is complete, its name has the suffix ``.part``.
-
-    Returns:
-        The size of the file in bytes.
-
-    Raises:
-        StorageUnavailable: The file exists already or cannot be written.
-        StorageFull: The disk is full.
+    Until then, its name has the suffix ``.part``. Returns its size in bytes.
     """
     partial = path.with_name(path.name + ".part")
     try:
@@ -160,15 +144,8 @@ async def upload_backup(
 ) -> tuple[str, int]:
     """Store a backup as one object, which appears complete or not at all.
 
-    Args:
-        url: The object. If its path is empty or ends with a slash, ``default_name`` is appended.
-
-    Returns:
-        The object's URL without credentials, and its size in bytes.
-
-    Raises:
-        ConfigError: The URL is invalid.
-        StorageError: The object exists already or cannot be written.
+    If the path of ``url`` is empty or ends with a slash, ``default_name`` is appended. Returns the
+    object's URL without credentials, and its size in bytes.
     """
     if not url.path.rpartition("/")[2]:
         url = msgspec.structs.replace(url, path=(url.path or "/") + default_name)

@@ -23,13 +23,7 @@ from mosaik.storage.url import StorageURL
 def open_offline(
     where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None
 ) -> Generator[Store]:
-    """Open an existing store for the duration of a ``with`` block.
-
-    Raises:
-        CorruptEntry: The engine's own structures are corrupt. The engine was not opened.
-        StorageUnavailable, StorageLocked, ConfigError: As for `open_existing` and
-        `require_file_owner`.
-    """
+    """Open an existing store for a ``with`` block, unless the engine's own structures are corrupt."""
     require_file_owner(where, data_dir=data_dir)
     examine_storage(where, data_dir=data_dir)
     with closing(open_existing(where, data_dir=data_dir)) as store:
@@ -43,9 +37,6 @@ def require_file_owner(
 
     Engines create files whenever they open a store, even only to read it. The node's user may be
     unable to read files that root created, and the node's next start would fail.
-
-    Raises:
-        StorageUnavailable: This process runs as root, and the store belongs to another user.
     """
     url = StorageURL.parse(where) if isinstance(where, str) else where
     if os.geteuid() != 0 or url.host:

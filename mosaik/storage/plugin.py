@@ -90,14 +90,7 @@ class Plugin(ABC, Generic[O]):
     def probe(
         self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes
     ) -> Probe | None:
-        """Find out whether the store exists, without creating anything.
-
-        Returns:
-            The result, or None if only opening the store can tell.
-
-        Raises:
-            StorageUnavailable: The store's location cannot be read.
-        """
+        """Find out whether the store exists, creating nothing. Return None if only opening it can tell."""
         del url, options, data_dir, peer
         return None
 

@@ -100,11 +100,7 @@ class Storage(Protocol[C_co]):
 
 
 def require_storage(store: object) -> None:
-    """Check that an instance or a class implements `Storage`, without calling its methods.
-
-    Raises:
-        ConfigError: A member is missing or has the wrong form. The message lists all of them.
-    """
+    """Check that an instance or a class implements `Storage`, without calling its methods."""
     is_class = isinstance(store, type)
     name = (store if isinstance(store, type) else type(store)).__qualname__
     missing: list[str] = []
@@ -134,11 +130,7 @@ def require_storage(store: object) -> None:
 
 
 def capabilities_of(store: object) -> frozenset[Capability]:
-    """Return the capabilities that an instance or a class declares.
-
-    Raises:
-        ConfigError: ``capabilities`` is not a set of `Capability`, or contradicts ``durable``.
-    """
+    """Return the capabilities that an instance or a class declares."""
     durable = getattr(store, "durable", None) is True
     default = frozenset(Capability) if durable else frozenset[Capability]()
     declared = getattr(store, "capabilities", default)
@@ -159,11 +151,7 @@ def capabilities_of(store: object) -> frozenset[Capability]:
 
 
 def path_of(store: object) -> Path | None:
-    """Return the absolute ``path`` of a durable store, or None if it has none. Does no I/O.
-
-    Raises:
-        ConfigError: The attribute is not a path.
-    """
+    """Return the absolute ``path`` of a durable store, or None if it has none. Does no I/O."""
     path = getattr(store, "path", None)
     if path is None or not getattr(store, "durable", False):
         return None

@@ -188,9 +188,6 @@ def _resolve(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.
 
     ``slow+lmdb:///path`` names a wrapper and the store that it wraps. The wrapper receives the URL
     of that store, without the wrapper's own options.
-
-    Raises:
-        ConfigError: A wrapper is last, a plain backend is not last, or an option is invalid.
     """
     url = StorageURL.parse(where) if isinstance(where, str) else where
     schemes = url.scheme.split("+")
@@ -224,9 +221,6 @@ def load_plugin(scheme: str) -> Plugin[Any]:
 
     Scanning the installed packages takes several milliseconds, which is longer than opening most
     stores. The result is therefore cached until ``sys.path`` changes.
-
-    Raises:
-        StorageError, ConfigError, StorageUnavailable: As for `open_storage`.
     """
     return _load_plugin(scheme, tuple(sys.path))
 
@@ -270,12 +264,7 @@ def _registered(scheme: str | None = None) -> Sequence[EntryPoint]:
 
 
 def _load(point: EntryPoint) -> Plugin[Any]:
-    """Import the plugin of an entry point.
-
-    Raises:
-        StorageUnavailable: It cannot be imported, or is not a plugin for this version of the
-            interface.
-    """
+    """Import the plugin of an entry point."""
     source = _source(point)
     try:
         plugin = point.load()

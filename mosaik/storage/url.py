@@ -241,11 +241,7 @@ def option_names(options: type[msgspec.Struct]) -> list[str]:
 
 
 def check_option_names(url: StorageURL, options: Sequence[type[msgspec.Struct]]) -> None:
-    """Check that one of these structs defines each of the URL's options.
-
-    Raises:
-        ConfigError: An option is unknown. The message suggests the closest name.
-    """
+    """Check that one of these structs defines each of the URL's options."""
     names = [name for each in options for name in option_names(each)]
     for name in url.query:
         if name not in names:
@@ -262,11 +258,7 @@ def _require_one_of(url: StorageURL, option: str, values: Sequence[str]) -> None
 
 
 def read_options(url: StorageURL, options: type[O]) -> O:
-    """Convert a URL's options into their struct.
-
-    Raises:
-        ConfigError: An option is unknown, is missing or has an invalid value.
-    """
+    """Convert a URL's options into their struct."""
     check_option_names(url, [options])
     for field in msgspec.structs.fields(options):
         if field.required and field.encode_name not in url.query:

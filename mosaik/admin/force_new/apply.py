@@ -41,12 +41,7 @@ from mosaik.storage.store.store import EngineStore
 
 
 def identify_store(plan: RecoveryPlan, url: str) -> SurvivingStore:
-    """Return the plan's record of the store at ``url``, even if the plan saw it at another URL.
-
-    Raises:
-        ConfigError: The plan does not include this store.
-        StorageMismatch: The store now holds another replica of the same node.
-    """
+    """Return the plan's record of the store at ``url``, even if the plan saw it at another URL."""
     with open_offline(url) as store:
         return _identify(plan, store.shared)[0]
 
@@ -60,14 +55,8 @@ def apply_plan(
 ) -> bool:
     """Apply the plan to one store: start the new cluster if it is the chosen one, and empty it otherwise.
 
-    Returns:
-        False if the plan had already been applied to this store.
-
-    Raises:
-        ConfigError: The plan does not include this store.
-        StorageMismatch: The store has changed since the plan was made.
-        CorruptEntry: The chosen store is now corrupt. Nothing was changed.
-        SnapshotUnavailable, InvalidSnapshot: The chosen log has no usable snapshot. Nothing was changed.
+    Returns False if the plan had already been applied to it. If the chosen log is now corrupt or has no
+    usable snapshot, this raises and changes nothing.
     """
     group, files = bytes.fromhex(plan.group), SnapshotFiles(url, url=snapshots)
     with open_offline(url) as store:

@@ -93,11 +93,7 @@ def plan_to_bytes(plan: RecoveryPlan) -> bytes:
 
 
 def plan_from_bytes(text: bytes) -> RecoveryPlan:
-    """Decode the content of a plan file.
-
-    Raises:
-        ConfigError: The content is not a valid plan, or has another version.
-    """
+    """Decode the content of a plan file."""
     if len(text) > MAX_PLAN:
         raise ConfigError(f"the plan has {len(text)} bytes; the limit is {MAX_PLAN}")
     try:
@@ -121,17 +117,9 @@ def make_plan(
 ) -> RecoveryPlan:
     """Read all surviving stores and choose the log that continues. No log is changed.
 
-    Args:
-        choose: Given the group ids in a store, returns the one to recover, as a list.
-        rolled_back: Whether the stores on a database server were rolled back, so that their nodes
-            refuse to start on them.
-        snapshots: The URLs of snapshot stores to search besides the stores' data directories.
-
-    Raises:
-        ConfigError: Recovery is unnecessary or impossible, or the stores are not of one cluster.
-        StorageLocked: A node is running on one of the stores.
-        StorageUnavailable: A store does not exist or cannot be read.
-        SnapshotUnavailable: The most up-to-date log has no usable snapshot.
+    ``choose`` picks the group to recover from a store's group ids. ``rolled_back`` says that the stores
+    on a database server were rolled back, so that their nodes refuse to start on them. The snapshot
+    stores at the URLs ``snapshots`` are searched besides the stores' data directories.
     """
     logs = mark_stale([survey_store(url, choose, report, snapshots) for url in urls])
     _require_one_cluster(logs)
@@ -205,11 +193,7 @@ def _choose(eligible: Sequence[SurveyedLog]) -> SurveyedLog:
 
 
 def _require_quorum_lost(logs: Sequence[SurveyedLog], *, rolled_back: bool) -> None:
-    """Refuse to discard any log while a quorum survives, even if some of its entries need repair.
-
-    Raises:
-        ConfigError: A quorum survives, so its nodes only need to be started.
-    """
+    """Refuse to discard any log while a quorum survives, even if some of its entries need repair."""
     usable = [each for each in logs if each.repairable or not each.record.problem]
     named = [each for each in usable if each.configurations]
     if not named:
@@ -255,11 +239,7 @@ def _require_quorum_lost(logs: Sequence[SurveyedLog], *, rolled_back: bool) -> N
 def _require_nothing_to_repair(
     logs: Sequence[SurveyedLog], eligible: Sequence[SurveyedLog]
 ) -> None:
-    """Refuse to discard a log that `mosaik.admin.repair` might make the best candidate.
-
-    Raises:
-        ConfigError: A repairable log is more up to date than every intact one.
-    """
+    """Refuse to discard a log that `mosaik.admin.repair` might make the best candidate."""
     furthest = max((each.held_until for each in eligible), default=Cursor())
     repairable = [each for each in logs if each.repairable and each.held_until > furthest]
     if repairable and len(logs) > 1:

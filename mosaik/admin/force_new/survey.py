@@ -181,11 +181,7 @@ def _read(
 
 
 def find_snapshot(log: GroupLog[Any], files: SnapshotFiles) -> SnapshotRef | None:
-    """Return the snapshot with which a log can start a new cluster; see `SnapshotFiles.find_usable`.
-
-    Raises:
-        CorruptEntry: The log's intact entries end before its snapshot.
-    """
+    """Return the snapshot with which a log can start a new cluster; see `SnapshotFiles.find_usable`."""
     ref = files.find_usable(log)
     if ref is not None and ref.last_included.index > log.last_id.index:
         raise CorruptEntry(

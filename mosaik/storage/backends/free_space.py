@@ -20,11 +20,7 @@ _CHECK_INTERVAL: Final = 1 << 20
 
 
 class FreeSpace:
-    """The free space of the disk that holds ``path``.
-
-    Args:
-        reserve: The bytes to keep free. None selects the default.
-    """
+    """The free space of the disk that holds ``path``. ``reserve`` is in bytes, or None for the default."""
 
     def __init__(self, path: Path, reserve: int | None = None) -> None:
         self._path = path
@@ -42,11 +38,8 @@ class FreeSpace:
     def take(self, size: int, *, pending: int = 0) -> bool:
         """Account for a write, and return True if it leaves the reserve free.
 
-        Most calls make no system call.
-
-        Args:
-            size: The bytes that are about to be written.
-            pending: The bytes that earlier writes have yet to allocate.
+        Most calls make no system call. ``pending`` is the bytes that earlier writes have yet to
+        allocate.
         """
         if size > self._budget:
             self._budget = min(self.spare() - pending, max(size, _CHECK_INTERVAL))

@@ -31,12 +31,7 @@ from mosaik._util.fs import sync_directory
 
 
 class SavedCopy(ABC):
-    """A saved copy, which may or may not exist at the moment.
-
-    Args:
-        path: The name of the complete copy.
-        staging: The name of an incomplete copy, in the same directory.
-    """
+    """A saved copy, which may not exist. While incomplete it is named ``staging``, in the same directory."""
 
     def __init__(self, path: Path, staging: Path) -> None:
         self.path = path

@@ -64,9 +64,8 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 class _Listing:
     """The file names of one manifest, shared by its open logs so that each does not list the others.
 
-    Attributes:
-        stamp: The inode and modification time of the directory for which `names` is complete.
-        names: The names. Some of the files may have been removed.
+    ``names`` is complete for the directory's inode and modification time in ``stamp``, but some of the
+    files may have been removed.
     """
 
     def __init__(self) -> None:
@@ -91,11 +90,7 @@ class Manifest:
         self._prefix: Final = StorageURL.from_path("", data_dir.absolute()).text() + "/"
 
     def get(self, identity: LogIdentity) -> ManifestEntry | None:
-        """Return the entry of the log with this identity's key and state machine, if there is one.
-
-        Raises:
-            UnexpectedStore: the entry is corrupt.
-        """
+        """Return the entry of the log with this identity's key and state machine, if there is one."""
         return self._read(self._path(identity.key.hex(), identity.components.get("machine", "")))
 
     def with_key(self, key: bytes) -> list[ManifestEntry]:

@@ -72,12 +72,7 @@ def _lock_of(data_dir: Path, host: str = "") -> ForkSafeLock:
 
 
 def open_unrecorded(where: str | Storage[Any], *, peer: bytes) -> Store:
-    """Open the store of a node without a data directory.
-
-    Raises:
-        UnexpectedStore: its path leads through a dangling symbolic link.
-        StorageError, ConfigError: as `open_storage`.
-    """
+    """Open the store of a node without a data directory."""
     if not (isinstance(where, str) and StorageURL.parse(where).host):
         probe = probe_storage(where, peer=peer, data_dir=None)
         if probe is not None and probe.dangling:
@@ -96,12 +91,7 @@ class StoreCheck:
         self._recorded: ManifestEntry | None = None
 
     def open(self, where: str | Storage[Any]) -> Store:
-        """Open a store, given as a name, a URL or an instance; create it only if no log is expected.
-
-        Raises:
-            UnexpectedStore: the store does not exist, or belongs to another node.
-            StorageError, ConfigError: as `open_storage`.
-        """
+        """Open a store, given as a name, a URL or an instance; create it only if no log is expected."""
         data_dir, peer = self._manifest.data_dir, self._identity.peer
         with _lock_of(data_dir, StorageURL.parse(where).host if isinstance(where, str) else ""):
             self._probe = probe = probe_storage(where, peer=peer, data_dir=data_dir)
@@ -112,11 +102,7 @@ class StoreCheck:
                 return open_storage(where, peer=peer, data_dir=data_dir)
 
     def require_log(self, store: Store) -> None:
-        """Refuse a store that lacks the log, unless the log is new or was reset.
-
-        Raises:
-            UnexpectedStore: opening the log would create an empty one in place of the expected one.
-        """
+        """Refuse a store that lacks the log, unless the log is new or was reset."""
         if self._probe is None:
             self._url = without_secrets(store.describe().url)
         entry, durable = self._entry(), _is_durable(store)
@@ -134,11 +120,7 @@ class StoreCheck:
             raise self._refusal(entry, found, copy=not store.logs())
 
     def require_expected(self, log: GroupLog[Any]) -> None:
-        """Refuse a log that is not the expected one.
-
-        Raises:
-            UnexpectedStore: it is another replica's log, or an older copy of the expected one.
-        """
+        """Refuse a log that is another replica's, or an older copy of the expected one."""
         expected = self._manifest.get(self._identity)
         if expected is None or expected.reset:
             return
@@ -146,12 +128,7 @@ class StoreCheck:
             raise self._refusal(expected, f"{self._url} holds {problem}", occupied=True)
 
     def accept(self, log: GroupLog[Any]) -> None:
-        """Refuse a log that is not the expected one; record it otherwise.
-
-        Raises:
-            UnexpectedStore: it is another replica's log, or an older copy of the expected one.
-            StorageUnavailable, StorageFull: a new entry cannot be written.
-        """
+        """Refuse a log that is not the expected one; record it otherwise."""
         self.require_expected(log)
         expected, found = self._manifest.get(self._identity), self._entry_for(log)
         live = expected if expected is not None and not expected.reset else None
@@ -293,10 +270,9 @@ class StoreCheck:
     ) -> UnexpectedStore:
         """Build the error with the remedies that work in this situation.
 
-        Args:
-            copy: the configured store can be the target of `mosaik log copy`.
-            occupied: it holds another log of the group.
-            foreign: it belongs to another node, so it must not be reset.
+        With ``copy``, the configured store can be the target of `mosaik log copy`. An ``occupied`` one
+        holds another log of the group. A ``foreign`` one belongs to another node, so it must not be
+        reset.
         """
         option = f"--data-dir {quote(str(self._manifest.data_dir))}"
         if same_location(entry.url, self._url):

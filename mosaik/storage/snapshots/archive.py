@@ -40,12 +40,7 @@ class SnapshotArchive:
     async def write(
         self, last_included: LogId, metadata: SnapshotMetadata, chunks: AsyncIterable[bytes]
     ) -> SnapshotRef:
-        """Store a new snapshot. If `chunks` raises, the error is passed on and nothing is stored.
-
-        Raises:
-            CodecError: A chunk is not `bytes`.
-            FrameTooLarge: A chunk exceeds 256 MiB.
-        """
+        """Store a new snapshot. If `chunks` raises, the error is passed on and nothing is stored."""
         encoder = Encoder(Header(self._group, last_included, metadata))
 
         async def encode() -> AsyncGenerator[bytes, None]:
@@ -63,11 +58,7 @@ class SnapshotArchive:
         return encoder.ref(name)
 
     async def write_raw(self, ref: SnapshotRef, blocks: AsyncIterable[bytes]) -> SnapshotRef:
-        """Store the bytes that `read_raw` produced on any node, and return the local reference.
-
-        Raises:
-            InvalidSnapshot: The bytes are not the snapshot `ref` of this group. Nothing is stored.
-        """
+        """Store the bytes from any node's `read_raw`, if they are ``ref``. Return the local reference."""
         name = self._name(ref.last_included, ref.digest)
         decoder = self._decoder(name, ref)
 
@@ -82,11 +73,7 @@ class SnapshotArchive:
         return msgspec.structs.replace(ref, name=name)
 
     async def read(self, ref: SnapshotRef) -> AsyncGenerator[bytes, None]:
-        """Yield the chunks that were passed to `write`.
-
-        Raises:
-            InvalidSnapshot: As for `verify`, but possibly after some chunks.
-        """
+        """Yield the chunks that were passed to `write`. `InvalidSnapshot` may follow some of them."""
         decoder = self._decoder(ref.name, ref)
         async with aclosing(self.store.get(ref.name)) as blocks:
             async for block in blocks:
@@ -101,12 +88,7 @@ class SnapshotArchive:
         return self.store.get(ref.name, offset)
 
     async def verify(self, ref: SnapshotRef) -> None:
-        """Read and check a whole snapshot.
-
-        Raises:
-            InvalidSnapshot: It is corrupt, truncated, from another group, in a newer format, or not
-                the file that `ref` describes.
-        """
+        """Read a whole snapshot. Raise `InvalidSnapshot` unless it is this group's intact ``ref``."""
         await self._scan(ref.name, ref)
 
     async def list(
@@ -127,9 +109,8 @@ class SnapshotArchive:
     ) -> None:
         """Delete this log's other snapshots and its partial files. Never call it during a write.
 
-        Args:
-            clusters: If given, snapshots of any other cluster are kept too, with a warning. Another
-                log of this node may need them.
+        With ``clusters``, snapshots of any other cluster are kept, with a warning: another log may need
+        them.
         """
         kept = {ref.name for ref in refs}
         await self.store.delete_partial(self._prefix)

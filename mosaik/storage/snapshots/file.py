@@ -31,9 +31,7 @@ class FileSnapshotStore:
     """A `SnapshotStore` with one file per object, readable only by its owner.
 
     A file is written under a temporary name, synced and renamed. Then the directory is synced.
-
-    Args:
-        directory: An absolute path. The first `put` creates the directory.
+    ``directory`` is absolute, and the first `put` creates it.
     """
 
     def __init__(self, directory: Path) -> None:

@@ -93,12 +93,7 @@ class Encoder:
         return preamble + self._record(_HEADER, _header_codec.encode(self._header))
 
     def add(self, chunk: object) -> None:
-        """Queue a chunk without copying it.
-
-        Raises:
-            CodecError: The chunk is not `bytes`. A mutable buffer could change while it is queued.
-            FrameTooLarge: The chunk exceeds `MAX_CHUNK_SIZE`.
-        """
+        """Queue a chunk without copying it. It must be `bytes`: a mutable buffer could change meanwhile."""
         if not isinstance(chunk, bytes):
             raise CodecError(f"a snapshot's chunks must be bytes, not {type(chunk).__name__}")
         if len(chunk) > MAX_CHUNK_SIZE:
@@ -152,12 +147,8 @@ class Encoder:
 class Decoder:
     """Checks the bytes of a file and extracts its chunks: `feed` and `record`, then `finish`.
 
-    Every method raises `InvalidSnapshot` as soon as the bytes are known to be wrong.
-
-    Args:
-        url: The store's URL, for error messages.
-        group: The group that the file must belong to.
-        expected: The reference that the file must match, except for its name.
+    Every method raises `InvalidSnapshot` as soon as the bytes are known to be wrong. The file must
+    belong to ``group`` and match ``expected``, except for its name.
     """
 
     def __init__(

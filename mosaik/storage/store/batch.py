@@ -57,9 +57,8 @@ _MAX_CHECKSUM: Final = (1 << 32) - 1
 class BatchPlan(NamedTuple):
     """The effect of a valid batch.
 
-    Attributes:
-        lowered_mark: If the batch removes entries from the end, the mark to write before the
-            commit: the last entry that remains, with the record's current revision. Otherwise None.
+    If it removes entries from the end, ``lowered_mark`` is the mark to write before the commit: the
+    last entry that remains, with the record's current revision. Otherwise it is None.
     """
 
     change: Change
@@ -76,12 +75,7 @@ def plan_batch(
     identity: LogIdentity,
     url: str = "",
 ) -> BatchPlan:
-    """Validate a batch and compute its effect on a log of the store with the id ``store``.
-
-    Raises:
-        InvalidBatch: The batch does not fit the log.
-        CorruptEntry: The entry at a truncation or pruning boundary is corrupt.
-    """
+    """Validate a batch and compute its effect on a log of the store with the id ``store``."""
     try:
         draft = _Draft(state, segments)
         if batch.hard_state is not None:

@@ -56,11 +56,7 @@ class LogCatalog:
         return self._watermark.mark(group) if self._watermark is not None else Mark()
 
     def find(self, group: bytes) -> LogRecord | None:
-        """Return a log's record, or None if the log was never created.
-
-        Raises:
-            CorruptEntry: The record is corrupt, or the engine has lost it.
-        """
+        """Return a log's record, or None if the log was never created. Raise if the record is lost."""
         meta = self.engine.meta(group)
         if meta is not None:
             return log_record.decode(meta, url=self._url)
@@ -74,11 +70,7 @@ class LogCatalog:
         return None
 
     def get(self, group: bytes) -> LogRecord:
-        """Return the record of a log that must exist.
-
-        Raises:
-            CorruptEntry: The record is missing or corrupt.
-        """
+        """Return the record of a log that must exist."""
         return self.find(group) or log_record.decode(b"", url=self._url)
 
     def identity(self, group: bytes) -> LogIdentity:
@@ -110,11 +102,7 @@ class LogCatalog:
         return partial(self.engine.segments, group)
 
     def state(self, record: LogRecord, *, unchecked: bool = False) -> LogState:
-        """Recover a log's state; see `mosaik.storage.store.crash_recovery`.
-
-        Args:
-            unchecked: Ignore the watermark and any entry that is marked faulty.
-        """
+        """Recover a log's state. With ``unchecked``, ignore the watermark and any entry marked faulty."""
         group = record.identity.group
         mark = Mark() if unchecked else self.mark(group)
         if unchecked:
@@ -134,12 +122,9 @@ class LogCatalog:
         return None
 
     def check_new_log(self, identity: LogIdentity) -> None:
-        """Raise if a log with this identity must not be added to the store.
+        """Raise if the store is full, or has a log with the same key and machine but other components.
 
-        Raises:
-            StorageMismatch: The store has a log with the same key and machine but other components. An
-                empty log beside it would hide that the group's settings have changed.
-            StorageFull: The store has as many logs as its watermark can hold.
+        An empty log beside that one would hide that the group's settings have changed.
         """
         for stored in self.with_key(identity.key):
             check_components(identity, stored, self._url)
@@ -181,11 +166,7 @@ class LogCatalog:
         return entries
 
     def plan_discard_covered(self, group: bytes) -> tuple[LogRecord, Change] | None:
-        """Return the record and the change that prune a log up to its snapshot, if any is needed.
-
-        Raises:
-            CorruptEntry: The record is corrupt or stale.
-        """
+        """Return the record and the change that prune a log up to its snapshot, if any is needed."""
         record, segments, mark = self.find(group), self.segments(group), self.mark(group)
         if record is None or record.snapshot is None:
             return None
@@ -232,11 +213,7 @@ class LogCatalog:
         return (stored.revision, end) < (known.revision, known.end)
 
     def resumed_state(self, stored: LogRecord | None, previous: LogSlot) -> LogState:
-        """Return a log's previous state, with the entries that the store has lost as a suspect tail.
-
-        Raises:
-            UnexpectedStore: The store holds entries that the log had replaced, or never had.
-        """
+        """Return a log's previous state, with the entries that the store has lost as a suspect tail."""
         known, group = previous.state, previous.identity.group
         end = self._stored_end(stored) if stored is not None else 0
         if stored is not None and end > known.last_pruned.index:

@@ -70,12 +70,7 @@ def recover(
     *,
     url: str,
 ) -> LogState:
-    """Derive a log's state from its record, its last segment and its mark.
-
-    Raises:
-        CorruptEntry: An acknowledged entry is missing or different, or the record is older than the
-            acknowledged one.
-    """
+    """Derive a log's state from its record, last segment and mark. Raise if acknowledged data is lost."""
     last_pruned = record.last_pruned
     end = _find_end(segments, last_segment, last_pruned)
     if record.faulty_index:

@@ -74,9 +74,7 @@ def store_file_matcher(
 ) -> Callable[[Path], bool]:
     """Return a predicate for the resolved paths of a store's files; see `mosaik._util.descriptors`.
 
-    Args:
-        patterns: The names of the engine's files in a directory, which may also hold the
-            application's.
+    ``patterns`` name the engine's files in a directory, which may also hold the application's.
     """
     if store is None:
         return lambda _: False

@@ -81,10 +81,6 @@ def inspect_log(store: EngineStore, group: bytes, after: LogId | None = None) ->
     """Return a log as it is stored, corrupt or not. Writes nothing.
 
     With ``after``, the log appears to be pruned up to that entry, which hides any corruption before it.
-
-    Raises:
-        CorruptEntry: There is no such log, or its record is corrupt.
-        StorageLocked: The log is open.
     """
     catalog = store.catalog
     with store.exclusive(group) as engine, store.translate_errors():
@@ -126,10 +122,8 @@ def scan_inspected_log(
 ) -> Iterator[Finding]:
     """Read every entry that is stored or was acknowledged, and yield each run of corrupt ones.
 
-    This extends the view ``inspected.log`` to the last acknowledged index.
-
-    Args:
-        report: Called periodically with the index reached.
+    This extends the view ``inspected.log`` to the last acknowledged index. ``report`` is called
+    periodically with the index reached.
     """
     log, mark = inspected.log, inspected.mark
     last_valid, suspect = log.last_id.index, log.suspect
@@ -158,14 +152,7 @@ def _contradicts_mark(log: GroupLog[Any], mark: LogId) -> bool:
 
 
 def clear_faulty(store: EngineStore, group: bytes) -> bool:
-    """Undo `EngineStore.mark_faulty` if every stored entry is readable again.
-
-    Returns:
-        True if the log had a faulty entry and no longer has one.
-
-    Raises:
-        StorageLocked: The log is open.
-    """
+    """Undo `EngineStore.mark_faulty` if every stored entry is readable again. Return True if undone."""
     with store.exclusive(group) as engine:
         with store.translate_errors():
             record = _cleared_record(store, engine, group)
@@ -198,11 +185,8 @@ def record_snapshot(
 ) -> None:
     """Replace a closed log's snapshot with a stored one, and optionally prune up to it.
 
-    The pruned entries may be corrupt. The caller must know that the snapshot belongs to this log.
-
-    Raises:
-        StorageLocked: The log is open.
-        CorruptEntry: The end of the log would still be corrupt. Nothing was changed.
+    The pruned entries may be corrupt. The caller must know that the snapshot belongs to this log. If
+    the end of the log would still be corrupt, this raises and changes nothing.
     """
     with store.exclusive(group) as engine:
         with store.translate_errors():
@@ -226,12 +210,8 @@ def record_snapshot(
 def reset_log(store: EngineStore, group: bytes) -> HardState | None:
     """Replace a log, corrupt or not, with an empty log that has a new store id.
 
-    Returns:
-        The hard state of the new log. None if the old log's identity cannot be read: the log is then only
-        deleted, and its node creates a new one at the next start.
-
-    Raises:
-        StorageLocked: The log is open.
+    Returns the new hard state, or None if the old log's identity cannot be read. The log is then only
+    deleted, and its node creates a new one at the next start.
     """
     with store.exclusive(group) as engine:
         store_id, next_store_record = _successor(store, engine, group)
@@ -255,14 +235,8 @@ def start_new_cluster(
 ) -> None:
     """Make the valid part of a log the beginning of a new cluster; see `mosaik.admin.force_new`.
 
-    Args:
-        entry: The entry to append after the last valid one.
-        snapshot: The log's snapshot, already stored with the new cluster id.
-
-    Raises:
-        StorageLocked: The log is open.
-        CorruptEntry: The end of the log is corrupt.
-        StorageMismatch: ``entry`` does not continue the log.
+    ``entry`` is appended after the last valid one. ``snapshot`` is already stored with the new cluster
+    id.
     """
     with store.exclusive(group) as engine:
         record = store.catalog.get(group)

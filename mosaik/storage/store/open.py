@@ -42,13 +42,7 @@ _inherited_locks: Final[set[Path]] = set()
 
 
 class StoreLock(FileLock):
-    """The exclusive lock on a store. The constructor acquires it.
-
-    Raises:
-        StorageLocked: The lock is held already.
-        StorageUnavailable: The file cannot be opened or locked, or the store was open when this
-            process was forked.
-    """
+    """The exclusive lock on a store. The constructor acquires it."""
 
     def __init__(self, path: Path) -> None:
         self._pid = os.getpid()
@@ -103,11 +97,8 @@ class StoreFiles:
     """The files of a local store, which need not exist. ``patterns`` match those of the engine.
 
     If only the store's file was moved and replaced with a symbolic link, the lock and the watermark
-    remain next to the link.
-
-    Raises:
-        StorageUnavailable: Files of the engine, such as a write-ahead log, also remain next to the
-            link, or the path cannot be resolved.
+    remain next to the link. A store whose engine files, such as a write-ahead log, also remain there is
+    refused.
     """
 
     def __init__(self, scheme: str, named: Path, layout: Layout, patterns: Sequence[str]) -> None:
@@ -211,11 +202,9 @@ def open_engine_store(
 ) -> EngineStore:
     """Open an `EngineStore` without sharing it in this process.
 
-    Args:
-        connect: Opens the engine. It is called once the lock is held.
-        remote_watermark: The local path of a remote store's watermark, or None to keep none.
-        is_engine_file: Recognizes the engine's files by their resolved paths, so that forked
-            children do not keep them open.
+    ``connect`` is called once the lock is held. A remote store keeps no watermark if
+    ``remote_watermark`` is None. ``is_engine_file`` recognizes resolved paths that forked children must
+    not keep open.
     """
     mark = sidecars.watermark if sidecars is not None else remote_watermark
     marks = () if mark is None else (mark.resolve(), Path(f"{mark.resolve()}.new"))

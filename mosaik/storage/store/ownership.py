@@ -33,10 +33,6 @@ def claim(
     """Check that a store belongs to this node, or stamp an empty one. Return its record and watermark.
 
     The engine must be synced. ``path`` is that of the watermark, or None if the store has none.
-
-    Raises:
-        StorageMismatch: The store belongs to another node, or the watermark to another store.
-        CorruptEntry: The engine's contents contradict the watermark.
     """
     with ExitStack() as undo:
         watermark = Watermark.open(path) if path is not None else None
@@ -60,12 +56,7 @@ def claim(
 
 
 def read_owner(engine: Engine, url: str) -> bytes:
-    """Return the id of the node that a store belongs to.
-
-    Raises:
-        StorageUnavailable: The engine holds no store.
-        CorruptEntry: The store's record is missing or corrupt.
-    """
+    """Return the id of the node that a store belongs to."""
     blob = engine.meta(STORE_KEY)
     if blob is not None:
         return store_record.decode(blob, url=url).peer
@@ -160,12 +151,7 @@ def plain_identity(identity: LogIdentity) -> LogIdentity:
 
 
 def check_identity(identity: LogIdentity, record: StoreRecord, url: str) -> None:
-    """Check that a log's identity is well formed and names the store's node.
-
-    Raises:
-        StorageMismatch: The identity names another node.
-        ValueError: An id has the wrong length, or the group id is the reserved one.
-    """
+    """Check that a log's identity is well formed and names the store's node."""
     for name, value in (("group", identity.group), ("peer", identity.peer), ("key", identity.key)):
         if len(value) != DIGEST_SIZE:
             raise ValueError(f"the {name} of a log has {DIGEST_SIZE} bytes, not {len(value)}")
@@ -184,9 +170,6 @@ def check_components(requested: LogIdentity, stored: LogIdentity, url: str) -> N
     """Check a requested identity against a stored one.
 
     The same key and machine with other components mean that an existing group's settings have changed.
-
-    Raises:
-        StorageMismatch: They conflict. The message names the component, both values and the remedy.
     """
     if requested.group == stored.group:
         if requested.key != stored.key:

@@ -64,10 +64,6 @@ def share(
     """Return a handle of the store with this key, and open the store if this process has not yet.
 
     A poisoned store is no longer shared. It is opened again.
-
-    Raises:
-        ConfigError: This process has the store open with other options.
-        StorageLocked: This process has the store open for another node.
     """
     with _store_lock(key):
         opened = _table.get(key)

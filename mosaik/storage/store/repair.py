@@ -44,9 +44,7 @@ def splice(
 ) -> list[Segment] | None:
     """Return the segments that restore corrupt entries, or None if the copies are not provably right.
 
-    Args:
-        mark: The last acknowledged entry according to the watermark.
-        entries: The copies, starting at the first corrupt entry.
+    The copies in ``entries`` start at the first corrupt entry.
     """
     if not entries or any(
         right.index != left.index + 1 or right.previous != left.checksum
@@ -146,11 +144,7 @@ def has_hidden_start(segments: ReadSegments, last_pruned: LogId) -> bool:
 
 
 def pruned_record(record: LogRecord, last_included: LogId, max_index: int) -> LogRecord:
-    """Return a log's record after a prune up to its snapshot.
-
-    Args:
-        max_index: The highest index that the log may have held.
-    """
+    """Return a log's record after a prune up to its snapshot. The log may have reached ``max_index``."""
     following, starts = last_included.index + 1, record.term_starts
     has_more = max(max_index, record.suspect, starts[-1][0] if starts else 0) >= following
     return replace(

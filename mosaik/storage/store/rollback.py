@@ -61,12 +61,7 @@ from mosaik.storage.store.ownership import claim
 def claim_remote_store(
     engine: Engine, fenced: Fenced, peer: bytes, url: str, path: Path
 ) -> tuple[StoreRecord, Watermark]:
-    """Check a remote store for a rollback, then `claim` it. ``fenced`` is the same engine.
-
-    Raises:
-        CorruptEntry: The store is older than the watermark, or as for `claim`.
-        StorageMismatch: As for `claim`.
-    """
+    """Check a remote store for a rollback, then `claim` it. ``fenced`` is the same engine."""
     _adopt_newest_watermark(engine, fenced, url, path)
     _compare(engine, fenced, url, path)
     record, watermark = claim(engine, peer, url, path)
@@ -87,9 +82,6 @@ def _adopt_newest_watermark(engine: Engine, fenced: Fenced, url: str, path: Path
 
     It is copied and not moved, because a tool may open a copy of the database while the node runs
     on the original.
-
-    Raises:
-        CorruptEntry: The store is older than that watermark.
     """
     blob = engine.meta(STORE_KEY)
     if blob is None:
@@ -224,11 +216,9 @@ def _unreplaced_logs(engine: Engine, store: bytes, url: str) -> list[bytes]:
 def successor_store(
     engine: Engine, record: StoreRecord, group: bytes, url: str
 ) -> tuple[bytes, StoreRecord]:
-    """Choose the store id for a log that is being replaced.
+    """Return the store id for a log that is being replaced, and the store's own record from then on.
 
-    Returns:
-        The store id for the log's new record, and the store's own record from then on. The store
-        adopts the new id with its last log.
+    The store adopts the new id with its last log.
     """
     others = {store_id for other, store_id in _store_ids(engine, url) if other != group}
     successors = others - {None, record.store}

@@ -75,10 +75,7 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
 class LogSlot:
     """The mutable state of an open log, shared by all of its `GroupLog` handles.
 
-    Attributes:
-        deleted: The log was deleted, so its handles are unusable.
-        read_only: The log is only being inspected, and accepts no batches.
-        released: The group that opened the log last has stopped.
+    It is ``read_only`` while it is only inspected, and ``released`` once its last group has stopped.
     """
 
     __slots__ = ("deleted", "identity", "read_only", "released", "state")

@@ -74,9 +74,7 @@ _logger = logging.getLogger(__name__)
 class EngineStore:
     """A store on an open and synced engine. `Store` documents the methods that both classes have.
 
-    Args:
-        engine: The engine. The store closes it.
-        released: Called once after the engine is closed.
+    The store closes the engine, and then calls ``released`` once.
     """
 
     def __init__(
@@ -264,13 +262,7 @@ class EngineStore:
         return self._watermark.header if self._watermark is not None else None
 
     def check(self) -> None:
-        """Confirm that this process still owns a remote store, and poison the store if it does not.
-
-        Raises:
-            StorageLost: The session with the server has ended.
-            StorageLocked: Another process has opened the store.
-            StoragePoisoned, StorageClosed: The store was unusable already.
-        """
+        """Confirm that this process still owns a remote store, and poison the store if it does not."""
         with self._lock, self.translate_errors():
             self._require_usable()
             if self._fence is not None:
@@ -298,21 +290,13 @@ class EngineStore:
         return found
 
     def has_log(self, group: bytes) -> bool:
-        """Return True if the store holds this group's log.
-
-        Raises:
-            CorruptEntry: The log's record is corrupt or lost.
-        """
+        """Return True if the store holds this group's log."""
         with self._lock, self.translate_errors():
             self._require_usable()
             return self.catalog.find(bytes(group)) is not None
 
     def snapshot_index(self, group: bytes) -> int:
-        """Return the last index of a log's snapshot, or 0. The log's entries may be corrupt.
-
-        Raises:
-            CorruptEntry: The log's record is corrupt or lost.
-        """
+        """Return the last index of a log's snapshot, or 0. The log's entries may be corrupt."""
         with self._lock, self.translate_errors():
             self._require_usable()
             record = self.catalog.find(bytes(group))
@@ -345,12 +329,6 @@ class EngineStore:
         """Move the closed log of the group ``old`` to a new identity; see `mosaik.admin.rebind`.
 
         A snapshot file names its group, so ``snapshot`` replaces the log's in the same transaction.
-
-        Raises:
-            SnapshotUnavailable: The log is pruned and has a snapshot, but no replacement was passed.
-            StorageLocked: The log is open.
-            StorageMismatch: The store belongs to another node.
-            CorruptEntry: The log lacks acknowledged data. Nothing was changed.
         """
         with self._lock:
             check_identity(identity, self.record, self.url)
@@ -386,12 +364,10 @@ class EngineStore:
     ) -> None:
         """Move an unused log to this identity, if it differs only in parameters or validators.
 
-        A join that the peers refused leaves such a log behind, and it has promised nothing. It keeps its
-        store id, so the data directory's manifest stays correct. Does nothing if there is no such log or
-        a running group has it open.
-
-        Args:
-            require: Called with the old log before the move. It raises to prevent the move.
+        A join that the peers refused leaves such a log behind, and it has promised nothing. It keeps
+        its store id, so the data directory's manifest stays correct. Does nothing if there is no such
+        log or a running group has it open. ``require`` is called with the old log before the move, and
+        raises to prevent it.
         """
         with self._lock:
             self._require_usable()
@@ -575,11 +551,7 @@ class EngineStore:
 
     @contextmanager
     def exclusive(self, *groups: bytes) -> Generator[Engine]:
-        """Lock the store and yield its engine. The other methods of this section need that lock.
-
-        Raises:
-            StorageLocked: The log of one of these groups is open.
-        """
+        """Lock the store and yield its engine, for the methods below. These groups' logs must be closed."""
         with self._lock:
             yield self._require_logs_closed(*groups)
 

@@ -30,11 +30,8 @@ _Report = Callable[[int], None]
 class Finding(msgspec.Struct, frozen=True):
     """A run of consecutive entries that are corrupt for the same reason.
 
-    Attributes:
-        first: The index of the first entry, or 0 if the finding is not about entries.
-        last: The index of the last entry, or 0 likewise.
-        reason: What is wrong.
-        suspect: The entries lie beyond the watermark, so they may never have been acknowledged.
+    ``first`` and ``last`` are 0 if the finding is not about entries. ``suspect`` entries lie beyond the
+    watermark, so they may never have been acknowledged.
     """
 
     first: int
@@ -79,11 +76,7 @@ def suspect_finding(first: int, last: int) -> Finding:
 def scan_entries(
     log: GroupLog[Any], last: int, last_known_term: int, report: _Report | None
 ) -> Iterator[Finding]:
-    """Yield each run of corrupt entries up to the index ``last``.
-
-    Args:
-        last_known_term: The last index for which the log's record has the term.
-    """
+    """Yield each run of corrupt entries up to ``last``. Terms are known up to index ``last_known_term``."""
     return _merge_adjacent(_scan(log, last, last_known_term, report))
 
 

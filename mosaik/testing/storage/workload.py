@@ -126,11 +126,7 @@ Step = Mapping[int, BatchSpec]
 
 
 class Workload:
-    """The steps and expected states for one seed, computed on demand.
-
-    Args:
-        seed: Any number or string. A string that starts with `long` selects the long workload.
-    """
+    """The steps and states for one seed, computed on demand. A seed `long...` selects the long workload."""
 
     def __init__(self, seed: int | str) -> None:
         self._rng = random.Random(seed)
@@ -364,12 +360,7 @@ def _matches(log: GroupLog[Any], view: LogView, expected: LogView) -> bool:
 
 
 def read_view(log: GroupLog[Any]) -> LogView:
-    """Read a whole log and cross-check all of its accessors.
-
-    Raises:
-        InconsistentLog: Two accessors disagree.
-        CorruptEntry: An entry is corrupt.
-    """
+    """Read a whole log and cross-check all of its accessors."""
     last_pruned, last_id, hard_state = log.last_pruned, log.last_id, log.hard_state
     entries = tuple(log.get_range(0, _ALL))
     view = LogView(

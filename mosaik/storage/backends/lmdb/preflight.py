@@ -43,9 +43,6 @@ def check_meta_pages(data: Path, url: str) -> None:
 
     A file that is missing, or is not an LMDB file, is ignored, because LMDB handles those cases
     itself.
-
-    Raises:
-        CorruptEntry: The meta pages contradict each other or the file's size.
     """
     try:
         with data.open("rb") as file:

@@ -70,11 +70,7 @@ def _was_used(directory: Path) -> bool:
 
 
 def require_current_file(directory: Path, url: str) -> None:
-    """Refuse a used store that RocksDB would take for an empty directory.
-
-    Raises:
-        CorruptEntry: The CURRENT file is missing.
-    """
+    """Refuse a used store that RocksDB would take for an empty directory."""
     if _was_used(directory) and not (directory / "CURRENT").exists():
         reason = f"RocksDB's file CURRENT is missing; put it back, {ROCKSDB_REMEDY}"
         raise CorruptEntry(0, reason, url=url)
@@ -83,13 +79,8 @@ def require_current_file(directory: Path, url: str) -> None:
 def check_records(directory: Path, url: str) -> bool:
     """Check the record headers of the MANIFEST and the write-ahead logs.
 
-    Missing files and checksum errors are ignored, because RocksDB reports those itself.
-
-    Returns:
-        Whether a file appears to end in an interrupted write, which RocksDB would drop.
-
-    Raises:
-        CorruptEntry: A record has an unknown type, or RocksDB would stop reading before the real end.
+    Missing files and checksum errors are ignored, because RocksDB reports those itself. Returns True if
+    a file appears to end in an interrupted write, which RocksDB would drop.
     """
 
     def corrupt(name: str, problem: str) -> CorruptEntry:

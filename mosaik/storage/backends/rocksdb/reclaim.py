@@ -17,8 +17,7 @@ _logger = logging.getLogger(__name__)
 class Reclaimer:
     """Compacts deleted ranges in the background. Only the engine's thread calls it.
 
-    Args:
-        threshold: A range is compacted once the files that overlap it have this many bytes.
+    A range is compacted once the files that overlap it have ``threshold`` bytes.
     """
 
     def __init__(self, db: Any, threshold: int, url: str) -> None:

@@ -43,9 +43,7 @@ _MAX_VARINT: Final = 10
 class _Record(NamedTuple):
     """A record, or a span of bytes that is not a valid one.
 
-    Attributes:
-        end: The position after the last byte.
-        type: The type in the header; `_UNWRITTEN` if the header's checksum was never written.
+    ``end`` is exclusive. ``type`` is `_UNWRITTEN` if the header's checksum was never written.
     """
 
     offset: int
@@ -141,10 +139,8 @@ def _varint(data: bytes) -> int:
 class Break(NamedTuple):
     """The first malformed header in a file, where RocksDB stops reading without an error.
 
-    Attributes:
-        offset: The position of the header.
-        type: The record type in the header; 0 if the header was not written completely.
-        batch: The offset of the last batch that starts at or before the header, if there is one.
+    ``type`` is 0 if the header was not written completely. ``batch`` is the offset of the last batch
+    that starts at or before the header, if there is one.
     """
 
     offset: int

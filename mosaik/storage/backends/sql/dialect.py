@@ -28,12 +28,7 @@ class ServerOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
 
 class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The durability settings that a server reports.
-
-    Attributes:
-        kill_safe: Whether a commit survives a kill of the server's processes.
-        power_safe: Whether a commit survives a power failure of the server's machine.
-    """
+    """Whether a server says that a commit survives a kill of its processes, and a power failure."""
 
     engine: str
     values: Mapping[str, str]
@@ -53,23 +48,14 @@ class Dialect(Protocol):
         ...
 
     def prepare_session(self, connection: Connection, url: str) -> str:
-        """Configure a new session for use by a store.
+        """Configure a new session for a store, and return the server's own name for the tables' namespace.
 
-        Returns:
-            The server's own name for the namespace of the tables, which does not depend on how the
-            URL is spelled.
-
-        Raises:
-            StorageUnavailable: The namespace does not exist.
+        That name does not depend on how the URL is spelled.
         """
         ...
 
     def check_session(self, connection: Connection, url: str) -> None:
-        """Verify that the connection still runs in the session that it began with.
-
-        Raises:
-            StorageUnavailable: A connection pooler has moved it to another session.
-        """
+        """Raise `StorageUnavailable` if a pooler has moved the connection to another session."""
         ...
 
     def try_lock(self, connection: Connection, name: str) -> bool:
@@ -89,11 +75,7 @@ class Dialect(Protocol):
         ...
 
     def settings(self, connection: Connection, url: str) -> ServerSettings:
-        """Read the server's durability settings. The tables exist when this is called.
-
-        Raises:
-            StorageUnavailable: A store cannot work with these settings.
-        """
+        """Read the server's durability settings, and refuse any that cannot work. The tables exist by now."""
         ...
 
     def is_full(self, error: BaseException) -> bool:

@@ -173,11 +173,7 @@ def _is_power_safe(values: Mapping[str, str]) -> bool:
 
 
 def _require_innodb(connection: Connection, url: str) -> None:
-    """Require InnoDB for mosaik's tables, because other storage engines can apply part of a transaction.
-
-    Raises:
-        StorageUnavailable: A table uses another storage engine.
-    """
+    """Require InnoDB for mosaik's tables, because other storage engines can apply part of a transaction."""
     from sqlalchemy import text
 
     found = connection.execute(

@@ -211,13 +211,10 @@ def _pooled_backend(
 ) -> int | None:
     """Return the session's server process if a pooler is in between, and None for a direct connection.
 
-    No query reveals the pool mode, and a lone client always gets the same session. So a second
-    client takes turns with the first. A pooler that shares sessions gives the second client the
-    first one's session, or moves one of them. The probe changes nothing in sessions that other
-    applications may use next.
-
-    Raises:
-        StorageUnavailable: The pooler shares sessions.
+    No query reveals the pool mode, and a lone client always gets the same session. So a second client
+    takes turns with the first. A pooler that shares sessions gives the second client the first one's
+    session, or moves one of them. The probe changes nothing in sessions that other applications may use
+    next. A pooler that shares sessions is refused.
     """
     import psycopg
 
@@ -237,11 +234,7 @@ def _pooled_backend(
 
 
 def _configure(driver: psycopg.Connection[Any], settings: Mapping[str, object], url: str) -> None:
-    """Apply the session's settings, and verify those that the schema and durability depend on.
-
-    Raises:
-        StorageUnavailable: A setting did not take effect.
-    """
+    """Apply the session's settings, and verify those that the schema and durability depend on."""
     driver.execute(
         "SELECT set_config(name, value, false) FROM unnest(%s::text[], %s::text[]) AS s(name, value)",
         ([*settings], [str(value) for value in settings.values()]),

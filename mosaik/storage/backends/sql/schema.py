@@ -123,10 +123,6 @@ def ensure(connection: Connection, url: str) -> None:
     """Create the tables or migrate them to the newest revision.
 
     The caller begins a transaction, if the database needs one, and commits it.
-
-    Raises:
-        StorageMismatch: The database has a revision that this version of mosaik does not know.
-        StorageUnavailable: The database has non-empty mosaik tables but no revision.
     """
     found = revision(connection)
     if found == REVISIONS[-1]:
@@ -172,11 +168,7 @@ def revision(connection: Connection) -> str | None:
 
 
 def migrations() -> Path:
-    """Return the directory of the migration scripts.
-
-    Raises:
-        StorageUnavailable: The scripts are not installed.
-    """
+    """Return the directory of the migration scripts."""
     package = Path(__file__).resolve().parents[3]
     for candidate in (package / "migrations", package.parent / "migrations"):
         if (candidate / "env.py").exists():

@@ -97,13 +97,7 @@ class _Statements:
 
 
 class ServerEngine:
-    """An `Engine` for one store on a database server. Also implements `Fenced`.
-
-    Raises:
-        StorageUnavailable: The server cannot be reached, or the store does not exist.
-        StorageLocked: Another session has the store open.
-        StorageMismatch: The tables were created by a newer version of mosaik.
-    """
+    """An `Engine` for one store on a database server. Also implements `Fenced`."""
 
     def __init__(
         self, dialect: Dialect, url: StorageURL, options: ServerOptions, *, create: bool = True
@@ -203,8 +197,7 @@ class ServerEngine:
     def _begin_epoch(self, create: bool) -> tuple[int, int, int]:
         """Increment the store's epoch. The row lock waits for the previous writer's last transaction.
 
-        Returns:
-            The store's number, the new epoch, and the column ``written``.
+        Returns the store's number, the new epoch, and the column ``written``.
         """
         from sqlalchemy import insert, select, update
 
@@ -441,12 +434,7 @@ def _explain_missing(dialect: Dialect, url: StorageURL, options: ServerOptions) 
 class ServerPlugin(EnginePlugin[Any]):
     """The plugin for one kind of database server. Each node has its own named store in the database.
 
-    Attributes:
-        remote: Always true: the store has no default location in the data directory.
-
-    Args:
-        dialect: Creates the `Dialect` for one connection.
-        drivers: The modules that must be importable, besides SQLAlchemy and Alembic.
+    ``drivers`` are the modules that must be importable, besides SQLAlchemy and Alembic.
     """
 
     remote = True

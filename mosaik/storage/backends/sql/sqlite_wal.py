@@ -98,11 +98,7 @@ class SavedWal(SavedCopy):
 
 
 def require_database(database: Path, url: str) -> None:
-    """Refuse a WAL without its database. SQLite would create a new database and delete the WAL.
-
-    Raises:
-        CorruptEntry: The database file is missing or empty.
-    """
+    """Refuse a WAL without its database. SQLite would create a new database and delete the WAL."""
     wal = database.with_name(f"{database.name}-wal")
     # A new store, which has no watermark yet, may find the leftover WAL of a deleted one.
     was_used = database.with_name(f"{database.name}.watermark").exists()

@@ -60,11 +60,8 @@ _TEST_START: Final = (1 << 63) - 16
 class _Log(msgspec.Struct, frozen=True, array_like=True):
     """One log in the state record.
 
-    Attributes:
-        meta: See `Change.meta`. Empty if there is none.
-        offset: The store index minus the log index.
-        first: The lowest log index that the store holds.
-        last: The highest log index that the store holds. Less than ``first`` if it holds none.
+    ``meta`` is `Change.meta`, or empty. ``offset`` is the store index minus the log index. The store
+    holds the log indexes from ``first`` to ``last``; ``last`` is less than ``first`` if it holds none.
     """
 
     key: bytes
@@ -102,12 +99,7 @@ _codec: Final = RecordCodec(_State, "store's state")
 
 
 class StorageEngine:
-    """An `Engine` for a `Storage` that is protected by a file lock. The constructor opens the store.
-
-    Raises:
-        CorruptEntry: The state record is corrupt. Errors of `Storage.open` and `Storage.state`
-            propagate.
-    """
+    """An `Engine` for a `Storage` that is protected by a file lock. The constructor opens the store."""
 
     def __init__(self, store: Storage[Any], url: str) -> None:
         self._url = url
@@ -303,11 +295,7 @@ class _BatchBuilder:
         self._url = url
 
     def apply(self, change: Change) -> None:
-        """Add one change.
-
-        Raises:
-            StorageFull: The store has `MAX_GROUPS` logs, or a log has used up its window.
-        """
+        """Add one change."""
         log = self.logs.pop(change.log, None) or _Log(change.log)
         if change.drop:
             log = self._keep(log, 1, 0)

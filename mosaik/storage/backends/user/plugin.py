@@ -119,9 +119,6 @@ class ClassPlugin(Plugin[Any]):
 
     The constructor's first argument is the URL's path, or the whole URL if it names a host. Its
     other parameters are the URL's options. If ``cls`` is None, each URL names a class.
-
-    Raises:
-        ConfigError: The class does not implement `Storage`.
     """
 
     def __init__(self, scheme: str, cls: type | None = None) -> None:

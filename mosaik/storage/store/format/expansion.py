@@ -40,12 +40,7 @@ _CHECKSUM_SIZE: Final = 4
 
 
 class _Salvaged(NamedTuple):
-    """What remains of a corrupt run.
-
-    Attributes:
-        entries: Each sealed entry, or None if it is corrupt.
-        end: The offset in the record at which the last valid entry ends.
-    """
+    """A corrupt run's sealed entries (None if corrupt), and where in the record the last valid one ends."""
 
     entries: list[bytes | None]
     end: int
@@ -60,9 +55,7 @@ class _Salvaged(NamedTuple):
 def expand(blob: bytes, offset: int, first: int, last: int) -> bytes:
     """Return a segment with each run replaced by its entries. Single entries are not verified.
 
-    Args:
-        blob: The segment. Its head, and anything that cannot be parsed, are copied unchanged.
-        offset: The position of the first record.
+    The head, which ends at ``offset``, and anything that cannot be parsed are copied unchanged.
     """
     parts, index = [blob[:offset]], first
     while index <= last and offset + HEADER_SIZE <= len(blob):

@@ -35,12 +35,7 @@ _HEAD: Final = struct.Struct(">HI")
 
 
 class StoreRecord(msgspec.Struct, frozen=True, array_like=True):
-    """The identity of a store.
-
-    Attributes:
-        store: The store's id: 16 random bytes, chosen when it is created.
-        url: The URL at which it was created. This is only informational.
-    """
+    """A store's id, 16 random bytes chosen at its creation, and its URL then, which is only informational."""
 
     store: bytes
     peer: bytes
@@ -92,12 +87,7 @@ class RecordCodec(Generic[T]):
         return _HEAD.pack(version, _checksum(version, body)) + body
 
     def decode(self, blob: bytes, *, url: str) -> T:
-        """Decode a record.
-
-        Raises:
-            StorageMismatch: It has an older or a newer format.
-            CorruptEntry: It is truncated, fails its checksum or cannot be decoded.
-        """
+        """Decode a record."""
         if len(blob) < _HEAD.size:
             raise CorruptEntry(0, f"the record of the {self._name} is cut short", url=url)
         version, checksum = _HEAD.unpack_from(blob)

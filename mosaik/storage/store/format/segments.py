@@ -61,12 +61,7 @@ class Segment(NamedTuple):
 
 
 class EntryLocation(NamedTuple):
-    """An entry and its position in a segment.
-
-    Attributes:
-        blob: The segment's bytes, expanded.
-        end: The offset at which the entry ends.
-    """
+    """An entry, its expanded segment, and the offset at which the entry ends."""
 
     first: int
     blob: bytes
@@ -84,11 +79,7 @@ def _head(first: int, last: int) -> bytes:
 
 
 def _last_of(first: int, blob: bytes) -> int:
-    """Return a segment's last index according to its head.
-
-    Raises:
-        Corruption: The head is corrupt.
-    """
+    """Return a segment's last index according to its head."""
     if len(blob) >= HEAD_SIZE:
         last, checksum = _HEAD.unpack_from(blob)
         if checksum == crc32(_ENDS.pack(first, last)):
@@ -105,14 +96,10 @@ def expanded(first: int, blob: bytes) -> bytes:
 
 
 def segment_suffix(first: int, blob: bytes, after: LogId, offset: int) -> Segment | None:
-    """Return the rest of a segment as a segment of its own, without verifying it.
+    """Return the rest of an expanded segment as a segment of its own, without verifying it.
 
-    Args:
-        blob: The segment's bytes, expanded.
-        offset: Where the rest is assumed to begin if its first entry cannot be found.
-
-    Returns:
-        The new segment, or None if the old one ends at or before that entry or its head is corrupt.
+    If its first entry cannot be found, the rest is assumed to begin at ``offset``. Returns None if the
+    old segment ends at or before that entry, or its head is corrupt.
     """
     try:
         last = _last_of(first, blob)
@@ -128,9 +115,8 @@ def segment_suffix(first: int, blob: bytes, after: LogId, offset: int) -> Segmen
 def segment_after(first: int, blob: bytes, entry: LogId) -> Segment | None:
     """Return the part of a segment after an entry, even if that entry or an earlier one is corrupt.
 
-    Returns:
-        The new segment, or None if the old one ends at or before the entry. If the next entry
-        cannot be found, the new segment is corrupt from its start, so the loss stays visible.
+    Returns None if the segment ends at or before the entry. If the next entry cannot be found, the new
+    segment is corrupt from its start, so the loss stays visible.
     """
     following = entry.index + 1
     try:
@@ -175,8 +161,7 @@ def _scan_for_records(blob: bytes, first: int) -> Iterator[tuple[int, Run]]:
 def pack(runs: Sequence[Run], *, as_runs: bool = True) -> list[Segment]:
     """Pack consecutive runs into segments, each of which fits `SEGMENT_SIZE` even when it is expanded.
 
-    Args:
-        as_runs: Store run records. Otherwise store single entries, as in an expanded segment.
+    Without ``as_runs`` they hold single entries, as an expanded segment does.
     """
     segments: list[Segment] = []
     records: list[bytes] = []
@@ -212,11 +197,7 @@ def split_segment(first: int, blob: bytes) -> list[bytes]:
 
 
 def _offset(blob: bytes, first: int, index: int) -> int:
-    """Return the offset of the entry ``index`` in an expanded segment that begins with ``first``.
-
-    Raises:
-        Corruption: The header of this entry or of an earlier one is invalid.
-    """
+    """Return the offset of the entry ``index`` in an expanded segment that begins with ``first``."""
     _last_of(first, blob)
     offset, at, size = HEAD_SIZE, first, len(blob)
     while offset + HEADER_SIZE <= size:
@@ -232,11 +213,7 @@ def _offset(blob: bytes, first: int, index: int) -> int:
 
 
 def find(segments: ReadSegments, index: int) -> EntryLocation:
-    """Return an entry together with its segment.
-
-    Raises:
-        Corruption: The entry is missing or corrupt.
-    """
+    """Return an entry together with its segment. Raise `Corruption` if it is missing or corrupt."""
     for first, blob in segments(index, index, 1)[:1]:
         if first <= index:
             entries = expanded(first, blob)
@@ -249,10 +226,8 @@ def find(segments: ReadSegments, index: int) -> EntryLocation:
 def read_runs(segments: ReadSegments, first: int, last: int, limit: int) -> Iterator[Run]:
     """Yield the entries from ``first`` to ``last``, verifying each run and its link to the one before.
 
-    Stops after ``limit`` sealed bytes, but yields at least one entry.
-
-    Raises:
-        Corruption: For the first entry that is missing or corrupt, after all earlier ones were yielded.
+    Stops after ``limit`` sealed bytes, but yields at least one entry. Raises `Corruption` for the first
+    entry that is missing or corrupt, after all earlier ones were yielded.
     """
     expected, size = first, 0
     before: Run | None = None
@@ -356,17 +331,12 @@ def all_segments(segments: ReadSegments) -> Iterator[list[tuple[int, bytes]]]:
 
 
 def valid_prefix(first: int, blob: bytes, pruned: int = 0) -> tuple[Entry[Any] | None, int]:
-    """Find the last valid entry of a segment.
+    """Return a segment's last entry before any corruption (or None), and the highest index it may have held.
 
-    Args:
-        pruned: The last pruned index. Corruption up to this entry is ignored.
-
-    Returns:
-        The last entry before any corruption (or None), and the highest index that the segment may
-        have held according to its head. If the head is corrupt, the segment may have been
-        truncated. No entry is valid then, and the segment is assumed to have held the maximum
-        number of entries. An overestimate only delays the replica, but an underestimate would make
-        it forget acknowledged entries.
+    Corruption up to the index ``pruned`` is ignored. If the head is corrupt, the segment may have been
+    truncated. No entry is valid then, and the segment is assumed to have held the maximum number of
+    entries. An overestimate only delays the replica, but an underestimate would make it forget
+    acknowledged entries.
     """
     try:
         last = _last_of(first, blob)

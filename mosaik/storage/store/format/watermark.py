@@ -133,11 +133,7 @@ class Watermark:
 
     @classmethod
     def create(cls, path: Path, header: Header) -> Self:
-        """Create a watermark without marks, atomically replacing any existing file.
-
-        Raises:
-            StorageFull, StorageUnavailable: The file cannot be written.
-        """
+        """Create a watermark without marks, atomically replacing any existing file."""
         pair = _Pair(0)
         body = _header_body(header)
         image = bytearray(2 * SLOT_SIZE)
@@ -164,13 +160,7 @@ class Watermark:
 
     @classmethod
     def open(cls, path: Path) -> Self | None:
-        """Open a watermark, or return None if the file does not exist.
-
-        Raises:
-            CorruptEntry: Both slots of a pair are corrupt, or the file is not a watermark.
-            StorageMismatch: A newer version of mosaik wrote it.
-            StorageUnavailable: The file cannot be opened.
-        """
+        """Open a watermark, or return None if the file does not exist."""
         try:
             descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         except FileNotFoundError:
@@ -194,9 +184,6 @@ class Watermark:
 
         A process that was killed, or whose sync failed, may have left marks only in the kernel's
         cache. `lower` relies on the marks that were read being on the disk.
-
-        Raises:
-            OSError: The write or the sync failed.
         """
         # Rewrite the file: after a failed sync, the kernel may consider pages clean that are not on
         # the disk.
@@ -233,11 +220,7 @@ class Watermark:
         return bool(self._pending) and time.monotonic() - self._pending_since >= MAX_LAG
 
     def flush(self) -> None:
-        """Write the pending marks with one sync.
-
-        Raises:
-            OSError: The write or the sync failed. The marks stay pending.
-        """
+        """Write the pending marks with one sync. After an `OSError` they stay pending."""
         if self._committed:
             self.write_header(self.header._replace(write_epoch=self.header.open_epoch))
             self._committed = False
@@ -257,12 +240,8 @@ class Watermark:
     def lower(self, log: bytes, to: Mark) -> None:
         """Lower a log's mark durably. Call this before removing entries that the mark covers.
 
-        Args:
-            to: The last entry that will remain, with the record's current revision. The next
-                revision would cause a false alarm if the transaction never commits.
-
-        Raises:
-            OSError: The write or the sync failed.
+        ``to`` is the last entry that will remain, with the record's current revision. The next revision
+        would cause a false alarm if the transaction never commits.
         """
         if log in self._pending:
             self._pending[log] = to
@@ -274,12 +253,7 @@ class Watermark:
         self._sync()
 
     def remove(self, log: bytes) -> None:
-        """Remove a log's mark durably.
-
-        Raises:
-            OSError: The write or the sync failed. The log keeps its pair of slots, so that a retry
-                can free it.
-        """
+        """Remove a log's mark durably. After an `OSError` the log keeps its slots, for a retry to free."""
         pair = self._logs.get(log)
         if pair is not None:
             self._put(pair, _FREE, b"")

@@ -47,13 +47,10 @@ class CorruptionOutcome(StrEnum):
 
 
 class StoreImage(NamedTuple):
-    """A copy of a store's files at one point of the workload.
+    """A copy of a store's files after the workload's step ``last``.
 
-    Attributes:
-        name: A description of that point, for messages.
-        before: The files before the last batch was written.
-        last: The last step that the image contains.
-        is_watermarked: Whether the watermark covers the last batch.
+    ``before`` has the files before the last batch. If ``is_watermarked``, the watermark covers that
+    batch.
     """
 
     name: str
@@ -75,13 +72,10 @@ class StoreImage(NamedTuple):
 
 
 class FileCorruption(NamedTuple):
-    """A modification of one file.
+    """A modification of one file, relative to the store's directory, at the byte offset ``at``.
 
-    Attributes:
-        path: The file, relative to the store's directory.
-        at: The byte offset.
-        kind: `flip` flips one bit, `zero` zeroes up to a sector, and `cut` truncates the file.
-        amount: The bit number for `flip`, or the number of bytes for `zero`.
+    `flip` flips bit number ``amount``, `zero` zeroes ``amount`` bytes (up to a sector), and `cut`
+    truncates.
     """
 
     path: str
@@ -130,11 +124,7 @@ class StoreImages(NamedTuple):
 
 
 def build_images(context: RuleContext) -> StoreImages:
-    """Write the long workload, reopening the store halfway, and take the images.
-
-    Raises:
-        NotApplicable: The store has no local files.
-    """
+    """Write the long workload, reopening the store halfway, and take the images."""
     directory = context.make_fast_directory("corruption")
     worker = context.open_in_worker(directory)
     context.require_files(directory)

@@ -20,10 +20,7 @@ _SAMPLES: Final = 200
 class CrashState(NamedTuple):
     """A crash point, and the unsynced changes that had reached the disk when the power failed.
 
-    Attributes:
-        persisted: The numbers of the changes that reached the disk.
-        torn: For each torn write among them, the sectors that reached the disk.
-        holes: Whether a file's length may reach the disk before its data. See `CrashPoint.tree`.
+    ``torn`` has the persisted sectors of each torn write. For ``holes``, see `CrashPoint.tree`.
     """
 
     point: CrashPoint

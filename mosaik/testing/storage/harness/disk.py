@@ -97,10 +97,8 @@ class _TrackedChange(NamedTuple):
 class Inode:
     """A file or directory: its durable contents and the changes since.
 
-    Attributes:
-        size: The file's length as processes see it.
-        is_mapped: Whether it has a writable shared mapping, whose writes cannot be traced.
-        is_synced: Whether it is ever synced, which suggests that the store relies on its contents.
+    ``size`` is the length that processes see. ``is_mapped`` means a writable shared mapping, whose
+    writes cannot be traced. ``is_synced`` (ever) suggests that the store relies on its contents.
     """
 
     def __init__(self, number: int, *, directory: bool) -> None:
@@ -188,10 +186,8 @@ class _InodeSnapshot(NamedTuple):
 class CrashPoint:
     """The state of the disk model at a moment when the power may fail.
 
-    Attributes:
-        acknowledged: The last acknowledged step, or -1 if the store had not finished opening.
-        before: A description of the next event, for messages.
-        reply: The reply that the worker sent just before this point, if any.
+    ``acknowledged`` is the last such step, or -1 if the store had not finished opening. ``before``
+    describes the next event, and ``reply`` is what the worker sent just before this point, if anything.
     """
 
     def __init__(
@@ -234,9 +230,7 @@ class CrashPoint:
     def feasible_subset(self, chosen: Collection[int], *, holes: bool = False) -> frozenset[int]:
         """Return the chosen changes that a file system could persist without the unchosen ones.
 
-        Args:
-            chosen: Numbers of changes.
-            holes: Allow an append to be persisted without earlier appends.
+        With ``holes``, an append may be persisted without earlier appends.
         """
         blocked: set[int] = set()
         not_grown: set[int] = set()
@@ -276,11 +270,8 @@ class CrashPoint:
     ) -> FileTree:
         """Return the files found after a reboot if the given unsynced changes reached the disk.
 
-        Args:
-            persisted: The numbers of those changes.
-            torn: For each torn write, the sectors that reached the disk.
-            holes: A torn append extends the file to its full length, and the missing sectors are
-                zeros.
+        ``torn`` has the persisted sectors of each torn write. With ``holes``, a torn append extends the
+        file to its full length, and the missing sectors are zeros.
         """
         result: dict[str, bytes | None] = {}
 
@@ -304,12 +295,7 @@ class CrashPoint:
 
 
 class DiskModel:
-    """A directory tree that starts empty, and every change made to it.
-
-    Attributes:
-        nodes: Every inode ever created, by number.
-        acknowledged: The last acknowledged step, copied into each new crash point.
-    """
+    """A directory tree that starts empty, with every inode ever created in it and every change made to it."""
 
     def __init__(self) -> None:
         self.nodes = [Inode(0, directory=True)]
@@ -340,11 +326,7 @@ class DiskModel:
         return node
 
     def name(self, names: Sequence[tuple[str, int | None]], call: str, ended: int) -> None:
-        """Atomically bind paths to inode numbers, or unbind them with None.
-
-        Raises:
-            KeyError: A parent directory does not exist.
-        """
+        """Atomically bind paths to inode numbers, or unbind them with None."""
         changed: list[tuple[int, str, int | None]] = []
         for path, target in names:
             parent = self.find(str(PurePosixPath(path).parent))
@@ -373,13 +355,7 @@ class DiskModel:
             self.nodes[number].changes.append(_TrackedChange(change, SyncState.PENDING, ended))
 
     def sync(self, synced: Sequence[Inode], began: int, state: SyncState) -> None:
-        """Record a sync of some inodes.
-
-        Args:
-            began: The position in the trace at which the sync began. It covers only earlier
-                changes.
-            state: `DURABLE` if the sync succeeded, `DOUBTFUL` if it failed.
-        """
+        """Record a sync of the changes before the trace position ``began``; `DOUBTFUL` if the sync failed."""
         done = {
             tracked.change.number
             for node in synced

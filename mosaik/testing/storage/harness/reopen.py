@@ -19,11 +19,7 @@ _MAX_STORE_BYTES: Final = 64 << 20
 
 
 def read_tree(directory: Path) -> FileTree:
-    """Return the files in a directory, which is what killing the process now would leave.
-
-    Raises:
-        NotVerifiable: The files are too large to copy repeatedly.
-    """
+    """Return the files in a directory, which is what killing the process now would leave."""
     size = sum(path.stat().st_size for path in directory.rglob("*") if path.is_file())
     if size > _MAX_STORE_BYTES:
         raise NotVerifiable(
@@ -41,11 +37,8 @@ class Reopener:
     """Opens the store in one directory repeatedly, each time with different files.
 
     One worker is reused while the store opens successfully. After any failure a new one is started.
-
-    Args:
-        directory: The directory that identifies the store. Its contents are replaced.
-        limit: The last workload step that the store may hold.
-        isolated: Use a new worker for every observation.
+    With ``isolated``, every observation gets a new one. ``limit`` is the last workload step that the
+    store may hold.
     """
 
     def __init__(

@@ -34,10 +34,8 @@ class _OpenFile:
 class SyscallReplay:
     """Replays the system calls of consecutive processes into one `DiskModel`.
 
-    Each process must have opened all of its files while it was traced.
-
-    Args:
-        root: The directory to model. It must have been empty at the start.
+    Each process must have opened all of its files while it was traced. ``root`` must have started
+    empty.
     """
 
     def __init__(self, root: Path) -> None:
@@ -47,20 +45,14 @@ class SyscallReplay:
         self._unnoticed_failure: Syscall | None = None
 
     def add_process(self, calls: Iterable[Syscall]) -> Self:
-        """Replay the calls of a new process, traced from before it opened the store.
-
-        Raises:
-            NotVerifiable: The model cannot follow a call.
-        """
+        """Replay the calls of a new process, traced from before it opened the store."""
         self._files = {}
         return self.add_calls(calls)
 
     def add_calls(self, calls: Iterable[Syscall], unnoticed_failure: Syscall | None = None) -> Self:
         """Replay more calls of the current process.
 
-        Args:
-            unnoticed_failure: One of the calls, to be treated as a sync that failed just before the
-                process died, so that the process could not react.
+        The call ``unnoticed_failure`` is treated as a sync that failed just before the process died.
         """
         self._unnoticed_failure = unnoticed_failure
         for call in calls:

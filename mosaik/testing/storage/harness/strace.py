@@ -50,13 +50,7 @@ _NUMBER: Final = re.compile(r"(?<![\w.])(?:0x[0-9a-f]+|-?\d+)\b")
 
 
 class Descriptor(NamedTuple):
-    """A file descriptor in a traced call.
-
-    Attributes:
-        number: The descriptor, or -1 for the working directory.
-        path: The file's path at the time of the call.
-        deleted: Whether the file had been unlinked.
-    """
+    """A file descriptor, or -1 for the working directory, with its path at the time of a traced call."""
 
     number: int
     path: str
@@ -66,13 +60,9 @@ class Descriptor(NamedTuple):
 class Syscall(NamedTuple):
     """A completed system call.
 
-    Attributes:
-        text: The arguments as strace printed them.
-        result: The return value, negative on failure.
-        opened: The descriptor that the call returned, if any.
-        is_injected: Whether strace faked the result without calling the kernel.
-        began: The position in the trace at which the call began.
-        ended: The position in the trace at which it returned.
+    ``text`` has the arguments as strace printed them, and ``result`` is negative on failure. If
+    ``is_injected``, strace faked it without calling the kernel. ``began`` and ``ended`` are positions
+    in the trace.
     """
 
     thread: int
@@ -201,18 +191,11 @@ def require_strace() -> None:
 def trace_syscalls(
     worker: WorkerProcess, *inject: str, content: bool = True
 ) -> Generator[list[Syscall]]:
-    """Trace all threads of a worker for the duration of a `with` block.
+    """Trace all threads of a worker during a `with` block. The yielded list is filled when the block ends.
 
-    Args:
-        *inject: strace fault specifications, such as `fdatasync:error=EIO:when=1`. Calls are
-            counted per thread from the start of the block.
-        content: Record the written data too. This is slow for large writes.
-
-    Yields:
-        A list that is filled with the calls when the block ends.
-
-    Raises:
-        NotVerifiable: The worker cannot be traced.
+    ``inject`` takes strace faults such as `fdatasync:error=EIO:when=1`, which count calls per thread
+    from the start of the block. ``content`` records the written data too, which is slow for large
+    writes.
     """
     require_strace()
     worker.request("traceable")

@@ -52,11 +52,7 @@ def corrupt_data(context: RuleContext) -> None:
 def check_corruption(
     context: RuleContext, directory: Path, image: StoreImage, corruption: FileCorruption
 ) -> CorruptionOutcome:
-    """Open the image with a corruption applied, and return how the store reacted.
-
-    Raises:
-        RuleViolation: The store silently served wrong or incomplete data.
-    """
+    """Open the image with a corruption applied, and return how the store reacted."""
     outcome, observed = classify_corruption(
         context, directory, image, corruption.apply_to(image.tree)
     )

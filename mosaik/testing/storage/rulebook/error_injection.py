@@ -46,14 +46,10 @@ _FIRST_CALLS: Final = 2
 
 
 class FaultedCommit(NamedTuple):
-    """A commit into which a fault was injected.
+    """A commit into which a fault was injected, with the worker's `ack` or `failed` reply.
 
-    Attributes:
-        reply: The worker's `ack` or `failed` reply.
-        before: The system calls before the commit.
-        faulted: The system calls of the commit. After a large commit their data is not recorded.
-        fault: A description of the fault, for messages.
-        unnoticed_failure: See `SyscallReplay.add_calls`.
+    ``before`` has the earlier system calls and ``faulted`` the commit's, without data after a large
+    commit. For ``unnoticed_failure``, see `SyscallReplay.add_calls`.
     """
 
     worker: WorkerProcess
@@ -108,14 +104,8 @@ def inject_faults(
 ) -> Iterator[FaultedCommit]:
     """Yield one faulted commit per injection point, each on a new store.
 
-    Args:
-        names: The system calls to fail.
-        error: The errno name, such as `EIO`.
-        large: Make a large commit first, to trigger the engine's deferred work.
-
-    Raises:
-        NotApplicable: The store has no local files.
-        NotVerifiable: The commit makes none of these calls, or cannot be traced.
+    The system calls ``names`` fail with the errno name ``error``. With ``large``, a large commit comes
+    first, to trigger the engine's deferred work.
     """
     for fault in _list_faults(context, names, error, large=large):
         worker, directory, before = prepare_writer(context, NotApplicable)

@@ -92,11 +92,7 @@ def killed_while_writing(context: RuleContext) -> None:
 
 
 def _kill_at_every_call(context: RuleContext) -> None:
-    """Kill the writer at each write and each sync of a commit to two logs.
-
-    Raises:
-        NotVerifiable: strace is missing, the store has no local files, or it makes no such call.
-    """
+    """Kill the writer at each write and each sync of a commit to two logs."""
     writer, directory, _ = prepare_writer(context)
     writer.kill()
     before = read_tree(directory)
@@ -233,11 +229,7 @@ def prepare_writer(
 
 
 def _kill_read_lose_power(context: RuleContext, kill: str) -> bool:
-    """Kill a writer at a sync, recover and commit in a new process, then simulate power failures.
-
-    Returns:
-        True if the kill was triggered.
-    """
+    """Kill a writer at a sync, commit in a new process, then cut the power. Return True if the kill fired."""
     writer, directory, calls = prepare_writer(context)
     seed, steps = context.seed, TWO_LOG_STEP
     with trace_syscalls(writer, kill) as last_calls:

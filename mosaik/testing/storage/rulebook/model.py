@@ -51,12 +51,7 @@ def matches_model_with_restarts(context: RuleContext) -> None:
 def check_sequences(
     context: RuleContext, *, with_restarts: bool, examples: int = EXAMPLES, steps: int = STEPS
 ) -> None:
-    """Check `examples` random sequences of at most `steps` operations, generated from the context's seed.
-
-    Raises:
-        RuleViolation: The store differs from the model. The exception's notes list the steps.
-        NotVerifiable: Hypothesis is not installed.
-    """
+    """Check `examples` random sequences of at most `steps` operations, generated from the context's seed."""
     try:
         from hypothesis import HealthCheck, Phase, seed, settings
         from hypothesis.stateful import run_state_machine_as_test

@@ -58,11 +58,7 @@ class Recording(NamedTuple):
 
 
 def record(context: RuleContext) -> Recording:
-    """Trace a worker that writes the first `STEPS` steps of the workload.
-
-    Raises:
-        NotVerifiable: strace is missing, or the trace does not explain the store's files.
-    """
+    """Trace a worker that writes the first `STEPS` steps of the workload."""
     directory = context.make_fast_directory("power")
     worker = context.start_worker()
     with trace_syscalls(worker) as calls:

@@ -33,11 +33,7 @@ REPLY_TIMEOUT: Final = 20.0
 
 
 class WorkerDied(RuleViolation):
-    """A worker process exited unexpectedly.
-
-    Attributes:
-        status: The exit status, or the negated signal number.
-    """
+    """A worker process exited unexpectedly. ``status`` is the exit status, or the negated signal number."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -51,8 +47,7 @@ class WorkerTimeout(RuleViolation):
 class WorkerProcess:
     """A handle to a worker process, which opens and uses one store on command.
 
-    Attributes:
-        status: The exit status or negated signal number, or None until the worker has been reaped.
+    ``status`` is the exit status or negated signal number, or None until the worker has been reaped.
     """
 
     def __init__(
@@ -75,11 +70,7 @@ class WorkerProcess:
             self._channel.send(json.dumps([name, *arguments]).encode())
 
     def receive(self, timeout: float = REPLY_TIMEOUT) -> str:
-        """Return the next reply, or an empty string if the worker has exited.
-
-        Raises:
-            WorkerTimeout: No reply arrived within `timeout` seconds.
-        """
+        """Return the next reply within `timeout` seconds, or an empty string if the worker has exited."""
         self._channel.settimeout(timeout)
         try:
             return self._channel.recv(MAX_PACKET_SIZE).decode()
@@ -92,12 +83,7 @@ class WorkerProcess:
             ) from error
 
     def receive_until(self, *prefixes: str, timeout: float = REPLY_TIMEOUT) -> list[str]:
-        """Return all replies up to and including the first that starts with one of `prefixes`.
-
-        Raises:
-            WorkerDied: The worker exited first.
-            WorkerTimeout: The worker sent nothing for `timeout` seconds.
-        """
+        """Return all replies through the first that starts with a prefix. Wait `timeout` seconds for each."""
         lines: list[str] = []
         while not (lines and lines[-1].startswith(prefixes)):
             line = self.receive(timeout)
