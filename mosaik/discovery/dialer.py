@@ -60,11 +60,8 @@ class BootstrapStatus(NamedTuple):
 class _Target(NamedTuple):
     """A peer or address to dial.
 
-    Attributes:
-        key: The key of the target's backoff state.
-        is_required: Dial it even if the node has enough neighbours.
-        unknown_only: The address is a host name, and only a peer missing from the catalog is
-            accepted.
+    One that ``is_required`` is dialled even if the node has enough neighbours. With ``unknown_only``,
+    the address is a host name, and only a peer missing from the catalog is accepted.
     """
 
     key: _Key

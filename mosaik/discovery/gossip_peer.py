@@ -29,11 +29,8 @@ _FLUSH_INTERVAL: Final = 0.05
 class GossipPeer:
     """A neighbour: a peer with which this node has a gossip link.
 
-    Attributes:
-        created_at: The event loop's time when the link was established.
-        last_heard: The event loop's time of the last received message.
-        has_synced: Whether the peer's full catalog has arrived at least once.
-        work_size: The bytes of memory that the received items take until they are processed.
+    Times are the event loop's. ``has_synced`` is set once the peer's full catalog has arrived.
+    ``work_size`` is the bytes of memory that the received items take until they are processed.
     """
 
     def __init__(self, link: Link, config: DiscoveryConfig) -> None:

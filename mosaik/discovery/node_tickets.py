@@ -107,11 +107,7 @@ def _load_issuer_keys(group: GroupSection, allow_group_access: bool) -> list[Ver
 
 
 def build_validator(group: GroupSection, *, allow_group_access: bool = False) -> Jwt | None:
-    """Return the validator for the configured group, or None if it requires no tickets.
-
-    Raises:
-        ConfigError: A key file cannot be used, or an issuer or audience is set without keys.
-    """
+    """Return the validator for the configured group, or None if it requires no tickets."""
     if not group.issuer_keys:
         if group.issuer is not None or group.audience is not None:
             raise ConfigError(

@@ -28,10 +28,8 @@ SENDER_SHARE: Final = 0.75
 class TokenBucket:
     """A limit on the entries and bytes sent in one direction of a link.
 
-    It allows a burst of two full catalogs, and at least two more in each announce interval.
-
-    Args:
-        share: The fraction of the limit to allow.
+    It allows a burst of two full catalogs, and at least two more in each announce interval. ``share``
+    is the fraction of that to allow.
     """
 
     def __init__(self, config: DiscoveryConfig, now: float, share: float = 1.0) -> None:

@@ -91,9 +91,7 @@ _signed: Codec[_Signed] = Codec(_Signed, limit=256)
 class SignedDeparture(msgspec.Struct, frozen=True):
     """A peer's announcement that it is leaving the network, with a verified signature.
 
-    Attributes:
-        version: The version of the peer's last entry. Entries up to it are invalid.
-        time_ms: The time of departure, in milliseconds since 1970.
+    The peer's entries up to ``version`` are invalid. ``time_ms`` counts from 1970.
     """
 
     network: Digest

@@ -19,8 +19,7 @@ _MAX_DIGITS: Final = 64
 def parse_strict_object(raw: bytes) -> dict[str, Any]:
     """Parse a JSON object that `canonical_json` can encode, and in which no name occurs twice.
 
-    Raises:
-        ValueError: The input is anything else. The message never quotes the input.
+    Anything else raises a `ValueError`, whose message never quotes the input.
     """
     try:
         value: dict[str, Any] = json.loads(raw.decode(), object_pairs_hook=_unique)
@@ -35,11 +34,7 @@ def parse_strict_object(raw: bytes) -> dict[str, Any]:
 
 
 def canonical_json(value: Any) -> str:
-    """Encode a value with sorted names, no spaces and only ASCII. `1`, `1.0` and `true` differ.
-
-    Raises:
-        ValueError: JSON cannot represent the value exactly, or it is nested too deeply.
-    """
+    """Encode a value with sorted names, no spaces and only ASCII. `1`, `1.0` and `true` differ."""
     _check_plain(value, MAX_DEPTH)
     return json.dumps(value, sort_keys=True, separators=(",", ":"), allow_nan=False)
 

@@ -99,11 +99,9 @@ def _digest(validator: TicketValidator, name: str) -> Digest:
 def watch_validators(
     validators: Iterable[TicketValidator], changed: Callable[[], None]
 ) -> Callable[[], None]:
-    """Call `changed` whenever one of the validators changes. See `ChangingValidator`.
+    """Call `changed` whenever a `ChangingValidator` changes. Return a function that unsubscribes.
 
-    Returns:
-        A function that unsubscribes. The validators keep a reference to `changed` until it is
-        called.
+    The validators keep a reference to `changed` until then.
     """
     subscriptions = ExitStack()
     for validator in validators:
@@ -119,18 +117,9 @@ def has_same_keys(one: TicketValidator, other: TicketValidator) -> bool:
 
 
 def valid_until(validators: Sequence[TicketValidator], entry: PeerEntry, now: float) -> Expiration:
-    """Return the time until which an entry satisfies all of the validators.
+    """Return the time until which an entry satisfies all of the validators, or raise `InvalidTicket`.
 
-    Args:
-        validators: The validators. One ticket may satisfy several validators of its class.
-        entry: The peer's discovery entry.
-        now: The node's wall clock, in seconds since 1970.
-
-    Returns:
-        The earliest of the validators' expirations, or never if there are no validators.
-
-    Raises:
-        InvalidTicket: A validator accepts none of the entry's tickets.
+    That is never if there are none. One ticket may satisfy several. ``now`` is in seconds since 1970.
     """
     expirations = [ticket_expiration(validator, entry, now) for validator in validators]
     return min(expirations, default=Expiration.never())
@@ -139,14 +128,8 @@ def valid_until(validators: Sequence[TicketValidator], entry: PeerEntry, now: fl
 def ticket_expiration(validator: TicketValidator, entry: PeerEntry, now: float) -> Expiration:
     """Return the latest expiration among the entry's tickets that a validator accepts.
 
-    Args:
-        validator: The validator.
-        entry: The peer's discovery entry.
-        now: The node's wall clock, in seconds since 1970.
-
-    Raises:
-        InvalidTicket: No ticket is accepted. `reason` combines the individual reasons, and
-            `retry_at` is the earliest retry time.
+    ``now`` is in seconds since 1970. If none is accepted, the `InvalidTicket` combines the individual
+    reasons and has the earliest `retry_at`.
     """
     try:
         kind = class_of(validator)

@@ -257,11 +257,8 @@ class Multiplexer:
 class Substream(BaseLink):
     """One stream of a `Multiplexer`. It has its own channel binding, frame limit and close.
 
-    Attributes:
-        limit: The size limit of the next incoming frame, in bytes.
-        fragments: The part of the next incoming frame that has arrived.
-        outgoing: The frames of the shared link that wait for this stream's turn.
-        queued: Their size in bytes.
+    ``limit`` bounds the next incoming frame in bytes, and ``fragments`` is what has arrived of it.
+    ``outgoing`` holds the link's frames that wait for this stream's turn, ``queued`` bytes in all.
     """
 
     def __init__(self, multiplexer: Multiplexer, id_: int, *, initiator: bool) -> None:

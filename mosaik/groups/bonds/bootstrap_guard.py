@@ -158,10 +158,8 @@ class BootstrapGuard:
     def after_step(self, view: View) -> None:
         """Log what the replica waits for, and how its settings differ from its peers'.
 
-        Raises:
-            GroupMismatch: The replica has no log and no cluster to join, and a peer's settings
-                differ.
-            StorageMismatch: The replica would bootstrap beside an unserved log.
+        Raises if the replica has no log and no cluster to join while a peer's settings differ, or if it
+        would bootstrap beside an unserved log.
         """
         mismatches = self._mesh.comparisons.take_new_mismatches()
         if view.bootstrap_progress is not None:

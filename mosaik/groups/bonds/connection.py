@@ -90,10 +90,8 @@ class _Timing(NamedTuple):
 class SharedConnection:
     """A link that carries the bonds of many groups with one peer, after a first handshake on it.
 
-    Attributes:
-        entry: The newest entry that the peer has sent.
-        turns: The groups that want to dial; see `BondPacer`.
-        handshakes: Held during an outgoing handshake.
+    ``entry`` is the newest that the peer has sent. ``turns`` holds the groups that want to dial; see
+    `BondPacer`. ``handshakes`` is held during an outgoing handshake.
     """
 
     def __init__(self, link: Link, entry: SignedPeerEntry, host: ConnectionHost) -> None:

@@ -68,11 +68,8 @@ _SETTLE_POLL: Final = 0.05
 class BondPacer:
     """The turns of one group's dials on shared connections.
 
-    Args:
-        view: Returns the state of the replica, or None while its log is not open.
-
-    Attributes:
-        unheard: The peers that have sent nothing on their newest bond. Their log may not be open yet.
+    ``view`` returns None while the replica's log is not open. The peers in ``unheard`` have sent
+    nothing on their newest bond, so their log may not be open yet.
     """
 
     def __init__(
@@ -159,11 +156,8 @@ class _RetryState(NamedTuple):
 class PeerSearch:
     """The scheduler of dials to unverified peers.
 
-    Args:
-        candidates: Returns the entries of the unverified peers. It is called before each attempt.
-        neighbours: Returns the peers that discovery is connected to.
-        admits: Checks a peer's tickets, which may be slow.
-        attempt: Dials a peer at one address, and returns True if there is a bond afterwards.
+    ``candidates`` is called before each attempt. ``admits`` checks a peer's tickets, which may be slow.
+    ``attempt`` dials one address, and returns True if there is a bond afterwards.
     """
 
     def __init__(

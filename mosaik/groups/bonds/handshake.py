@@ -51,9 +51,7 @@ class HandshakeFailed(GroupError):
 class Handshake:
     """This node's side of the handshakes of one group.
 
-    Args:
-        other: The peer's group id, if the link is for a comparison and not for a bond.
-        connection_of: Returns the connection of which a link is a stream. It carries the entries.
+    ``other`` is the peer's group id, if the link is for a comparison and not for a bond.
     """
 
     def __init__(
@@ -100,13 +98,7 @@ class Handshake:
     async def initiate(
         self, link: Link, entry: SignedPeerEntry, machine: MachineInfo, timeout: float
     ) -> tuple[SignedPeerEntry, HandshakeEnd]:
-        """Send this node's proof to a dialled peer. Return the peer's entry and its verified reply.
-
-        Raises:
-            HandshakeFailed: The acceptor does not know the key, or sent an invalid frame.
-            LinkClosed: The acceptor closed the link.
-            TimeoutError: The acceptor did not reply.
-        """
+        """Send this node's proof to a dialled peer. Return the peer's entry and its verified reply."""
         link.limit_frames(MAX_HANDSHAKE, once=True)
         self.start(link, entry, machine)
         end = await receive(link, end_codec, timeout)

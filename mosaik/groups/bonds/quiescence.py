@@ -100,13 +100,8 @@ class Quiescence:
     def check(self, core: Consensus | None, config: ConsensusConfig, now: float) -> float | None:
         """Become quiescent if possible, and answer a leader's `Quiesce`.
 
-        Args:
-            core: The core, or None if there is none or it has inputs waiting.
-            config: The timeouts in force.
-            now: The event loop's time.
-
-        Returns:
-            The time of the core's next step if the replica has just become quiescent.
+        Returns the loop time of the core's next step if the replica has just become quiescent. ``core``
+        is None if there is none or it has inputs waiting.
         """
         if self.is_queued:
             self._request_step()  # A request or a message has caused this turn.

@@ -44,9 +44,8 @@ class _Mismatch(NamedTuple):
 class SchemaCheck:
     """This node's side of the schema comparisons of one group, and their results.
 
-    Args:
-        schemas: The command schema of each machine version, starting with version 1.
-        status: Returns the current ``cluster_id`` and ``in_force`` of `MachineInfo`.
+    ``schemas`` starts with version 1. ``status`` returns ``cluster_id`` and ``in_force`` of
+    `MachineInfo`.
     """
 
     def __init__(

@@ -32,11 +32,7 @@ class _Exchange:
 
 
 class PeerStatuses:
-    """What the peers of one group last said about themselves.
-
-    Attributes:
-        describe: Returns this node's own status. Requests are ignored until it is set.
-    """
+    """What the peers of one group last said about themselves. It answers only once ``describe`` is set."""
 
     def __init__(self, bonds: Bonds) -> None:
         self._bonds = bonds

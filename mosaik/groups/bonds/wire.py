@@ -55,11 +55,8 @@ class MachineInfo(msgspec.Struct, frozen=True, array_like=True):
 class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
     """The initiator's first frame.
 
-    Attributes:
-        proof: The proof of the group key; see `GroupKey.proof`.
-        entry: The initiator's signed entry. Empty on a shared connection, which has sent it.
-        own_group: The initiator's group id, if it runs another group of the same family and
-            requests a `Comparison` instead of a bond.
+    ``entry`` is empty on a shared connection, which has sent it. ``own_group`` is set if the initiator
+    runs another group of the same family and requests a `Comparison` instead of a bond.
     """
 
     network: _Id
@@ -87,10 +84,8 @@ class HandshakeEnd(msgspec.Struct, frozen=True, array_like=True):
 class Comparison(msgspec.Struct, frozen=True, array_like=True):
     """The components of the sender's group id; see `mosaik.groups.bonds.comparison`.
 
-    Attributes:
-        proof: The acceptor's proof of the group key. Empty from the initiator, which has sent its
-            proof.
-        components: None if the receiver lacks a ticket that the sender requires.
+    ``proof`` is empty from the initiator, which has sent its own. ``components`` is None if the
+    receiver lacks a ticket that the sender requires.
     """
 
     proof: Annotated[bytes, Meta(max_length=32)]

@@ -175,11 +175,8 @@ class Activity:
     ) -> None:
         """Add an event to the timeline and log it.
 
-        Args:
-            kind: The event's name. It becomes the log record's ``event`` attribute.
-            detail: Text for the log only. The text of an error belongs here, because it may contain
-                application data.
-            fields: Further attributes of the log record.
+        ``kind`` becomes the log record's ``event`` attribute. ``detail`` goes only to the log: the text
+        of an error belongs there, because it may contain application data.
         """
         self.remember(kind, message, level)
         text = f"{message}: {detail}" if detail else message

@@ -47,13 +47,7 @@ async def _wait_for_catch_up(running: RunningGroup) -> None:
 
 
 async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
-    """Yield the bytes of a backup of the committed log, or of the whole log if the cluster is lost.
-
-    Raises:
-        StorageUnavailable: The store is not open or closes meanwhile, or this node cannot catch up.
-        SnapshotUnavailable, InvalidSnapshot: The log's snapshot is missing or corrupt.
-        CorruptEntry: An entry is corrupt, or the log has a suspect tail.
-    """
+    """Yield the bytes of a backup of the committed log, or of the whole log if the cluster is lost."""
     if running.store is None:
         raise running.store_unavailable()
     lost = running.view is not None and running.view.lost

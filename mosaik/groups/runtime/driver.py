@@ -95,14 +95,7 @@ _STEP_BYTES: Final = 128 * 1024
 
 
 class Driver:
-    """The driver of one group's replica on this node.
-
-    Args:
-        on_left: Called when this replica has been removed at its own request.
-
-    Attributes:
-        guard: Decides whether the replica may bootstrap while it has no log.
-    """
+    """The driver of one group's replica. ``on_left`` reports its removal at its own request."""
 
     def __init__(
         self,

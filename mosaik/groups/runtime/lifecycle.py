@@ -112,11 +112,9 @@ _TRANSIENT_ERRORS: Final = (StorageUnavailable, StorageLost, StorageLocked, Stor
 class RunningGroup:
     """One run of a group on this node, shared by all its handles.
 
-    It builds the parts of the runtime. Callers use those parts, and never the driver.
-
-    Args:
-        after: The task of an earlier run of this group, which must end before the store is opened.
-        on_poisoned: Called when the store is poisoned, which affects all groups that share it.
+    It builds the parts of the runtime. Callers use those parts, and never the driver. ``after`` is the
+    task of an earlier run, which must end before the store is opened. ``on_poisoned`` reports a
+    poisoned store, which affects all groups that share it.
     """
 
     def __init__(
@@ -303,12 +301,7 @@ class RunningGroup:
         return True
 
     async def _serve_once(self) -> None:
-        """Open the log and serve until the group is asked to stop.
-
-        Raises:
-            StorageError: The store failed.
-            MosaikError: The group cannot continue.
-        """
+        """Open the log and serve until asked to stop. A `StorageError` means that the store failed."""
         config = self.config
         opened = await open_log(
             self.storage, config, self.node, self.machine, self._last_log, self._corruption
@@ -608,8 +601,7 @@ class RunningGroup:
     ) -> None:
         """Request a change on a best-effort basis. Give up on a timeout or when the last bond ends.
 
-        Args:
-            alone: The change needs no other member, so keep waiting even without bonds.
+        If the change needs no other member (``alone``), keep waiting even without bonds.
         """
         change = self._loop.create_task(self.requests.change(request))
         waiting: list[asyncio.Task[Any]] = [change]

@@ -186,8 +186,7 @@ class LogIO:
 class LogSource:
     """The applier's `EntrySource`: the memory of one core, or else its open log.
 
-    Args:
-        on_error: Called when the store lacks a committed entry that was not pruned.
+    ``on_error`` is called when the store lacks a committed entry that was not pruned.
     """
 
     def __init__(

@@ -67,12 +67,7 @@ def _turn_on(writer: Writer) -> asyncio.Lock:
 
 
 def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
-    """Read the core's initial state from a log. This reads a few entries and does not scan the log.
-
-    Raises:
-        CorruptEntry: A configuration entry that the hard state refers to is missing or corrupt.
-        SnapshotUnavailable: The log is pruned, but records no snapshot of the pruned entries.
-    """
+    """Read the core's initial state from a log. This reads a few entries and does not scan the log."""
     hard, snapshot, pruned = log.hard_state, log.snapshot, log.last_pruned.index
     covered = snapshot.last_included.index if snapshot is not None else 0
     if pruned > covered:
@@ -351,17 +346,9 @@ async def open_log(
 ) -> OpenedLog:
     """Open a group's log on the store's writer thread.
 
-    Args:
-        previous: The log as this run of the group last had it open. The new one continues from it.
-        corruption: A corrupt entry that could not be repaired. The log is opened without it and all
-            later entries.
-
-    Raises:
-        CorruptEntry: An acknowledged entry is corrupt.
-        UnexpectedStore: The store is not the one that the data directory records, or it cannot
-            continue from ``previous``.
-        StorageError: The store cannot be opened.
-        ConfigError: The store's durability does not suit this node or this choice.
+    The log continues from ``previous``, which is how this run of the group last had it open.
+    ``corruption`` is an entry that could not be repaired: the log is opened without it and all later
+    ones.
     """
     identity = _identity_of(config, node)
     decode = Codec[Any](machine.command_type, strict=True).decode

@@ -38,12 +38,7 @@ async def repair(
     fetcher: RepairFetcher,
     stop: asyncio.Event,
 ) -> bool:
-    """Fetch a corrupt entry and its corrupt neighbours, and write them back. Return True on success.
-
-    Args:
-        fetcher: Fetches entries from the peers. It serves their requests from this store meanwhile.
-        stop: Aborts the repair when it is set.
-    """
+    """Fetch a corrupt entry and its corrupt neighbours, and write them back. Return True on success."""
     message = "%s: entry %d is corrupt; requesting it from the other members for up to %g s"
     log.warning(message, name, index, MAX_WAIT)
     try:

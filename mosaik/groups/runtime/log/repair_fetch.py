@@ -47,11 +47,7 @@ RepairReader = Callable[[int, int, EntriesCallback], None]
 class RepairFetcher:
     """Both sides of the repair exchange: it fetches entries and serves the requests of peers.
 
-    Args:
-        is_participating: Returns True if this replica is running and has a log.
-
-    Attributes:
-        reader: Reads this node's log for a peer. None while the store is not open.
+    ``reader`` reads this node's log for a peer, and is None while the store is not open.
     """
 
     def __init__(

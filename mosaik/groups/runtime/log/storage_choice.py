@@ -26,13 +26,7 @@ MEMORY: Final = "memory://"
 
 
 class StorageChoice:
-    """The application's choice of where to store a group's log.
-
-    Args:
-        storage: A backend name or URL, a `Storage`, an open `Store`, or None for the
-            configured store.
-        allow_volatile: Accept a store that loses its data when the process dies.
-    """
+    """The application's choice of where to store a group's log. None stands for the configured store."""
 
     def __init__(
         self,
@@ -50,11 +44,7 @@ class StorageChoice:
         *,
         allow_volatile: bool,
     ) -> StorageChoice:
-        """Validate an argument of ``with_log_storage``. A built-in `Storage` is replaced by its URL.
-
-        Raises:
-            ConfigError: The argument is not a store, or is an incomplete one.
-        """
+        """Validate an argument of ``with_log_storage``. A built-in `Storage` is replaced by its URL."""
         if isinstance(storage, str | Store):
             if storage == "":
                 raise ConfigError(
@@ -68,11 +58,7 @@ class StorageChoice:
         return cls(storage, allow_volatile=allow_volatile)
 
     def resolve(self, node: HostNode) -> StorageChoice:
-        """Return this choice with None replaced by the node's configured store, or by memory.
-
-        Raises:
-            ConfigError: The store is durable but the node's identity is not.
-        """
+        """Return this choice with None replaced by the node's configured store, or by memory."""
         storage = self.storage if self.storage is not None else node.storage_url
         if storage is None:
             storage = MEMORY

@@ -168,10 +168,8 @@ class EntrySource(Protocol):
 class Applier:
     """The component that applies committed entries to a state machine, in order.
 
-    Args:
-        on_applied: Called for each applied chunk with its first index, its term, and one result per
-            entry. The result of an entry that is not a command is None.
-        guard: Runs each turn of applying and handles its exceptions. Nothing is applied after one.
+    ``on_applied`` receives each chunk's first index, its term, and one result per entry (None unless it
+    is a command). ``guard`` runs each turn and handles its exceptions. Nothing is applied after one.
     """
 
     def __init__(
@@ -287,9 +285,7 @@ class Applier:
     def advance(self, target: int, turn_start: float | None = None) -> None:
         """Apply entries up to ``target``, over several turns if necessary.
 
-        Args:
-            turn_start: The ``perf_counter`` time at which this turn began, if it has already done other
-                work.
+        ``turn_start`` is the ``perf_counter`` time at which this turn began, if it has done other work.
         """
         self._has_skipped = False
         if target > self._target and not self.is_suspended:

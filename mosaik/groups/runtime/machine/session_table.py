@@ -53,13 +53,7 @@ _MAX_CACHED_PAYLOAD: Final = 256
 
 
 class CachedResult(Struct, frozen=True, gc=False):
-    """The result of a session's command.
-
-    Attributes:
-        applied_at: The log index at which the command was applied.
-        result: The state machine's result.
-        command: What `identify` returned for the entry, to detect the reuse of a sequence number.
-    """
+    """The result of a session's command. ``command``, from `identify`, reveals a reused sequence number."""
 
     applied_at: int
     result: Any
@@ -83,8 +77,7 @@ class SessionState(NamedTuple):
 class ResultDiscarded(NamedTuple):
     """The outcome of a command whose result is no longer cached. This entry was not applied.
 
-    Attributes:
-        first_unanswered: The lowest sequence number that the session still accepts.
+    ``first_unanswered`` is the lowest sequence number that the session still accepts.
     """
 
     first_unanswered: int
@@ -257,12 +250,10 @@ class SessionTable:
     def store_new(
         self, commands: SessionCommands, count: int, cached: dict[int, CachedResult], time_ms: int
     ) -> None:
-        """Record that commands which `are_new` accepted were applied.
+        """Record that the first ``count`` (at least 1) of the commands that `are_new` accepted were applied.
 
-        Args:
-            count: How many of the first ones were applied, at least 1.
-            cached: Their results by sequence number, each from `copy_result`.
-            time_ms: The log time of the last applied command.
+        ``cached`` has their results from `copy_result`, and ``time_ms`` is the log time of the last
+        one.
         """
         session = self._sessions[commands.session]
         session.last_used = time_ms

@@ -67,8 +67,7 @@ class _ScanBudget:
 class Watchers:
     """The server of `EventRequest`s for one state machine.
 
-    Args:
-        barrier: Returns once this member has applied everything that was committed before the call.
+    ``barrier`` returns once this member has applied everything that was committed before the call.
     """
 
     def __init__(

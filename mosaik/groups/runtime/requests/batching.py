@@ -39,11 +39,7 @@ FILLED_COMMANDS: Final = 128
 
 
 class Batcher:
-    """The component that moves commands from the queue into flight.
-
-    Args:
-        dispatch: Sends a batch with its token to the leader. It returns False if that is unreachable.
-    """
+    """Moves commands from the queue into flight. ``dispatch`` returns False if the leader is unreachable."""
 
     def __init__(
         self,
@@ -68,9 +64,7 @@ class Batcher:
     def advance(self, leadership: LeaderTerm | None, now: float, write_error: str = "") -> bool:
         """Check the timeouts and send at most one batch. Return True if another turn could send more.
 
-        Args:
-            write_error: Why this node's store accepts no writes, if so. Queued commands then fail
-                at once.
+        With a ``write_error``, this node's store accepts no writes, and queued commands fail at once.
         """
         queue, in_flight = self._queue, self._in_flight
         self._retry_at = inf

@@ -35,12 +35,7 @@ class CommandCodec:
         self._is_bounded = has_bounded_depth(machine.command_type)
 
     def encode(self, commands: Sequence[Any]) -> list[bytes]:
-        """Encode commands without checking that they can be decoded; see `validate`.
-
-        Raises:
-            CodecError: A command cannot be encoded.
-            FrameTooLarge: A command is too large.
-        """
+        """Encode commands without checking that they can be decoded; see `validate`."""
         try:
             return self._codec.encode_all(commands)
         except CodecError:
@@ -73,11 +68,7 @@ class CommandCodec:
             raise self._invalid_command(command, str(error.__cause__)) from error
 
     def validate(self, commands: Sequence[Any], payloads: Sequence[bytes]) -> None:
-        """Check that every node can decode these payloads into the same types of command.
-
-        Raises:
-            CodecError: A command is not of the machine's command type, or is nested too deeply.
-        """
+        """Check that every node can decode these payloads into the same types of command."""
         try:
             self._codec.validate(commands, payloads)
         except CodecError:
@@ -116,11 +107,7 @@ class CommandCodec:
             self.check(payload)
 
     def check(self, payload: bytes) -> Any:
-        """Return the command in a forwarded payload, or None if it opens or closes a session.
-
-        Raises:
-            CodecError: The payload is neither a valid command nor a valid session entry.
-        """
+        """Return the command in a forwarded payload, or None for a valid session entry; else `CodecError`."""
         command = command_of(payload)
         if command is None:
             return None

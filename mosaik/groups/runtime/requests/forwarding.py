@@ -42,9 +42,8 @@ class _Arrival(NamedTuple):
 class ForwardQueue:
     """Forwarded batches, in the order of their arrival.
 
-    Args:
-        checks: Each raises `CodecError` for a batch with an invalid payload, which would stop
-            replicas if it were committed.
+    Each of ``checks`` raises `CodecError` for an invalid payload, which would stop replicas if
+    committed.
     """
 
     def __init__(self, *checks: Callable[[Sequence[bytes]], object]) -> None:
@@ -70,9 +69,7 @@ class ForwardQueue:
     def admit(self, leading: LeaderTerm | None) -> list[tuple[Bond, Forward]]:
         """Return the batches to append in this turn. Refuse invalid ones, and leave the excess queued.
 
-        Args:
-            leading: This node's term as the leader, or None if it is not the leader or cannot
-                write.
+        ``leading`` is this node's term as the leader, or None if it is not the leader or cannot write.
         """
         admitted: list[tuple[Bond, Forward]] = []
         count = admitted_bytes = 0

@@ -62,10 +62,8 @@ _LATE_REPLY_FRACTION: Final = 0.25
 class InFlight:
     """The batches that were sent and have no outcome yet.
 
-    Attributes:
-        timeout: Seconds after which held commands fail and a silent leader makes outcomes unknown.
-        count, size: The commands of the batches, and their bytes.
-        size_unanswered: The bytes of those that await a reply.
+    After ``timeout`` seconds, held commands fail and a silent leader makes outcomes unknown. ``count``
+    is in commands, ``size`` in bytes, and ``size_unanswered`` is the part that awaits a reply.
     """
 
     def __init__(self, queue: CommandQueue, timeout: float, counters: Counters) -> None:
@@ -116,11 +114,7 @@ class InFlight:
         self._sent.append(batch)
 
     def on_accepted(self, peer: bytes, token: int, first: int, term: int, applied: int) -> None:
-        """Handle the reply that ``peer`` has appended a batch in ``term``, from index ``first`` on.
-
-        Args:
-            applied: This node's applied index.
-        """
+        """Handle the reply that ``peer`` has appended a batch in ``term``, from index ``first`` on."""
         if not self._is_recipient(peer) or not self._sent or self._sent[0].token != token:
             return  # The batch already has an outcome.
         batch = self._sent.popleft()
@@ -262,11 +256,7 @@ class InFlight:
         return min(silent_since + self.timeout, stall_deadline)
 
     def check_timeouts(self, leadership: LeaderTerm | None, now: float, reason: str) -> None:
-        """Give up on the batches if their leader is silent, deposed or commits nothing.
-
-        Args:
-            reason: Why ``leadership`` is None, if it is.
-        """
+        """Give up on the batches if their leader is silent, deposed or commits nothing."""
         self._stale_since = inf if leadership == self._recipient else min(self._stale_since, now)
         if self._sent and self._sent[0].token != self._awaited_token:
             self._awaited_token = self._sent[0].token

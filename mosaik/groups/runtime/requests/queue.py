@@ -79,10 +79,9 @@ class CommandQueue:
         self._next_token = 1
 
     def submit(self, request: Request) -> None:
-        """Queue the commands of a request, or reject them if too many are held.
+        """Queue the commands of a request, or raise `Offline` if too many are held.
 
-        Raises:
-            Offline: The queue is full. A failed future would not stop a caller that never awaits.
+        A failed future would not stop a caller that never awaits.
         """
         count = len(request.payloads)
         if self.count >= MAX_QUEUED_COMMANDS or self.size >= MAX_QUEUED_BYTES:

@@ -73,13 +73,9 @@ def _translate(error_for: Callable[[str], Exception]) -> Generator[None]:
 class Capture:
     """The state of a replica at one log index. Create it on the event loop, between two commands.
 
-    Attributes:
-        digest: The digest of the machine's chunks, once `chunks` has ended. None without a hasher.
-        size: The bytes that `chunks` has yielded.
-        unavailable: The class name of a cached result that could not be encoded, if there was one.
-
-    Raises:
-        SnapshotUnavailable: The machine's ``snapshot()`` raised.
+    ``digest`` covers the machine's chunks once `chunks` has ended, and is None without a hasher.
+    ``size`` is the bytes yielded. ``unavailable`` names the class of a cached result that could not be
+    encoded.
     """
 
     def __init__(
@@ -212,13 +208,7 @@ async def read_sessions(
 
 
 async def restore(machine: AnyMachine, archive: SnapshotArchive, snapshot: SnapshotRef) -> Restored:
-    """Restore a machine from a verified snapshot. After an error, its state is undefined.
-
-    Raises:
-        InvalidSnapshot: The snapshot is in a newer layout, or has changed since it was verified.
-        SnapshotUnavailable: The snapshot cannot be read.
-        ApplyError: The machine's ``restore()`` raised.
-    """
+    """Restore a machine from a verified snapshot. After an error, its state is undefined."""
     return await _read(machine, archive, snapshot, machine.restore)
 
 

@@ -44,9 +44,8 @@ _KEPT: Final = 4
 class StateDigests:
     """The snapshot points and state digests of one group on this node.
 
-    Attributes:
-        point: The index beyond which nothing may be applied until `pass_point`, or None.
-        diverged: For each peer whose state differed in the last comparison, the index of that comparison.
+    Nothing beyond the index ``point``, if set, may be applied until `pass_point`. ``diverged`` has the
+    index of the last comparison for each peer whose state differed in it.
     """
 
     def __init__(

@@ -94,12 +94,10 @@ class _Request:
 
 
 class Download:
-    """The download of one snapshot.
+    """The download of one snapshot, of which ``offset`` bytes have arrived.
 
-    Attributes:
-        peer: The peer that sent the latest bytes, or else the one that offered the snapshot.
-        offered_by: The peer that made the latest offer, of this snapshot or another. The owner sets it.
-        offset: The number of bytes received.
+    ``peer`` sent the latest bytes, or else offered the snapshot. The owner sets ``offered_by`` to the
+    peer that made the latest offer, of this snapshot or another.
     """
 
     def __init__(
@@ -124,11 +122,7 @@ class Download:
         self._started_at = self._logged_at = self._clock()
 
     async def run(self, store: Callable[[AsyncGenerator[bytes, None]], Awaitable[object]]) -> None:
-        """Pass the snapshot's bytes to ``store``, which verifies them. Its errors are passed on.
-
-        Raises:
-            SnapshotUnavailable: No peer supplies the snapshot.
-        """
+        """Pass the snapshot's bytes to ``store``, which verifies them. Its errors are passed on."""
         index, size = self.snapshot.last_included.index, self.snapshot.size
         message = "%s: downloading the snapshot at index %d (%d bytes) from %s"
         log.info(message, self._name, index, size, short(self.peer))

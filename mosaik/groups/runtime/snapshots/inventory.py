@@ -198,9 +198,8 @@ class Inventory:
     def prunable(self, target: int, retain_index: int, applied_bytes: int, state_size: int) -> int:
         """Return how much of ``target`` may be pruned now, given the members that are catching up.
 
-        Args:
-            retain_index: The lowest index that a connected member needs, or 0.
-            state_size: The size of the newest snapshot before compression.
+        ``retain_index`` is the lowest index that a connected member needs, or 0. ``state_size`` is the
+        size of the newest snapshot before compression.
         """
         held = min([retain_index - 1 if retain_index else target, *map(index_of, self._pinned)])
         if held >= target:

@@ -53,9 +53,8 @@ AnyMachine = StateMachine[Any, Any, Any]
 class ResumePoint(NamedTuple):
     """What the applier would know if it had applied the log up to the machine's last command.
 
-    Attributes:
-        last: That command's entry, or the snapshot's last entry if no command lies between them.
-        size: The bytes of the entries between the recorded snapshot and it.
+    ``last`` is that command's entry, or the snapshot's last entry if no command lies between them.
+    ``size`` is the bytes of the entries between the recorded snapshot and it.
     """
 
     last: LogId
@@ -91,15 +90,7 @@ async def find_resume_point(
     archive: SnapshotArchive | None,
     is_stopping: Callable[[], bool],
 ) -> ResumePoint | None:
-    """Return the point at which a machine resumes, or None if it must be rebuilt or the group stops.
-
-    Args:
-        last: The last command in the machine's state.
-
-    Raises:
-        StorageMismatch: The machine's last command is not in the log.
-        StorageError: The log cannot be read.
-    """
+    """Return where a machine resumes after ``last``, or None if it must be rebuilt or the group stops."""
     found = await _find(machine, last, opened, archive, is_stopping)
     if isinstance(found, ResumePoint):
         log.info("%s: the state machine resumes after index %d", name, last.index)

@@ -38,14 +38,7 @@ def choose_store(
 ) -> SnapshotStore | None:
     """Return the snapshot store for a log, or None if the node has no suitable place.
 
-    Args:
-        volatile: The log may be lost when the process dies.
-        owner: The object that an in-memory log lasts as long as.
-        is_remote: The log is on a database server.
-
-    Raises:
-        ConfigError: The log outlasts a restart and the snapshot store does not, or the URL is invalid.
-        StorageError: The URL's scheme is unknown, or its driver is missing.
+    A ``volatile`` log may be lost when the process dies. One in memory lasts as long as ``owner``.
     """
     store = policy.store
     if store is None:

@@ -64,13 +64,7 @@ class LocalSnapshots(Protocol):
 
 
 class Upload:
-    """One request of a peer.
-
-    Attributes:
-        offset: The position of the next byte to send.
-        until: The position up to which the peer has asked for bytes.
-        is_disputed: True if the peer has reported the bytes as invalid.
-    """
+    """A peer's request for the bytes from ``offset`` to ``until``; disputed if it reported them invalid."""
 
     def __init__(
         self, bond: Bond, request: SnapshotRequest, snapshot: SnapshotRef, local: LocalSnapshots
@@ -99,11 +93,9 @@ class Upload:
 
 
 class Uploader:
-    """The uploads of one group.
+    """The uploads of one group, which together send at most ``rate`` bytes per second.
 
-    Args:
-        rate: The most bytes per second for all uploads together.
-        on_invalid: Called with a local snapshot that is corrupt or missing.
+    ``on_invalid`` is called with a local snapshot that is corrupt or missing.
     """
 
     def __init__(
@@ -130,11 +122,7 @@ class Uploader:
     def on_request(
         self, bond: Bond, request: SnapshotRequest, local: LocalSnapshots | None
     ) -> None:
-        """Start an upload or refuse it. ``local`` is None while the log is closed.
-
-        Raises:
-            ProtocolViolation: The request is out of bounds.
-        """
+        """Start an upload or refuse it. ``local`` is None while the log is closed."""
         peer = bond.remote
         _require_window(bond, request.offset, request.until)
         if local is None or (peer not in self._workers and len(self._workers) >= MAX_UPLOADS):

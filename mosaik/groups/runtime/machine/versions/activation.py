@@ -79,11 +79,7 @@ class Activation:
         return {**members, self._port.peer: self._own}
 
     def target(self, view: View) -> int:
-        """Return the version that `Group.upgrade` must reach. It may be in force already.
-
-        Raises:
-            VersionNotInForce: A member implements a newer version, but not all of them are known to.
-        """
+        """Return the version that `Group.upgrade` must reach. It may be in force already."""
         in_force, members = self._applier.version, self.members(view)
         versions = {peer: info.version if info else None for peer, info in members.items()}
         known = [version for version in versions.values() if version is not None]

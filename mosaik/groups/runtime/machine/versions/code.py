@@ -27,15 +27,7 @@ from mosaik.primitives.machine_record import (
 
 
 class MachineCode:
-    """The versions of one state machine, as this node's code implements them.
-
-    Attributes:
-        version: The newest of them.
-        schemas: The command schema of each, starting with version 1.
-
-    Raises:
-        ConfigError: The machine's version is out of range, or a schema cannot be recorded.
-    """
+    """The versions of one state machine that this node's code implements, from 1 up to ``version``."""
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
         self._machine = machine
@@ -86,12 +78,7 @@ class MachineCode:
             )
 
     def require(self, record: MachineRecord, where: str) -> None:
-        """Check that this code can apply the entries that follow a record.
-
-        Raises:
-            GroupMismatch: The record's version is newer than this code, or this code has another
-                schema or another initial state for that version.
-        """
+        """Check that this code has a record's version, with the same schema and initial state."""
         self.require_version(record.version, where)
         schema = self.schemas[record.version - 1]
         if schema and self.describes(record) and record.schema != schema:
@@ -132,9 +119,6 @@ async def require_stored_record(code: MachineCode, opened: OpenedLog) -> None:
 
     The replay checks every record. But a node may lead and append commands before it has replayed
     anything, and those must not be in a changed schema. Commands that need a later record wait for it.
-
-    Raises:
-        GroupMismatch: See `MachineCode.require`.
     """
     recovered = opened.recovered
     index = recovered.hard_state.bootstrapped
