@@ -20,7 +20,7 @@ def bugs() -> Iterator[str]:
     yield "|---|---|---|---|"
     for bug in BUGS:
         properties = ", ".join(sorted(each.value for each in bug.detected_by))
-        summary = (inspect.getdoc(bug.plant) or "").partition("\n")[0]
+        summary = (inspect.getdoc(bug.changes[0].plant) or "").partition("\n")[0]
         description = f"**{bug.name}**: {summary}" if summary else f"**{bug.name}**"
         yield f"| {description} | {properties} | {bug.seeds} | {_scenario_changes(bug)} |"
 
