@@ -125,6 +125,7 @@ class Writer:
         #: The number of each mutable object, by `id`. One dict would stall every thread as it grows.
         self._numbers: defaultdict[int, dict[int, int]] = defaultdict(dict)
         self._count = 0
+        self._omits = True
 
     def chunks(self, value: Any, path: str = "value") -> Iterator[bytes]:
         """Write a value. It raises as `tokens` does."""
@@ -192,7 +193,7 @@ class Writer:
             self._count += 1
         names, parts = self._capture.split(value, shape)
         omitted: Names = ()
-        if later:
+        if later and self._omits:
             given = dict(zip(names, parts, strict=True))
             omitted = tuple(it for it in later if it in given and self._omit(given[it], later[it]))
             names = tuple(name for name in names if name not in omitted)
@@ -230,8 +231,10 @@ class Writer:
             return None
         if shape and shape.is_unordered and len(self._capture.split(value, shape)[1]) != len(other):
             return None  # This saves sorting a large set.
-        writer = Writer(self._classes, self._capture)
-        pairs = zip_longest(writer.chunks(value), Writer(self._classes).chunks(other))
+        writer, plain = Writer(self._classes, self._capture), Writer(self._classes)
+        # Omitting would compare again, without end if such a field leads back to its record.
+        writer._omits = plain._omits = False
+        pairs = zip_longest(writer.chunks(value), plain.chunks(other))
         try:
             if not all(eq(*pair) for pair in pairs):
                 return None

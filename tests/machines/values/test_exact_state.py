@@ -158,6 +158,13 @@ def test_frozen_record_with_mutable_content_stays_one_object() -> None:
     assert first is second is first.members[0]
 
 
+def test_cycle_through_a_field_with_since_is_restored() -> None:
+    node: Any = Node(None)
+    node.later = (node,)
+    found = restored(holding(Node[Any] | None, None, node)).it
+    assert found.later[0] is found
+
+
 def test_restore_leaves_a_constant_that_the_state_referred_to() -> None:
     constant = {"a": 1}
     machine = holding(dict[str, int], {}, constant)
