@@ -238,7 +238,9 @@ class StoreCheck:
                 if own is not None and path.resolve() == own.resolve():
                     continue
                 groups = _groups_with_entries(path)
-                if self._identity.group in groups or (groups and not self._manifest.entries()):
+                listed = self._manifest.entries() if groups else ()
+                unlisted = groups - {bytes.fromhex(entry.group) for entry in listed}
+                if self._identity.group in groups or unlisted:
                     found = f"this node is configured with {self._url}, which holds no log of this group"
                     raise UnexpectedStore(
                         f"{path} shows that another store holds entries that the manifest does not "

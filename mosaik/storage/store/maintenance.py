@@ -15,7 +15,7 @@ from mosaik.errors import CorruptEntry, StorageMismatch, StorageUnavailable
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.engine import Change, Engine, Fenced
+from mosaik.storage.engine import Change, Engine
 from mosaik.storage.store.batch import plan_batch
 from mosaik.storage.store.crash_recovery import (
     describe_stale_record,
@@ -214,7 +214,7 @@ def reset_log(store: EngineStore, group: bytes) -> HardState | None:
     deleted, and its node creates a new one at the next start.
     """
     with store.exclusive(group) as engine:
-        store_id, next_store_record = _successor(store, engine, group)
+        store_id, next_store_record = _successor(store, group)
         record = None
         with suppress(CorruptEntry):
             old = store.catalog.get(group)
@@ -245,7 +245,7 @@ def start_new_cluster(
             raise StorageMismatch("the log has changed since the plan was made", url=store.url)
         batch: WriteBatch[Any] = WriteBatch(truncate_from=entry.index, entries=[entry])
         state, identity = replace(state, hard_state=hard_state, snapshot=snapshot), record.identity
-        store_id, next_store_record = _successor(store, engine, group)
+        store_id, next_store_record = _successor(store, group)
         plan = plan_batch(
             batch, state, segments, store=store.record.store, identity=identity, url=store.url
         )
@@ -256,13 +256,13 @@ def start_new_cluster(
         store.flush_watermark()
 
 
-def _successor(store: EngineStore, engine: Engine, group: bytes) -> tuple[bytes, StoreRecord]:
+def _successor(store: EngineStore, group: bytes) -> tuple[bytes, StoreRecord]:
     """Return the store id for the record of a replaced log, and the store's own record afterwards.
 
     Both stay as they are if this process has the watermark, because it can update the mark itself.
     """
-    if store.header is None and isinstance(engine, Fenced):
-        return successor_store(engine, store.record, group, store.url)
+    if store.header is None and store.fence is not None:
+        return successor_store(store.fence, store.record, group, store.url)
     return store.record.store, store.record
 
 

@@ -91,7 +91,7 @@ class EngineStore:
         self.record = record
         self.catalog: Final = LogCatalog(engine, watermark, url)
         self._engine: Engine | None = engine
-        self._fence: Final = engine if isinstance(engine, Fenced) else None
+        self.fence: Final = engine if isinstance(engine, Fenced) else None
         self.key: Final = key
         self._watermark = watermark
         self._on_release = released
@@ -255,7 +255,7 @@ class EngineStore:
     @property
     def is_remote(self) -> bool:
         """True if another process can take the store over unnoticed; see `check`."""
-        return self._fence is not None and self._engine is not None
+        return self.fence is not None and self._engine is not None
 
     @property
     def header(self) -> Header | None:
@@ -265,9 +265,9 @@ class EngineStore:
         """Confirm that this process still owns a remote store, and poison the store if it does not."""
         with self._lock, self.translate_errors():
             self._require_usable()
-            if self._fence is not None:
+            if self.fence is not None:
                 try:
-                    self._fence.check()
+                    self.fence.check()
                 except StorageLocked as error:
                     self._mark_poisoned(error)
                     raise

@@ -163,6 +163,15 @@ def test_directory_without_its_manifest_starts_no_empty_log(node: Path) -> None:
     assert add(node, "lmdb") == 1
 
 
+def test_lost_manifest_protects_another_store_after_one_group_has_started(node: Path) -> None:
+    add(node, "sqlite")
+    add(node, "lmdb", key=OTHER_KEY, allow_unserved_logs=True)
+    shutil.rmtree(node / "manifest")
+    assert add(node, "sqlite") == 2
+    error = refusal(node, "sqlite", key=OTHER_KEY, heartbeat_interval=0.011)
+    assert error.expected == str(node / "lmdb" / "mosaik.watermark")
+
+
 def test_copy_is_known_to_be_stale_before_the_node_closes(node: Path, tmp_path: Path) -> None:
     add(node, "lmdb")
     shutil.copytree(node / "lmdb", tmp_path / "before")

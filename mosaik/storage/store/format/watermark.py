@@ -45,8 +45,8 @@ MAX_LOGS: Final = 1_000_000
 
 _FREE, _HEADER, _LOG = 0, 1, 2
 _SLOT: Final = struct.Struct(">IBxxxQ")  # Checksum, kind, sequence number.
-# Magic, format, store id, 17 unused bytes, clean, write epoch, open epoch.
-_HEADER_BODY: Final = struct.Struct(">4sH16s17xBQQ")
+# Magic, format, store id, flags that must be 0, 16 unused bytes, clean, write epoch, open epoch.
+_HEADER_BODY: Final = struct.Struct(">4sH16sB16xBQQ")
 # Log key, term, index, checksum, revision.
 _LOG_BODY: Final = struct.Struct(">32sQQIQ")
 _MAGIC: Final = b"MSKW"
@@ -309,7 +309,7 @@ def _log_body(log: bytes, mark: Mark) -> bytes:
 
 
 def _header_body(header: Header) -> bytes:
-    return _HEADER_BODY.pack(_MAGIC, FORMAT, *header)
+    return _HEADER_BODY.pack(_MAGIC, FORMAT, header.store, 0, *header[1:])
 
 
 def _read_all(descriptor: int, path: Path) -> bytes:
@@ -350,11 +350,17 @@ def _read_pair(content: bytes, position: int, path: Path) -> _Pair:
 def _read_header(pair: _Pair, path: Path) -> Header:
     if pair.kind != _HEADER:
         raise CorruptEntry(0, f"the watermark {path} has no header")
-    magic, version, store, clean, write_epoch, open_epoch = _HEADER_BODY.unpack_from(pair.body)
+    magic, version, store, flags, clean, write_epoch, open_epoch = _HEADER_BODY.unpack_from(
+        pair.body
+    )
     if magic != _MAGIC:
         raise CorruptEntry(0, f"{path} is not a watermark")
     if version > FORMAT:
         raise StorageMismatch(f"{path} has format {version}; this mosaik reads up to {FORMAT}")
+    if flags:
+        raise StorageMismatch(
+            f"{path} is from a store with sync=os, which no release reads; reset it"
+        )
     return Header(store, bool(clean), write_epoch, open_epoch)
 
 
