@@ -1,7 +1,5 @@
 """Run the `mosaik` command as `python -m mosaik`."""
 
-from __future__ import annotations
-
 import sys
 
 from mosaik.cli import main

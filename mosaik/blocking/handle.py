@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
 from functools import wraps
-from types import TracebackType
 from typing import Any, Concatenate, Final, Generic, Never, ParamSpec, Protocol, Self, TypeVar, cast
 
 from mosaik.blocking.loop import current
@@ -83,12 +82,7 @@ class Closing(Handle[C_co]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
 
@@ -114,11 +108,7 @@ def call(
     undo: Callable[[T], Awaitable[object]] | None = None,
     timeout: float | None = None,
 ) -> T:
-    """Await `work` on the loop, with the handle's object. See `LoopThread.run` for `undo`.
-
-    Raises:
-        TimeoutError: `timeout` seconds have passed.
-    """
+    """Await `work` on the loop, with the handle's object. See `LoopThread.run` for `undo`."""
     wrapped = unwrap(handle)
     if timeout is None:
         return current().run(lambda: work(wrapped), undo)

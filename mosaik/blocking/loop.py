@@ -32,8 +32,7 @@ from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
 from mosaik._util.descriptors import track_loop
-from mosaik._util.loops import new_event_loop
-from mosaik._util.threads import LastingExecutor
+from mosaik._util.loops import LastingExecutor, new_event_loop
 from mosaik.errors import GroupTerminated, WrongContext
 
 T = TypeVar("T")

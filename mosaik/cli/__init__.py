@@ -4,6 +4,4 @@ This package only parses arguments and prints results. The work is done by `mosa
 stopped nodes), `mosaik.client` (running nodes), `mosaik.demo` and `mosaik.testing`.
 """
 
-from __future__ import annotations
-
 from mosaik.cli.app import main as main

@@ -70,11 +70,7 @@ def print_admin_warnings() -> None:
 
 
 def confirm(consequences: Iterable[str], word: str) -> None:
-    """Print the consequences of a destructive operation, and require the user to type a word.
-
-    Raises:
-        ConfigError: The user typed something else, or standard input has ended.
-    """
+    """Print the consequences of a destructive operation, and require the user to type a word."""
     for line in consequences:
         click.echo(line, err=True)
     click.echo(f"Type '{word}' to continue: ", nl=False, err=True)

@@ -181,11 +181,7 @@ def _require_distinct_urls(urls: tuple[str, ...]) -> None:
 
 @contextmanager
 def _reserve_file(path: Path) -> Generator[None]:
-    """Create an empty file for the block to fill, and remove it if the block fails.
-
-    Raises:
-        ConfigError: The file exists or cannot be created, or its name is ``-``.
-    """
+    """Create an empty file for the block to fill, and remove it if the block fails."""
     if path.name == "-":
         raise ConfigError(
             "the plan must be written to a file; name one with -o, and add --json to print it"

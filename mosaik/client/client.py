@@ -7,7 +7,6 @@ import copy
 import os
 import warnings
 from collections.abc import Callable, Iterable, Sequence
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik._util.loops import require_loop
@@ -31,7 +30,7 @@ from mosaik.errors import (
     Rejected,
     ResultUnavailable,
 )
-from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import MAX_PAYLOAD, Kind, event_request_codec
 from mosaik.groups.key import GroupKey
 from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch, resolve_batch
@@ -404,12 +403,7 @@ class Client(Generic[C, Q, R]):
             raise
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
     def __del__(self) -> None:

@@ -51,7 +51,7 @@ from mosaik.errors import (
     Rejected,
     ResultUnavailable,
 )
-from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import (
     BATCH_BYTES,
     MAX_BATCH,

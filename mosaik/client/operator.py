@@ -16,7 +16,6 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import aclosing
-from types import TracebackType
 from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
 
 import msgspec
@@ -51,7 +50,7 @@ from mosaik.groups.clients.operator_protocol import (
     reply_codec,
     request_codec,
 )
-from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.key import GroupKey
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.primitives.ids import Digest, PeerId
@@ -408,12 +407,7 @@ class Operator:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
 

@@ -35,11 +35,7 @@ class Settings(TypedDict):
 
 
 def read_settings(config: Config) -> Settings:
-    """Return the connection settings of a configuration, reading the key files that it names.
-
-    Raises:
-        ConfigError: A setting is missing or invalid. Or the identity file cannot be used.
-    """
+    """Return the connection settings of a configuration, reading the key files that it names."""
     network, group, path = config.network, config.group, config.clients.identity_file
     if network.name is None or group.key_file is None:
         raise ConfigError("a client needs the settings [network] name and [group] key_file")

@@ -48,11 +48,7 @@ def library_records() -> list[DemoRecord]:
 
 
 def line_records(lines: Iterable[str]) -> list[DemoRecord]:
-    """Return one record per line, keyed by line number.
-
-    Raises:
-        ConfigError: There are no lines or too many, or a line is too long.
-    """
+    """Return one record per line, keyed by line number."""
     records: list[DemoRecord] = []
     for number, line in enumerate(lines, 1):
         if len(line) > _MAX_LINE or number > _MAX_LINES:

@@ -5,8 +5,6 @@ peers in its `Catalog`, and exchanges updates with a few of them, its *neighbour
 the entry point.
 """
 
-from __future__ import annotations
-
 from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.dialer import BootstrapStatus

@@ -16,8 +16,7 @@ import msgspec
 from mosaik.discovery.address_book import AddressBook
 from mosaik.discovery.catalog import Catalog, PeerTable, UpsertResult
 from mosaik.discovery.config import DiscoveryConfig
-from mosaik.discovery.dial_log import DialLog
-from mosaik.discovery.dialer import BootstrapStatus, NeighbourDialer
+from mosaik.discovery.dialer import BootstrapStatus, DialLog, NeighbourDialer
 from mosaik.discovery.events import (
     Events,
     PeerDeparted,

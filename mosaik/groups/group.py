@@ -8,7 +8,6 @@ import warnings
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar, Unpack, overload
 
 from mosaik._util.loops import require_loop
@@ -588,12 +587,7 @@ class Group(Generic[C, Q, R]):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
     def __eq__(self, other: object) -> bool:

@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from heapq import heappop, heappush
-from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik.errors import (
@@ -341,12 +340,7 @@ class Session(Generic[C, Q, R]):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        error_type: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
 

@@ -40,7 +40,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
 from mosaik._util.logging import RateLimitedLog
-from mosaik._util.threads import run_to_completion
+from mosaik._util.loops import run_to_completion
 from mosaik.transport.address import HostPort
 from mosaik.transport.listener import Listener, listening_socket
 

@@ -2,5 +2,3 @@
 
 Import from the individual modules. This package imports nothing, which keeps start-up fast.
 """
-
-from __future__ import annotations

@@ -144,10 +144,6 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):
     def learners(self) -> tuple[Replica, ...]:
         return tuple(m.replica for m in self.members if m.role is Role.LEARNER)
 
-    @property
-    def majority(self) -> int:
-        return len(self.voters) // 2 + 1
-
     def with_member(self, member: Member) -> Configuration:
         """Return a copy that includes `member`, replacing any other member on the same peer."""
         others = [m for m in self.members if m.replica.peer != member.replica.peer]

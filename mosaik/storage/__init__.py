@@ -15,8 +15,6 @@ calls off the event loop.
 guarantees.
 """
 
-from __future__ import annotations
-
 from mosaik.storage.contract import Capability, Description, LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE, Change, Engine, Layout, Location
 from mosaik.storage.log_stores import (

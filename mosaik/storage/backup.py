@@ -37,7 +37,7 @@ from zlib import crc32
 import msgspec
 from blake3 import blake3
 
-from mosaik._util.threads import run_in_thread
+from mosaik._util.loops import run_in_thread
 from mosaik._version import __version__
 from mosaik.errors import (
     CodecError,

@@ -11,8 +11,6 @@
 - `mosaik.testing.storage` is the conformance kit for storage backends.
 """
 
-from __future__ import annotations
-
 from mosaik.testing.checks.agreement import ReplicasDiffer, assert_replicas_agree
 from mosaik.testing.checks.durability import AcknowledgedCommandLost, assert_nothing_lost
 from mosaik.testing.checks.snapshots import SnapshotDiffers, assert_snapshot_equivalent

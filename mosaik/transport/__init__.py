@@ -4,8 +4,6 @@ A `Transport` dials and accepts `Link`s. `TlsTransport` is the default, and `Mem
 connects nodes within one process for tests. `Identity` holds the key that authenticates a node.
 """
 
-from __future__ import annotations
-
 from mosaik.transport.contract import CloseReason, Link, Transport
 from mosaik.transport.identity import Identity
 from mosaik.transport.memory import MemoryHub, MemoryTransport

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from mosaik._util.descriptors import new_socket, track_loop, track_socket, tracking
-from mosaik._util.threads import run_in_thread
+from mosaik._util.loops import run_in_thread
 from mosaik.errors import NetworkError
 from mosaik.transport.address import HostPort
 

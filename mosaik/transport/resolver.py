@@ -16,7 +16,7 @@ import socket
 from ipaddress import ip_address
 from typing import Final
 
-from mosaik._util.threads import LastingExecutor
+from mosaik._util.loops import LastingExecutor
 from mosaik.transport.address import HostPort
 
 #: Number of lookup threads. Further lookups wait.

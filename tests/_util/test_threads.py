@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from mosaik._util.threads import run_in_thread, run_to_completion
+from mosaik._util.loops import run_in_thread, run_to_completion
 
 
 async def test_run_in_thread_returns_result_from_another_thread() -> None:

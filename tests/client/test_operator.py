@@ -337,6 +337,24 @@ async def test_faulty_backup_leaves_no_file(
     assert not list(tmp_path.iterdir())
 
 
+async def test_member_refuses_a_third_backup_and_still_serves_its_status(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def stream(_: object) -> AsyncGenerator[bytes, None]:
+        yield b"x"
+
+    monkeypatch.setattr(operations, "stream_group", stream)
+    monkeypatch.setattr(wire, "KEEP_ALIVE_INTERVAL", 60)
+    async with member(Counter()) as node, operator_of(node) as operator:
+        request = wire.OperatorRequest(node.group.id, operations.TakeBackup())
+        for link in [await greeted_link(node, operator) for _ in range(2)]:
+            link.send(wire.request_codec.encode(request))
+            await link.receive(10)  # The block, which is never acknowledged.
+        with pytest.raises(Offline, match="other backups"):
+            await operator.backup(tmp_path)
+        assert (await operator.status()).online
+
+
 async def test_member_sends_one_window_to_a_stalled_operator_and_then_ends_the_backup(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

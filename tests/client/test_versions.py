@@ -9,7 +9,7 @@ import pytest
 
 from mosaik import Machine, Since, command, query
 from mosaik.errors import GroupMismatch, VersionNotInForce
-from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.machines import Counter
 from tests.client.processes import with_clients
 

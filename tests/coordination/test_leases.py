@@ -11,8 +11,7 @@ import pytest
 from mosaik.coordination import KV, Lease, Lock
 from mosaik.coordination import lease as lease_module
 from mosaik.errors import LeaseLost
-from mosaik.groups.runtime.machine.host import MachineHost
-from mosaik.groups.runtime.machine.timers import LeaderClock
+from mosaik.groups.runtime.machine.host import LeaderClock, MachineHost
 from mosaik.machines.key_value import Get, Grant, Put, Renew
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire

@@ -11,7 +11,7 @@ import pytest
 
 from mosaik import Network
 from mosaik.discovery import DiscoveryConfig
-from mosaik.discovery.dial_log import DialLog
+from mosaik.discovery.dialer import DialLog
 from mosaik.errors import DialCause, DialError
 from mosaik.primitives.peer import SecretKey
 from mosaik.testing import free_ports

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from mosaik.client.connection import connect
 from mosaik.groups.clients import operator_protocol, wire
-from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.machines import Counter
 from mosaik.machines.events import EventRequest
 from mosaik.primitives.encoding.codec import Codec
@@ -112,7 +112,7 @@ TARGETS: Final = {
     "client-wire": Target(
         messages,
         (*map(round_trip, CODECS), OUTCOMES.decode_error, OUTCOMES.decode_result),
-        (*CODEC, "mosaik.groups.clients.outcomes"),
+        (*CODEC, "mosaik.groups.clients.outcome_codec"),
     ),
     "client-requests": Target(
         requests_of_running_member, (served,), ("mosaik.groups.clients.connection",)

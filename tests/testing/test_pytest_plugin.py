@@ -37,7 +37,7 @@ def test_plugin_imports_nothing_when_fixture_is_unused(tmp_path: Path) -> None:
         "    heavy = ('mosaik', 'cryptography', 'msgspec')\n"
         "    loaded = [name for name in sys.modules if name.startswith(heavy)]\n"
         "    light = ['mosaik', 'mosaik._util', 'mosaik._util.lazy', 'mosaik._version']\n"
-        "    assert sorted(loaded) == [*light, 'mosaik.pytest_plugin'], loaded\n",
+        "    assert sorted(loaded) == [*light, 'mosaik.errors', 'mosaik.pytest_plugin'], loaded\n",
     )
     assert result.returncode == 0, result.stdout
 

@@ -110,10 +110,11 @@ def with_client(body: _Body) -> Callable[..., int]:
         try:
             async with Client(**settings, machine=KeyValue()) as client:
                 return await body(client, **options)
-        except GroupMismatch:
+        except GroupMismatch as error:
             raise GroupMismatch(
                 "`mosaik kv` and `mosaik lock` need a key that belongs to exactly one KeyValue "
-                "group; `mosaik status` shows the machine of this key's group"
+                "group; `mosaik status` shows the machine of this key's group. "
+                f"The member says: {error}"
             ) from None
 
     return _command(body, run)

@@ -81,11 +81,7 @@ def check(
 
 
 def url_template(url: str) -> str:
-    """Return the URL template from which the rules create their stores.
-
-    Raises:
-        ConfigError: The URL names a specific store, which the rules would corrupt.
-    """
+    """Return the URL template from which the rules create their stores."""
     if "{dir}" in url or "{name}" in url:
         return url
     parsed = StorageURL.parse(url)
@@ -99,11 +95,7 @@ def url_template(url: str) -> str:
 
 
 def _select_rules(only: Sequence[str]) -> Sequence[Rule]:
-    """Return the rules with these ids or in these families, or all rules if none is specified.
-
-    Raises:
-        ConfigError: A name matches no rule.
-    """
+    """Return the rules with these ids or in these families, or all rules if none is specified."""
     from mosaik.testing.storage import rules
 
     selected: list[Rule] = []

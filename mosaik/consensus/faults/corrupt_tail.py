@@ -65,9 +65,6 @@ def check_repaired(core: Core) -> None:
         core.clear_suspect("the leader repaired the corrupt entries")
 
 
-# -- voting -----------------------------------------------------------------------------------------
-
-
 def is_log_acceptable(core: Core, candidate: Replica, request: RequestVote) -> bool:
     """Return True if a replica with a suspect tail may grant this vote or pre-vote."""
     return _has_committed_entries(core, candidate, request) or (

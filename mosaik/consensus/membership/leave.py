@@ -79,9 +79,6 @@ def _is_resend_due(core: Core, sent_at: float) -> bool:
     return core.now - sent_at >= core.parameters.heartbeat_interval
 
 
-# -- removing another member ------------------------------------------------------------------------
-
-
 def _remove_other(core: Core, token: int, peer: bytes) -> None:
     members = [member.replica for member in core.configuration.members]
     # A replica whose removal is uncommitted is absent from the configuration, but may return to it.
@@ -121,9 +118,6 @@ def _tick_forwarded(core: Core) -> None:
         state.forwarded_at = core.now
         for replica in state.forwarded:
             core.send(leader, LeaveRequest(replica))
-
-
-# -- leaving ----------------------------------------------------------------------------------------
 
 
 def _take_tokens(core: Core) -> dict[int, bool]:

@@ -123,9 +123,6 @@ def _loses_tie_break(core: Core, info: ClusterInfo) -> bool:
     return (info.volatile, info.cluster_id) < (core.configuration.volatile, core.cluster_id)
 
 
-# -- abandoning -------------------------------------------------------------------------------------
-
-
 def apply_abandon(core: Core) -> None:
     """Leave the cluster once its ``ABANDON`` entry is committed and durable here."""
     index = core.summary.abandon

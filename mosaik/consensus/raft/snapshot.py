@@ -44,9 +44,6 @@ def on_start(core: Core, snapshot: SnapshotRef | None) -> None:
         core.commit_to(snapshot.last_included.index)
 
 
-# -- compacting -------------------------------------------------------------------------------------
-
-
 def on_compact(core: Core, request: Compact) -> None:
     """Record a snapshot of this replica's own state machine, and prune the log."""
     snapshot = request.snapshot
@@ -92,9 +89,6 @@ def on_fetched(core: Core, fetched: Fetched) -> None:
     for entry in fetched.entries[:1]:
         if entry.index == index and entry.term == core.log.term_at(index):
             _prune(core, index, entry.checksum)
-
-
-# -- installing -------------------------------------------------------------------------------------
 
 
 def on_install_snapshot(
@@ -174,9 +168,6 @@ def _has_entry(core: Core, entry: LogId) -> bool:
     """Return True if the log contains this entry, or was pruned exactly up to it."""
     same_term = core.log.term_at(entry.index) == entry.term
     return same_term and core.log.checksum_at(entry.index) in (None, entry.checksum)
-
-
-# -- validating -------------------------------------------------------------------------------------
 
 
 def _find_offer_defect(core: Core, offer: InstallSnapshot) -> str:

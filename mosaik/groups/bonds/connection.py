@@ -26,7 +26,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
-from mosaik._util.turn_queue import TurnQueue
+from mosaik._util.pacing import TurnQueue
 from mosaik.errors import ProtocolViolation
 from mosaik.groups.bonds.wire import BondFormed, EntryUpdate, Ping, Pong, control_codec
 from mosaik.groups.config import ConsensusConfig
@@ -122,8 +122,6 @@ class SharedConnection:
         silence = self._loop.time() - self.streams.last_heard
         return not self.streams.link.closed and all(silence < t.timeout for t in self._timings)
 
-    # -- entries ------------------------------------------------------------------------------------
-
     def announce(self, own: SignedPeerEntry) -> None:
         """Send this node's entry, unless the peer has this version."""
         if self._is_new(own):
@@ -161,8 +159,6 @@ class SharedConnection:
         self.entry = signed
         self._host.on_entry(signed)
 
-    # -- bonds --------------------------------------------------------------------------------------
-
     def on_stream(self, stream: Substream) -> None:
         self._host.accept(stream)
 
@@ -189,8 +185,6 @@ class SharedConnection:
         if self._timer is not None:
             self._timer.cancel()
         self._host.on_closed(self)
-
-    # -- liveness -----------------------------------------------------------------------------------
 
     def watch(self, stream: Link, timeout: float, on_silence: Callable[[], None]) -> None:
         """Call ``on_silence`` once, when nothing has arrived for ``timeout`` seconds."""

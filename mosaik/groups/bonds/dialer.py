@@ -33,8 +33,7 @@ import random
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable
 from typing import Final, NamedTuple
 
-from mosaik._util.pacing import Backoff, jittered, run_scans
-from mosaik._util.turn_queue import TurnQueue
+from mosaik._util.pacing import Backoff, TurnQueue, jittered, run_scans
 from mosaik.consensus import View
 from mosaik.groups.config import ConsensusConfig
 from mosaik.primitives.ids import PeerId

@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterable, KeysView
 from typing import Final, Protocol
 from weakref import WeakValueDictionary
 
-from mosaik._util.turn_queue import TurnQueue
+from mosaik._util.pacing import TurnQueue
 from mosaik.errors import GroupError
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.connection import ConnectionHost, SharedConnection
@@ -80,8 +80,6 @@ class Peering:
         self._listed: set[Digest] = set()
         self._pause: asyncio.TimerHandle | None = None
 
-    # -- connections --------------------------------------------------------------------------------
-
     def connection_to(self, peer: PeerId) -> SharedConnection | None:
         """Return the connection on which to open a stream to ``peer``, or None if it must be dialled."""
         connection = self._preferred.get(peer)
@@ -109,8 +107,6 @@ class Peering:
             for other in self._connections.values():
                 if other.streams.link.remote == peer:
                     self._preferred[peer] = other
-
-    # -- this node's entry --------------------------------------------------------------------------
 
     def group_ids(self) -> KeysView[bytes]:
         """Return the ids of the groups that run on this node."""
@@ -158,8 +154,6 @@ class Peering:
         if self._groups and (removed or added):
             pause = _PAUSE_PER_GROUP * len(self._groups)
             self._pause = asyncio.get_running_loop().call_later(pause, self._publish)
-
-    # -- other entries ------------------------------------------------------------------------------
 
     def _learn(self, raw: bytes) -> None:
         """Add an entry from a bonded peer to the catalog if it is new. Raise `CodecError` if invalid."""

@@ -47,6 +47,8 @@ _RESERVED_FILES: Final = 256
 #: The most operators that a node serves at once. They do not count as clients, so that a node that
 #: is full of clients can still be administered.
 _MAX_OPERATORS: Final = 32
+#: The most of them that take a backup. Each holds a few copies of the largest entry.
+_MAX_BACKUPS: Final = 2
 
 
 class ClientAcceptor:
@@ -61,6 +63,7 @@ class ClientAcceptor:
         #: A group gets its service when its first client connects.
         self._services: dict[RunningGroup, ClientService] = {}
         self._operators: dict[Link, asyncio.Task[None]] = {}
+        self._backups = asyncio.Semaphore(_MAX_BACKUPS)
         self._half_open: dict[Link, asyncio.Task[None]] = {}
 
     def accept(self, link: Link) -> None:
@@ -129,7 +132,9 @@ class ClientAcceptor:
             for id in (each.config.group_id for each in groups)
         )
         link.send(greeting_codec.encode(Greeting(proof, self._node.entry().raw, hosted)))
-        serving = serve_operator(link, authorized, allow_admin=self._limits.allow_admin)
+        serving = serve_operator(
+            link, authorized, self._backups, allow_admin=self._limits.allow_admin
+        )
         task = self._operators[link] = asyncio.create_task(serving, name="mosaik operator")
         task.add_done_callback(lambda _: self._operators.pop(link))
         return None

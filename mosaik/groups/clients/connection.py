@@ -44,7 +44,7 @@ from mosaik.errors import (
     VersionNotInForce,
 )
 from mosaik.groups.bonds.admission import NO_TICKET
-from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import (
     ALL_ANSWERED,
     BATCH_BYTES,

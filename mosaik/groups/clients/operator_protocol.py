@@ -28,9 +28,16 @@ from typing import Annotated, Final, cast
 import msgspec
 from msgspec import Meta
 
-from mosaik.errors import AdminDisabled, CodecError, LinkClosed, MosaikError, ProtocolViolation
+from mosaik.errors import (
+    AdminDisabled,
+    CodecError,
+    LinkClosed,
+    MosaikError,
+    Offline,
+    ProtocolViolation,
+)
 from mosaik.groups.clients.operations import GetStatus, Operation, perform
-from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import Member, Refusal
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.primitives.encoding.codec import Codec
@@ -111,7 +118,11 @@ def summarize(running: RunningGroup) -> HostedGroup:
 
 
 async def serve_operator(
-    link: Link, authorized: Mapping[Digest, RunningGroup], *, allow_admin: bool
+    link: Link,
+    authorized: Mapping[Digest, RunningGroup],
+    backups: asyncio.Semaphore,
+    *,
+    allow_admin: bool,
 ) -> None:
     """Answer the one request of an operator that has been greeted, and close the link."""
     try:
@@ -120,7 +131,7 @@ async def serve_operator(
             link.close(CloseReason.NOT_ALLOWED, "the operator has no access to this group")
             return
         running = authorized[request.group]
-        work = asyncio.create_task(_answer(link, running, request.operation, allow_admin))
+        work = asyncio.create_task(_answer(link, running, request.operation, backups, allow_admin))
         try:
             while not (await asyncio.wait([work], timeout=KEEP_ALIVE_INTERVAL))[0]:
                 if link.closed:
@@ -141,7 +152,11 @@ async def serve_operator(
 
 
 async def _answer(
-    link: Link, running: RunningGroup, operation: Operation, allow_admin: bool
+    link: Link,
+    running: RunningGroup,
+    operation: Operation,
+    backups: asyncio.Semaphore,
+    allow_admin: bool,
 ) -> OperatorReply:
     try:
         if not (allow_admin or isinstance(operation, GetStatus)):
@@ -151,7 +166,12 @@ async def _answer(
             )
         result = await perform(running, operation, link.remote)
         if isasyncgen(result):
-            await _send_blocks(link, cast("AsyncGenerator[bytes, None]", result))
+            if backups.locked():
+                raise Offline(
+                    "this member is busy with other backups; try again, or use another member"
+                )
+            async with backups:
+                await _send_blocks(link, cast("AsyncGenerator[bytes, None]", result))
             result = None
         return OperatorReply(ReplyKind.RESULT, msgspec.msgpack.encode(result))
     except MosaikError as error:

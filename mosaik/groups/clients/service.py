@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from mosaik.config import ClientsSection
 from mosaik.groups.clients.connection import ClientConnection, ServedGroup
-from mosaik.groups.clients.outcomes import OutcomeCodec
+from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import (
     MAX_PAYLOAD,
     Member,
@@ -84,8 +84,6 @@ class ClientService:
         link.on_frame = connection.on_frame
         link.on_close = on_close
 
-    # -- scheduling ---------------------------------------------------------------------------------
-
     def _schedule(self, connection: ClientConnection) -> None:
         self._ready[connection] = None
         if not self._is_scheduled:
@@ -116,8 +114,6 @@ class ClientService:
             self._is_scheduled = bool(self._ready)
             if self._is_scheduled:
                 self._loop.call_soon(self._run_slice)
-
-    # -- supervision --------------------------------------------------------------------------------
 
     async def _supervise(self) -> None:
         running = self._running

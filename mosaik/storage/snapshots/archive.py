@@ -10,7 +10,7 @@ from contextlib import aclosing, suppress
 
 import msgspec
 
-from mosaik._util.threads import run_in_thread
+from mosaik._util.loops import run_in_thread
 from mosaik.errors import InvalidSnapshot, SnapshotUnavailable
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.storage.snapshots.contract import SnapshotStore

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Literal, cast
 import aiofiles
 
 from mosaik._util.fs import make_directory, sync_directory
-from mosaik._util.threads import run_in_thread, run_to_completion
+from mosaik._util.loops import run_in_thread, run_to_completion
 from mosaik.errors import ConfigError, SnapshotUnavailable, StorageFull
 from mosaik.storage.snapshots.contract import READ_SIZE, is_valid_name, require_valid_name
 from mosaik.storage.url import StorageURL

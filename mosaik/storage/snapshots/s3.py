@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
 
-from mosaik._util.threads import run_in_thread
+from mosaik._util.loops import run_in_thread
 from mosaik.errors import ConfigError, SnapshotUnavailable, StorageFull
 from mosaik.storage.snapshots.contract import READ_SIZE, is_valid_name, require_valid_name
 from mosaik.storage.url import Seconds, StorageURL, read_options

@@ -132,8 +132,6 @@ class LogCatalog:
         if known >= MAX_LOGS and (count := len(self.groups())) >= MAX_LOGS:
             raise StorageFull(f"the store holds {count} logs, which is the limit", url=self._url)
 
-    # -- Repair ------------------------------------------------------------------------------------
-
     def first_corrupt(self, group: bytes, index: int) -> int:
         """Return the start of the run of unreadable entries that ends at ``index``."""
         segments, first_index = self.segments(group), self.get(group).last_pruned.index + 1

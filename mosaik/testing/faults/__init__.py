@@ -11,8 +11,6 @@ To write your own, subclass `WrappedEngine`, override `WrappedEngine.write`, and
 for it in the `mosaik.storage` entry-point group.
 """
 
-from __future__ import annotations
-
 from mosaik.testing.faults.disks import (
     DiskFaults,
     FaultyOptions,

@@ -5,8 +5,6 @@ and call `assert_linearizable`. `assert_not_vacuous` verifies that the history c
 bug.
 """
 
-from __future__ import annotations
-
 from mosaik.testing.linearizability.checker import (
     Failure,
     NotLinearizable,

@@ -174,11 +174,7 @@ def _module_paths(path: Sequence[str | os.PathLike[str]]) -> list[str]:
 
 
 def run_tool(*command: str, hint: str) -> str:
-    """Run an external command and return its standard output. An error ends with the remedy `hint`.
-
-    Raises:
-        ConfigError: The command is missing, failed or timed out.
-    """
+    """Run an external command and return its standard output. An error ends with the remedy `hint`."""
     try:
         result = subprocess.run(  # noqa: S603  # fixed commands, no shell
             command,

@@ -222,11 +222,7 @@ def source_address(number: int) -> str:
 
 
 def check_source_addresses(count: int) -> None:
-    """Check that the source addresses of `count` nodes can be bound.
-
-    Raises:
-        ConfigError: This system does not have one of the addresses.
-    """
+    """Check that the source addresses of `count` nodes can be bound."""
     for number in range(1, count + 1):
         with socket.socket() as probe:
             try:

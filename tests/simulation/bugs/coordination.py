@@ -15,7 +15,7 @@ from mosaik.client.dispatcher import Dispatcher
 from mosaik.coordination import Lease
 from mosaik.coordination.target import Target
 from mosaik.groups.clients.wire import Kind, Replies
-from mosaik.groups.runtime.machine.timers import LeaderClock
+from mosaik.groups.runtime.machine.host import LeaderClock
 from mosaik.machines.events import EventHistory, EventPage, EventRequest
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire

@@ -11,8 +11,7 @@ from mosaik.consensus import View
 from mosaik.groups.bonds.wire import MachineInfo
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.session_table import SessionState
-from mosaik.groups.runtime.machine.versions.activation import Activation
-from mosaik.groups.runtime.machine.versions.gate import VersionGate
+from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import MachineRecord

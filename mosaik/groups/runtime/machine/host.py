@@ -2,19 +2,89 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from math import inf
 from typing import Any, Final, Protocol
 
-from mosaik.errors import GroupTerminated
+from sortedcontainers import SortedList
+
+from mosaik.errors import GroupTerminated, Offline
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.timers import LeaderClock
-from mosaik.groups.runtime.machine.versions.activation import Activation
-from mosaik.groups.runtime.machine.versions.gate import VersionGate
+from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
 from mosaik.groups.runtime.machine.watchers import Watchers
 from mosaik.groups.runtime.port import CorePort
-from mosaik.machines.state_machine import internals_of
+from mosaik.machines.state_machine import Timers, internals_of
+
+#: The most timers to start in one turn of the event loop, after this node has become the leader.
+_STARTS_PER_TURN: Final = 500
+#: The most timer commands in flight. It keeps a mass expiry from delaying other commands.
+_MAX_IN_FLIGHT: Final = 256
+#: Seconds between polls while that many are in flight.
+_BUSY_DELAY: Final = 0.005
+#: Seconds until a timer fires again, unless its command has been applied by then.
+_RETRY_DELAY: Final = 1.0
+
+
+class LeaderClock:
+    """The deadlines of a machine's timers in one term of this node as the leader. All start again now."""
+
+    def __init__(
+        self, timers: Timers, term: int, propose: Callable[[Any], asyncio.Future[Any]]
+    ) -> None:
+        self.term: Final = term
+        self._timers: Final = timers
+        self._propose: Final = propose
+        self._loop: Final = asyncio.get_running_loop()
+        self._deadlines: Final[dict[int, float]] = {}
+        self._queue: Final[SortedList[tuple[float, int]]] = SortedList()
+        self._unstarted: Final = list(timers.delays)
+        self._in_flight = 0
+        timers.on_change = self._restart
+
+    def stop(self) -> None:
+        self._timers.on_change = None
+
+    def poll(self) -> float:
+        """Propose the commands of the timers that are due. Return the loop time of the next poll."""
+        now = self._loop.time()
+        for _ in range(min(len(self._unstarted), _STARTS_PER_TURN)):
+            id = self._unstarted.pop()
+            if id not in self._deadlines:
+                self._restart(id)
+        queue = self._queue
+        while queue and queue[0][0] <= now and self._in_flight < _MAX_IN_FLIGHT:
+            self._fire(queue[0][1])
+        if self._unstarted:
+            return now
+        if self._in_flight >= _MAX_IN_FLIGHT:
+            return now + _BUSY_DELAY
+        return queue[0][0] if queue else float("inf")
+
+    def _restart(self, id: int) -> None:
+        self._schedule(id, self._timers.delays.get(id))
+
+    def _schedule(self, id: int, delay: float | None) -> None:
+        if id in self._deadlines:
+            self._queue.remove((self._deadlines.pop(id), id))
+        if delay is not None:
+            deadline = self._deadlines[id] = self._loop.time() + delay
+            self._queue.add((deadline, id))
+
+    def _fire(self, id: int) -> None:
+        # Applying the command cancels or restarts the timer. Until then, it stays due for a retry.
+        self._schedule(id, _RETRY_DELAY)
+        try:
+            pending = self._propose(self._timers.command(id, self.term))
+        except Offline:
+            return
+        self._in_flight += 1
+        pending.add_done_callback(self._on_done)
+
+    def _on_done(self, pending: asyncio.Future[Any]) -> None:
+        self._in_flight -= 1
+        pending.exception()  # Retrieved, so that asyncio does not log it.
 
 
 class _Requests(Protocol):
@@ -70,8 +140,6 @@ class MachineHost:
         self.poll_timers()
         self.requests.retry_queued()
 
-    # -- replacing the state ------------------------------------------------------------------------
-
     def reset(self) -> None:
         """Reset the state machine, so that the log is applied from its start."""
         self.snapshots.on_machine_reset()
@@ -109,8 +177,6 @@ class MachineHost:
     def stop(self, error: Callable[[], GroupTerminated]) -> None:
         self.applier.stop()
         self.watchers.stop(error)
-
-    # -- timers -------------------------------------------------------------------------------------
 
     def update_clock(self) -> None:
         """Run the machine's timers if this node is the leader, from the start in each new term."""

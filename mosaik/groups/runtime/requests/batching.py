@@ -20,9 +20,8 @@ from typing import Final
 
 from mosaik.groups.runtime.port import LeaderTerm
 from mosaik.groups.runtime.requests.outcomes import InFlight
-from mosaik.groups.runtime.requests.queue import CommandQueue
+from mosaik.groups.runtime.requests.queue import CommandQueue, RetrySchedule
 from mosaik.groups.runtime.requests.request import MAX_BATCH_BYTES
-from mosaik.groups.runtime.requests.retry import RetrySchedule
 
 #: Limits on one node's commands in flight. The excess waits in this node's memory, not the leader's.
 MAX_INFLIGHT_COMMANDS: Final = 16 * 1024

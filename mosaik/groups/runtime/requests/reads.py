@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from mosaik.errors import GroupTerminated, QueryOffline
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.requests.retry import RetrySchedule
+from mosaik.groups.runtime.requests.queue import RetrySchedule
 from mosaik.groups.runtime.turns import SLICE
 
 #: The most queries that may wait. Further calls are refused.

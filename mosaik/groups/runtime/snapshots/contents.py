@@ -20,7 +20,7 @@ from contextlib import aclosing, contextmanager
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
-from mosaik._util.threads import LastingExecutor, run_in_thread, run_to_completion
+from mosaik._util.loops import LastingExecutor, run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionState
 from mosaik.machines.state_machine import Hasher, StateMachine

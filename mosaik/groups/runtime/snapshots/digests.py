@@ -68,8 +68,6 @@ class StateDigests:
         """Return the bonds with the members whose states can be compared with this one."""
         return list(self._port.bonds) if self._is_supported else []
 
-    # -- snapshot points ----------------------------------------------------------------------------
-
     def wait_for_point(self, view: View) -> bool:
         """Return True if a snapshot that has become due should wait. The leader announces the point."""
         if self._timer is None and (peers := self._peers()):
@@ -105,8 +103,6 @@ class StateDigests:
         if self._is_supported and is_wanted:
             self.point = point.index
             self._port.wake()
-
-    # -- comparing ----------------------------------------------------------------------------------
 
     def hasher(self) -> Hasher | None:
         """Return the hasher for a new snapshot, or None if there is no member to compare it with."""

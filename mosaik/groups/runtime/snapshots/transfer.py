@@ -76,8 +76,6 @@ class SnapshotTransfers:
         self._lost: SnapshotRef | None = None
         manager.fetch_from_peer = self._replace
 
-    # -- events -------------------------------------------------------------------------------------
-
     def on_offer(self, peer: bytes, snapshot: SnapshotRef) -> None:
         """Start to download a peer's snapshot, unless a download is in progress or paused."""
         view = self._port.view
@@ -141,8 +139,6 @@ class SnapshotTransfers:
             await asyncio.wait([self._task])
         await self.uploader.wait_idle()
 
-    # -- downloading --------------------------------------------------------------------------------
-
     async def _run(self, download: Download) -> None:
         started_at = self._loop.time()
         try:
@@ -177,8 +173,6 @@ class SnapshotTransfers:
         download, self.download = self.download, None
         if download is not None and self._task is not None:
             self._task.cancel()
-
-    # -- replacing a lost snapshot ------------------------------------------------------------------
 
     async def _replace(self, lost: SnapshotRef) -> bool:
         """Download a replacement for the recorded snapshot; see `SnapshotManager.fetch_from_peer`.

@@ -21,12 +21,17 @@ A commit without segments, such as a prune, may use half of that reserve.
 
 Each prune deletes only from where the previous one ended, because the cost of a read grows with the
 square of the number of overlapping range deletions. The files are then compacted away; see
-`mosaik.storage.backends.rocksdb.reclaim`.
+`mosaik.storage.backends.rocksdb.engine`.
+
+A range deletion only hides keys. Their table files stay until a compaction happens to include them,
+which may be never, because a log's new keys do not overlap its old ones. So the engine requests that
+compaction itself. It runs on a thread, so that the next append does not wait for it.
 """
 
 from __future__ import annotations
 
 import ctypes
+import logging
 import os
 import re
 import time
@@ -34,6 +39,7 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from pathlib import Path
+from threading import Lock, Thread
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -57,7 +63,6 @@ from mosaik.storage.backends.rocksdb.preflight import (
     saved_files,
     truncate_torn_batch,
 )
-from mosaik.storage.backends.rocksdb.reclaim import Reclaimer
 from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import Change, Location
 from mosaik.storage.plugin import EnginePlugin
@@ -91,6 +96,7 @@ _SETTINGS_FILE: Final = re.compile(r"OPTIONS-\d+")
 _RECOVERY_MODE: Final = "kTolerateCorruptedTailRecords"
 #: The id of the process that has opened a database. A forked child inherits its parent's.
 _opener_pids: Final[set[int]] = set()
+_logger = logging.getLogger(__name__)
 
 
 def _skip_native_exit_handlers() -> None:
@@ -488,3 +494,54 @@ plugin: Final = EnginePlugin(
     install="pip install 'mosaik-raft[rocksdb]'",
     inspect=_inspect,
 )
+
+
+class Reclaimer:
+    """Compacts deleted ranges in the background. Only the engine's thread calls it.
+
+    A range is compacted once the files that overlap it have ``threshold`` bytes.
+    """
+
+    def __init__(self, db: Any, threshold: int, url: str) -> None:
+        self._db = db
+        self._threshold = threshold
+        self._url = url
+        self._lock = Lock()
+        self._ranges: dict[bytes, bytes] = {}
+        self._is_running = False
+        self._thread: Thread | None = None
+
+    def request(self, start: bytes, stop: bytes) -> None:
+        """Schedule the compaction of a range. Waiting requests with the same start are merged."""
+        with self._lock:
+            self._ranges[start] = max(stop, self._ranges.get(start, stop))
+            if not self._is_running:
+                self._thread = Thread(target=self._run, name="mosaik-reclaim")
+                self._thread.start()
+                self._is_running = True
+
+    def wait(self) -> None:
+        """Return when all requests are done."""
+        if self._thread is not None:
+            self._thread.join()
+
+    def _run(self) -> None:
+        while (deleted := self._next_range()) is not None:
+            try:
+                if self._overlap(*deleted) >= self._threshold:
+                    self._db.compact_range(*deleted)  # Releases the GIL.
+            except Exception as error:  # noqa: BLE001  # rocksdict has no exception types
+                # If the database has failed, the next commit reports that.
+                _logger.warning("%s: pruned entries were not compacted: %s", self._url, error)
+
+    def _next_range(self) -> tuple[bytes, bytes] | None:
+        with self._lock:
+            self._is_running = bool(self._ranges)
+            return self._ranges.popitem() if self._ranges else None
+
+    def _overlap(self, start: bytes, stop: bytes) -> int:
+        """Return the total size of the table files that may hold keys of a range."""
+        files = self._db.live_files()
+        return sum(
+            each["size"] for each in files if each["start_key"] < stop and each["end_key"] >= start
+        )

@@ -37,8 +37,6 @@ _MIN_ZEROS: Final = 16
 _LOG_NUMBER_TAG: Final = b"\2"
 _MAX_VARINT: Final = 10
 
-# -- records ----------------------------------------------------------------------------------------
-
 
 class _Record(NamedTuple):
     """A record, or a span of bytes that is not a valid one.
@@ -133,9 +131,6 @@ def _varint(data: bytes) -> int:
     return number
 
 
-# -- malformed headers ------------------------------------------------------------------------------
-
-
 class Break(NamedTuple):
     """The first malformed header in a file, where RocksDB stops reading without an error.
 
@@ -201,9 +196,6 @@ def _starts_batch(content: bytes, offset: int) -> bool:
     if not 0 <= offset <= limit - _HEADER.size:
         return False
     return _parse(content, offset, limit, verify=True).starts_batch
-
-
-# -- torn writes ------------------------------------------------------------------------------------
 
 
 def find_torn_batch(content: bytes) -> int | None:

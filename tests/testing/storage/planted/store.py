@@ -11,8 +11,7 @@ from msgspec.structs import replace
 from mosaik.errors import StorageClosed, StorageFull
 from mosaik.storage import Change, LogIdentity, plugin
 from mosaik.storage.backends.lmdb.engine import LmdbEngine
-from mosaik.storage.backends.rocksdb.engine import RocksdbEngine
-from mosaik.storage.backends.rocksdb.reclaim import Reclaimer
+from mosaik.storage.backends.rocksdb.engine import Reclaimer, RocksdbEngine
 from mosaik.storage.store import catalog, ownership
 from mosaik.storage.store import store as store_module
 from mosaik.storage.store.format import metadata

@@ -10,7 +10,6 @@ nothing else can still be merged into another.
 A record takes effect when it is *applied*, so it is never lost by a truncation. The applier first
 checks that the local code implements it (`MachineCode`), and then migrates the machine.
 
-* `activation` decides when the leader appends a record.
-* `gate` keeps requests that are too new out of the log.
+* `activation` decides when the leader appends a record, and keeps requests that are too new out of the log.
 * `code` compares the log's records with this node's code.
 """
