@@ -49,7 +49,7 @@ Split = tuple[Names, Sequence[Any]]
 
 #: The flag of a class that is written in C.
 _IMMUTABLE_TYPE: Final = 1 << 8
-_FIELDS_SET: Final = "__pydantic_fields_set__"
+FIELDS_SET: Final = "__pydantic_fields_set__"
 #: attrs keeps a hash here, which is valid in one process only.
 _CACHED_HASH: Final = "_attrs_cached_hash"
 #: Attributes that a library derives from the class or the fields.
@@ -231,8 +231,8 @@ class _Object(Shape):
                     pass
             if _CACHED_HASH in state:
                 state[_CACHED_HASH] = None
-            if _FIELDS_SET in state:  # This set is mutable even in a frozen model.
-                state[_FIELDS_SET] = tuple(sorted(state[_FIELDS_SET]))
+            if FIELDS_SET in state:  # This set is mutable even in a frozen model.
+                state[FIELDS_SET] = tuple(sorted(state[FIELDS_SET]))
         return tuple(state), tuple(state.values())
 
     def new(self) -> Any:
@@ -244,7 +244,7 @@ class _Object(Shape):
             if name not in slots:
                 value.__dict__[name] = part
             else:
-                slots[name].__set__(value, set(part) if name == _FIELDS_SET else part)
+                slots[name].__set__(value, set(part) if name == FIELDS_SET else part)
         return value
 
 

@@ -36,7 +36,14 @@ from msgspec.msgpack import Ext
 from mosaik.errors import CodecError
 from mosaik.machines.values.capture import Capture, release
 from mosaik.machines.values.classes import Classes, Layout, has_identity, is_immutable_class
-from mosaik.machines.values.shapes import ATOMS, Names, Shape, UnsupportedValue, shape_of
+from mosaik.machines.values.shapes import (
+    ATOMS,
+    FIELDS_SET,
+    Names,
+    Shape,
+    UnsupportedValue,
+    shape_of,
+)
 from mosaik.primitives.encoding.chunks import drain
 from mosaik.primitives.encoding.records import fields_of, is_record
 
@@ -196,6 +203,8 @@ class Writer:
         if later and self._omits:
             given = dict(zip(names, parts, strict=True))
             omitted = tuple(it for it in later if it in given and self._omit(given[it], later[it]))
+            if FIELDS_SET in given:  # As in a command, and as older code would have it.
+                given[FIELDS_SET] = tuple(it for it in given[FIELDS_SET] if it not in omitted)
             names = tuple(name for name in names if name not in omitted)
             parts = [given[name] for name in names]
         if shape.is_unordered:
