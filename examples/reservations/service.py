@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from typing import Annotated, Any
 
 import msgspec
-from fastapi import APIRouter, Depends, FastAPI, Request, Response
+from fastapi import APIRouter, Depends, FastAPI, HTTPException, Request, Response
 from fastapi.responses import JSONResponse
 
 from mosaik import Group, GroupKey, Machine, MosaikError, Network, Rejected
@@ -33,12 +33,15 @@ async def status(group: Replica) -> Response:
 @operations.post("/upgrade")
 async def upgrade(group: Replica) -> int:
     """Put the version that all nodes run in force, and return it. This cannot be undone."""
-    return await group.upgrade()
+    try:
+        return await group.upgrade()
+    except VersionNotInForce as error:  # Some node still runs older code.
+        raise HTTPException(409, str(error)) from error
 
 
 async def _error_response(_: Request, error: Exception) -> Response:
     match error:
-        case Rejected() | VersionNotInForce():
+        case Rejected():
             code = 409
         case VersionNotInForce():
             code = 422

@@ -71,7 +71,7 @@ def fork_with_node(directory: str) -> None:
                 KV(client).revision()
             sys.exit()
         wait_for(child)
-        assert kv.put("after", b"") == 1
+        assert kv.revision() + 1 == kv.put("after", b"")
 
 
 def fork_while_loop_is_busy(loop: str) -> None:

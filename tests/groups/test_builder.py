@@ -214,9 +214,9 @@ async def test_join_refuses_nested_unencodable_field(node: FakeNode, what: str) 
 PROGRAM = """
 from mosaik.groups import Groups, GroupKey
 from mosaik.machines import Counter, NoOp
-from mosaik.storage import GroupLog
+from mosaik.storage import Storage
 
-def f(groups: Groups, key: GroupKey, numbers: GroupLog[None]) -> None:
+def f(groups: Groups, key: GroupKey, numbers: Storage[None]) -> None:
     {line}
 """
 
