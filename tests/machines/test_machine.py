@@ -206,8 +206,8 @@ def test_generic_machine_takes_its_types_from_a_subscript_or_a_base() -> None:
     assert (
         internals_of(Numbers()).schema(1)
         == internals_of(Cell[int]()).schema(1)
-        == internals_of(Cell(int)).schema(1)
-        != internals_of(Cell(str)).schema(1)
+        == internals_of(Cell[Any](int)).schema(1)
+        != internals_of(Cell[Any](str)).schema(1)
     )
 
 

@@ -253,14 +253,14 @@ class _Model(_Object):
         model = super().build(empty, names, parts)
         # The class may have gained private attributes since the value was saved.
         for name, private in self.cls.__private_attributes__.items():
-            if model.__pydantic_private__ is None:
-                object.__setattr__(model, "__pydantic_private__", {})
-            if name in model.__pydantic_private__:
+            if (values := model.__pydantic_private__) is None:
+                object.__setattr__(model, "__pydantic_private__", values := dict[str, Any]())
+            if name in values:
                 continue
             if private.default_factory is not None:
-                model.__pydantic_private__[name] = private.default_factory()
+                values[name] = private.default_factory()
             elif private.default is not sys.modules["pydantic_core"].PydanticUndefined:
-                model.__pydantic_private__[name] = deepcopy(private.default)
+                values[name] = deepcopy(private.default)
         return model
 
 
