@@ -12,6 +12,7 @@ from mosaik._version import __version__
 from mosaik.errors import (
     ApplyError,
     BatchRejected,
+    CommandFailed,
     ConfigError,
     GroupMismatch,
     GroupTerminated,
@@ -42,6 +43,7 @@ __all__ = [
     "ApplyError",
     "BatchRejected",
     "Client",
+    "CommandFailed",
     "ConfigError",
     "ConsensusConfig",
     "Consistency",

@@ -27,6 +27,7 @@ MosaikError
 ├── GroupError                    an operation on a group failed or was refused
 │   ├── Offline                   the request was not applied; retrying is safe
 │   ├── OutcomeUnknown            the request may have been applied
+│   ├── CommandFailed             the command raised an exception; it had no effect
 │   ├── BatchRejected             a batch was applied, and the machine rejected some of it
 │   ├── SequenceConflict          the sequence number was used for another command
 │   ├── SessionExpired            the group no longer knows the session
@@ -64,6 +65,7 @@ __all__ = [
     "BatchRejected",
     "ClusterLost",
     "CodecError",
+    "CommandFailed",
     "Compacted",
     "ConfigError",
     "CorruptEntry",
@@ -332,6 +334,14 @@ class OutcomeUnknown(GroupError):
     def __init__(self, message: str, commands: Sequence[Any] = ()) -> None:
         super().__init__(message)
         self.commands = list(commands)
+
+
+class CommandFailed(GroupError):
+    """The state machine raised an exception other than `Rejected`. The command had no effect.
+
+    The message has the exception's type and text, and the members log its traceback. The group
+    continues. The same command fails again until the state or the machine's code changes.
+    """
 
 
 class BatchRejected(GroupError):
