@@ -26,7 +26,7 @@ def card(claims: set[Guarantee], **outcomes: RuleOutcome) -> ReportCard:
     return ReportCard("some://{dir}", "some 1", frozenset(claims), results)
 
 
-ALL = {Guarantee.KILL_SAFE, Guarantee.POWER_SAFE, Guarantee.CORRUPTION_DETECTING}
+ALL = {guarantee for guarantee in Guarantee if guarantee.capability}
 
 
 def rows(one: ReportCard | str) -> list[str]:
@@ -35,13 +35,16 @@ def rows(one: ReportCard | str) -> list[str]:
 
 def test_passing_card_is_one_row_without_notes() -> None:
     assert rows(card(ALL)) == [
-        "| `some`, some 1 | verified | verified | verified | verified | 4 of 4 |"
+        "| `some`, some 1 | verified | verified | verified | verified | verified | 5 of 5 |"
     ]
 
 
 def test_failed_guarantee_is_bold_and_has_note() -> None:
     row, empty, note = rows(card(ALL, KILL_SAFE=RuleOutcome.FAILED))
-    assert row == "| `some`, some 1 | verified | **failed** | verified | verified | 3 of 4 |"
+    assert (
+        row
+        == "| `some`, some 1 | verified | **failed** | verified | verified | verified | 4 of 5 |"
+    )
     assert (empty, note) == ("", "- `some`, KILL_SAFE-01, failed: why")
 
 
@@ -53,12 +56,12 @@ def test_missing_claim_is_bold() -> None:
 def test_unclaimed_guarantee_has_no_note() -> None:
     outcomes = {guarantee.name: RuleOutcome.FAILED for guarantee in ALL}
     (row,) = rows(card(set(), **outcomes))
-    assert row.count("not claimed") == 3
+    assert row.count("not claimed") == len(ALL)
 
 
 def test_inapplicable_rule_is_not_counted() -> None:
     (row,) = rows(card(ALL, KILL_SAFE=RuleOutcome.NOT_APPLICABLE))
-    assert row.endswith("| 3 of 3 |")
+    assert row.endswith("| 4 of 4 |")
 
 
 def test_unverified_rule_and_skipped_backend_show_reason() -> None:

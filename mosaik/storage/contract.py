@@ -38,13 +38,16 @@ class Capability(StrEnum):
 
     Attributes:
         KILL_SAFE: Acknowledged batches survive when the process is killed.
-        POWER_SAFE: Acknowledged batches survive a power loss.
+        POWER_SAFE: Batches are synced before they are acknowledged, so they survive a power loss.
+        SYNC_FAILURE_SAFE: What the store serves when it is reopened after a failed sync survives a
+            power loss too. It is declared only together with ``POWER_SAFE``.
         CORRUPTION_DETECTING: Corrupt data is reported and never returned as valid.
         SHARED_SYNC: Batches of several logs are committed with one sync.
     """
 
     KILL_SAFE = "kill-safe"
     POWER_SAFE = "power-safe"
+    SYNC_FAILURE_SAFE = "sync-failure-safe"
     CORRUPTION_DETECTING = "corruption-detecting"
     SHARED_SYNC = "shared-sync"
 

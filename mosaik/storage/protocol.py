@@ -60,7 +60,8 @@ class Storage(Protocol[C_co]):
 
     - ``path``: the store's file or directory. mosaik keeps its lock and watermark beside it. Without this
       attribute it keeps them in the node's data directory.
-    - ``capabilities``: the set of `Capability` that a durable store declares. The default is all of them.
+    - ``capabilities``: the set of `Capability` that a durable store declares. The default is all
+      but ``SYNC_FAILURE_SAFE``, which few engines provide.
 
     Attributes:
         durable: True if `write` returns only after the batch is synced to stable storage. False if the
@@ -132,7 +133,7 @@ def require_storage(store: object) -> None:
 def capabilities_of(store: object) -> frozenset[Capability]:
     """Return the capabilities that an instance or a class declares."""
     durable = getattr(store, "durable", None) is True
-    default = frozenset(Capability) if durable else frozenset[Capability]()
+    default = frozenset(Capability if durable else ()) - {Capability.SYNC_FAILURE_SAFE}
     declared = getattr(store, "capabilities", default)
     if isinstance(declared, property):
         return default  # Only an instance has a value for a property.
@@ -147,6 +148,8 @@ def capabilities_of(store: object) -> frozenset[Capability]:
             f"{type(store).__qualname__} sets durable = {durable}, so its capabilities must "
             f"{'include' if durable else 'omit'} {Capability.KILL_SAFE}"
         )
+    if Capability.POWER_SAFE not in capabilities:
+        return capabilities - {Capability.SYNC_FAILURE_SAFE}
     return capabilities
 
 

@@ -44,6 +44,11 @@ _INTRODUCTIONS = {
         "defers until there is more data, such as compaction, is covered only if options in "
         "the URL lower that threshold."
     ),
+    Guarantee.SYNC_FAILURE_SAFE: (
+        "After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean. "
+        "A store that is then reopened reads data that is not on disk. These rules check that "
+        "it writes that data again, or drops it, before it serves it. Few engines do."
+    ),
     Guarantee.CORRUPTION_DETECTING: (
         "Acknowledged data is either read back exactly as it was written or reported as corrupt."
     ),

@@ -25,12 +25,14 @@ class Guarantee(StrEnum):
         FUNCTIONAL: The backend implements the storage contract. Required of every backend.
         KILL_SAFE: Acknowledged writes survive the death of the process.
         POWER_SAFE: Acknowledged writes survive a power failure.
+        SYNC_FAILURE_SAFE: What the store serves after a failed sync survives a power failure too.
         CORRUPTION_DETECTING: Corrupt data is reported, and never served or silently dropped.
     """
 
     FUNCTIONAL = "functional"
     KILL_SAFE = "kill-safe"
     POWER_SAFE = "power-safe"
+    SYNC_FAILURE_SAFE = "sync-failure-safe"
     CORRUPTION_DETECTING = "corruption-detecting"
 
     @property

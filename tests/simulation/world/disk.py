@@ -43,9 +43,7 @@ __all__ = [
 #: The minimum and maximum duration of a commit on a healthy disk, in virtual seconds.
 NORMAL_COMMIT_SECONDS: Final = (0.001, 0.008)
 
-_CAPABILITIES: Final = frozenset(
-    {Capability.KILL_SAFE, Capability.POWER_SAFE, Capability.CORRUPTION_DETECTING}
-)
+_CAPABILITIES: Final = frozenset(set(Capability) - {Capability.SHARED_SYNC})
 
 
 class DiskData(MemoryEngine):

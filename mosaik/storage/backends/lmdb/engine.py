@@ -67,6 +67,7 @@ if TYPE_CHECKING:
 
 
 _CAPABILITIES: Final = frozenset(Capability)
+_NEED_SYNC: Final = {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE}
 #: The value of ``lmdb.open(lib_version=...)`` that selects the 0.9 file format.
 _ENGINE_0_9: Final = 0
 #: A rough upper bound, in bytes, on the tree pages that a transaction writes besides its segments.
@@ -395,7 +396,7 @@ class LmdbEngine:
         return Description(
             url=self._url,
             engine=f"LMDB {version}",
-            capabilities=_CAPABILITIES if full else _CAPABILITIES - {Capability.POWER_SAFE},
+            capabilities=_CAPABILITIES if full else _CAPABILITIES - _NEED_SYNC,
             settings={
                 "sync": str(bool(flags["sync"])),
                 "metasync": str(bool(flags["metasync"])),

@@ -346,7 +346,7 @@ class ServerEngine:
         if settings.kill_safe:
             capabilities.add(Capability.KILL_SAFE)
         if settings.power_safe:
-            capabilities.add(Capability.POWER_SAFE)
+            capabilities |= {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE}
         return Description(
             url=self._url,
             engine=settings.engine,

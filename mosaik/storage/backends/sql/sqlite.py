@@ -51,6 +51,7 @@ if TYPE_CHECKING:
 
 
 _CAPABILITIES: Final = frozenset(Capability)
+_NEED_SYNC: Final = {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE}
 #: In bytes. Large segments are about 10% cheaper to write than with SQLite's default of 4096.
 _PAGE_SIZE: Final = 8192
 #: The approximate WAL size, in bytes, that triggers a checkpoint. It bounds the work of the next
@@ -365,7 +366,7 @@ class SqliteEngine:
         return Description(
             url=self._url,
             engine=f"SQLite {sqlite3.sqlite_version}",
-            capabilities=_CAPABILITIES if full else _CAPABILITIES - {Capability.POWER_SAFE},
+            capabilities=_CAPABILITIES if full else _CAPABILITIES - _NEED_SYNC,
             settings={"journal_mode": str(mode), "synchronous": level, **reported},
         )
 

@@ -68,7 +68,7 @@ def sync_fails(context: RuleContext) -> None:
         _require_poisoned_commit(context, commit)
 
 
-@rule("ERR-02", Guarantee.POWER_SAFE)
+@rule("ERR-02", Guarantee.SYNC_FAILURE_SAFE)
 def served_after_failed_sync(context: RuleContext) -> None:
     """Whatever a store serves when it is reopened after a failed sync is durable, even though the
     kernel has marked the unwritten pages clean.
@@ -214,7 +214,7 @@ def no_permission(context: RuleContext) -> None:
     expect_stored(context, created, steps, steps, "after opening without write permission")
 
 
-@rule("ERR-09", Guarantee.POWER_SAFE)
+@rule("ERR-09", Guarantee.SYNC_FAILURE_SAFE)
 def opening_fails_to_sync(context: RuleContext) -> None:
     """If a sync fails while a store is being opened, the open raises a `StorageError` or serves
     only durable data. The next open serves all acknowledged batches.

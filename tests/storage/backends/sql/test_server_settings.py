@@ -137,14 +137,19 @@ def test_unresponsive_server_times_out_and_poisons_the_store(
 # -- durability ------------------------------------------------------------------------------------
 
 UNSYNCED = [
-    ("postgres", "fsync", "off", {Capability.POWER_SAFE}),
-    ("postgres", "full_page_writes", "off", {Capability.POWER_SAFE}),
-    ("mariadb", "innodb_flush_log_at_trx_commit", "2", {Capability.POWER_SAFE}),
+    ("postgres", "fsync", "off", {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE}),
+    ("postgres", "full_page_writes", "off", {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE}),
+    (
+        "mariadb",
+        "innodb_flush_log_at_trx_commit",
+        "2",
+        {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE},
+    ),
     (
         "mariadb",
         "innodb_flush_log_at_trx_commit",
         "0",
-        {Capability.POWER_SAFE, Capability.KILL_SAFE},
+        {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE, Capability.KILL_SAFE},
     ),
 ]
 

@@ -424,7 +424,7 @@ def test_url_options_are_constructor_arguments(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("entry_points")
 def test_list_shows_the_declaration_of_a_class_or_its_problem() -> None:
     backends = {each.scheme: each for each in list_backends()}
-    assert set(backends["journal"].declares) == set(Capability)
+    assert set(backends["journal"].declares) == set(Capability) - {Capability.SYNC_FAILURE_SAFE}
     assert "lacks the methods state(), close()" in backends["incomplete"].problem
 
 
