@@ -89,7 +89,7 @@ class KV:
         Args:
             key: Up to 4,096 bytes in UTF-8, not empty and without NUL.
             value: Up to 1 MiB.
-            ttl: Delete the key after this many seconds. A leader change restarts the time.
+            ttl: Delete the key after this many seconds. Time without a leader does not count.
             lease: Delete the key when this lease ends. Pass at most one of ``ttl`` and ``lease``.
 
         Returns:

@@ -28,8 +28,8 @@ class Timers:
 
     A machine cannot read a clock, but it can ask for a command after a delay. It starts and cancels
     timers in ``apply``, and rebuilds them in ``reset`` and ``restore``. The leader measures each
-    delay on its monotonic clock, from the moment at which it applied the start. A new leader starts
-    every timer again. So a timer may fire late, but never early.
+    delay on its monotonic clock, from the moment at which it applied the start. A new leader waits for
+    the part of each delay that no checkpoint has counted. So a timer may fire late, but never early.
 
     When a timer fires, the leader proposes a command, which must cancel or restart the timer. The
     command is applied later, and possibly twice or under another leader. It must therefore carry
@@ -37,10 +37,22 @@ class Timers:
 
     `command` builds it from the timer's id and the leader's term, and must not change the state. `delays` are
     in seconds, by id. The leader sets `on_change`, which gets the id of each timer started or cancelled.
+
+    `clock` is the seconds that leaders have measured, as of the last checkpoint. A leader continues from it,
+    and `checkpoint` builds the command that advances it, from the leader's reading, applied index and term.
+    `elapsed` returns the seconds that checkpoints have counted for a timer.
     """
 
-    def __init__(self, command: Callable[[int, int], Any]) -> None:
+    def __init__(
+        self,
+        command: Callable[[int, int], Any],
+        checkpoint: Callable[[float, int, int], Any],
+        elapsed: Callable[[int], float],
+    ) -> None:
         self.command: Final = command
+        self.checkpoint: Final = checkpoint
+        self.elapsed: Final = elapsed
+        self.clock = 0.0
         self.delays: Final[dict[int, float]] = {}
         self.on_change: Callable[[int], None] | None = None
 
@@ -57,10 +69,11 @@ class Timers:
     def clear(self) -> None:
         """Stop all timers. Call this only in ``reset`` and ``restore``."""
         self.delays.clear()
+        self.clock = 0.0
 
-    def __getstate__(self) -> dict[int, float]:
+    def __getstate__(self) -> tuple[dict[int, float], float]:
         """Limit comparisons of replicas to the replicated state."""
-        return self.delays
+        return self.delays, self.clock
 
 
 class ApplyContext(NamedTuple):

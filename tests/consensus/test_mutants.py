@@ -50,7 +50,7 @@ ELSEWHERE = {
     Property.ONE_HOLDER,
     Property.HOLDER_STOPS_FIRST,
     Property.LEASE_LASTS,
-    Property.TTL_RESTARTS,
+    Property.TTL_NEEDS_LEADER,
     Property.WATCH,
 }
 

@@ -7,12 +7,14 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from mosaik.coordination import KV, Lease, Lock
 from mosaik.coordination import lease as lease_module
 from mosaik.errors import LeaseLost
+from mosaik.groups.runtime.machine import host as host_module
 from mosaik.groups.runtime.machine.host import LeaderClock, MachineHost
-from mosaik.machines.key_value import Get, Grant, Put, Renew
+from mosaik.machines.key_value import DeletePrefix, Get, Grant, Put, Renew, Transaction
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire
 from mosaik.machines.state_machine import Timers
@@ -84,22 +86,42 @@ def deposed_leader_forwards_its_expiry(cluster: Cluster) -> None:
     cluster.world.network.extra_delay[new.peer_id] = 0.1
     cluster.run(old, cluster.group(old).transfer_leadership(new.peer_id))
     cluster.world.network.extra_delay.clear()
-    cluster.run_for(1.2)
-    assert exists(cluster, new, "a"), "violation: the new leader did not restart the TTL"
+    cluster.run_for(0.2)
+    assert exists(cluster, new, "a"), "violation: the expiry of another term was applied"
     cluster.run_for(1)
     assert not exists(cluster, new, "a")
 
 
 def leader_crashes(cluster: Cluster) -> None:
-    """The key gets its full TTL again from the new leader, and then expires."""
+    """The new leader waits for the rest of the TTL. The election does not count."""
     execute(cluster, cluster.leader, Put("a", b"", ttl=3))
     cluster.run_for(2.5)
     cluster.leader.crash()
     new = cluster.leader
-    cluster.run_for(2.8)
-    assert exists(cluster, new, "a"), "violation: the new leader did not restart the TTL"
-    cluster.run_for(0.4)
+    cluster.run_for(0.45)
+    assert exists(cluster, new, "a"), "violation: time without a leader was counted"
+    cluster.run_for(0.8)
     assert not exists(cluster, new, "a"), "violation: the key outlived its TTL"
+
+
+def leadership_moves_every_second(cluster: Cluster) -> None:
+    execute(cluster, cluster.leader, Put("a", b"", ttl=3))
+    for _ in range(5):
+        cluster.run_for(1)
+        cluster.run(cluster.leader, cluster.group(cluster.leader).transfer_leadership())
+    assert not exists(cluster, cluster.leader, "a"), "violation: the key outlived its TTL"
+
+
+def leader_changes_after_a_renewal(cluster: Cluster) -> None:
+    old = cluster.leader
+    lease = execute(cluster, old, Grant(2))
+    execute(cluster, old, Put("a", b"", lease=lease))
+    cluster.run_for(1.7)
+    sent = cluster.now
+    assert execute(cluster, old, Renew(lease))
+    cluster.run(old, cluster.group(old).transfer_leadership())
+    cluster.run_for(sent + 1.9 - cluster.now)
+    assert exists(cluster, old, "a"), "violation: a renewed lease was revoked"
 
 
 def take_over(cluster: Cluster, lease: Lease) -> None:
@@ -135,10 +157,10 @@ def holder_with_slow_clock_is_cut_off(cluster: Cluster) -> None:
 
 def confirmation_of_a_renewal_is_late(cluster: Cluster) -> None:
     """The renewal commits at once, but the holder learns that 0.55 s later, and is then cut off."""
-    holder, leader = cluster.followers[0], cluster.leader
+    holder = cluster.followers[0]
     lease = hold(cluster, holder)
-    last = cluster.group(leader).log_position.index
-    cluster.run_until(lambda: cluster.group(leader).log_position.index > last)
+    cluster.run_for(0.7)
+    cluster.run_until(lambda: cluster.group(holder)._running.requests.commands_pending)
     cluster.loop(holder).pause()
     cluster.run_for(0.55)
     cluster.loop(holder).resume()
@@ -198,6 +220,18 @@ def new_leader_starts_no_timers(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LeaderClock, "__init__", init)
 
 
+def leader_makes_no_checkpoints(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(host_module, "_MIN_INTERVAL", 60.0)
+
+
+def renewal_keeps_the_counted_time(patch: pytest.MonkeyPatch) -> None:
+    def renew(self: Any, id: int, at: Cursor) -> bool:
+        self._start(replace(self.records[id], renewed=int(at.index)))
+        return True
+
+    patch.setattr(LeaseTable, "renew", renew)
+
+
 def deadline_is_checked_only_by_a_timer(patch: pytest.MonkeyPatch) -> None:
     def is_held(self: Any) -> bool:
         return not self._renewer.done()
@@ -231,6 +265,8 @@ CASES: list[tuple[Scenario, Bug]] = [
     (paused_leader_resumes, deposed_leader_retries_its_expiry),
     (deposed_leader_forwards_its_expiry, expiry_ignores_the_term),
     (leader_crashes, new_leader_starts_no_timers),
+    (leadership_moves_every_second, leader_makes_no_checkpoints),
+    (leader_changes_after_a_renewal, renewal_keeps_the_counted_time),
     (holder_is_paused, deadline_is_checked_only_by_a_timer),
     (holder_with_slow_clock_is_cut_off, deadline_has_no_margin),
     (confirmation_of_a_renewal_is_late, deadline_counts_from_the_reply),
@@ -252,6 +288,36 @@ def test_planted_bug_violates_the_rule(
     bug(monkeypatch)
     with pytest.raises(AssertionError, match="violation"), simulated() as cluster:
         scenario(cluster)
+
+
+def test_checkpoints_thin_out_for_long_ttls_and_stop_with_the_last_lease() -> None:
+    with simulated() as cluster:
+        leader = cluster.leader
+
+        def entries_in(seconds: float) -> int:
+            before = cluster.group(leader).log_position.index
+            cluster.run_for(seconds)
+            return cluster.group(leader).log_position.index - before
+
+        puts = tuple(Put(f"k{number}", b"", ttl=3600) for number in range(100))
+        execute(cluster, leader, Transaction((), puts))
+        assert entries_in(4) > entries_in(4) > 0
+        execute(cluster, leader, DeletePrefix("k"))
+        assert entries_in(3) == 0
+
+
+def test_leader_that_replays_its_log_continues_from_the_last_checkpoint() -> None:
+    with simulated() as cluster:
+        execute(cluster, cluster.leader, Put("a", b"", ttl=3))
+        cluster.run_for(2.5)
+        for node in cluster.nodes:
+            node.crash()
+        cluster.run_for(5)
+        for node in cluster.nodes:
+            node.start()
+        assert exists(cluster, cluster.leader, "a")
+        cluster.run_for(1.3)
+        assert not exists(cluster, cluster.leader, "a")
 
 
 def test_wall_clock_jumps_do_not_change_a_ttl() -> None:

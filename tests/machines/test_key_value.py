@@ -29,6 +29,7 @@ from mosaik.machines.key_value import (
     Transaction,
     ValueIs,
 )
+from mosaik.machines.key_value.requests import Checkpoint
 from mosaik.machines.key_value.store import SortedItems
 from mosaik.primitives.encoding.codec import Codec
 
@@ -259,3 +260,39 @@ def test_restored_history_of_a_volatile_cluster_is_complete_since_revision_0() -
     revision = apply(machine, Put("a", b""))
     restored.restore(machine.snapshot())
     assert [event.revision for event in restored._store.history.after(0)] == [revision]
+
+
+def counted_after(*steps: tuple[Any, int]) -> KeyValue:
+    """Grant lease 1 at index 1, and apply commands with their terms from index 2 on."""
+    machine = KeyValue()
+    for index, (command, term) in enumerate([(Grant(60), 1), *steps], 1):
+        machine.apply(command, ApplyContext(Cursor(term, index), 0, b""))
+    return machine
+
+
+@pytest.mark.parametrize(
+    ("steps", "elapsed"),
+    [
+        pytest.param([(Checkpoint(9, 2, 1), 1)], 4, id="same term"),
+        pytest.param([(Checkpoint(9, 2, 1), 2)], 0, id="forwarded by a deposed leader"),
+        pytest.param([(Checkpoint(9, 2, 1), 1), (Renew(1), 1)], 0, id="renewed afterwards"),
+        pytest.param([(Checkpoint(9, 2, 1), 1), (Checkpoint(7, 2, 1), 1)], 4, id="overtaken"),
+        pytest.param(
+            [(Renew(1), 1), (Checkpoint(6, 2, 1), 1), (Checkpoint(9, 4, 1), 1)],
+            0,
+            id="read before the renewal was applied",
+        ),
+    ],
+)
+def test_checkpoint_counts_only_in_its_term_and_for_the_renewals_that_it_names(
+    steps: list[tuple[Any, int]], elapsed: float
+) -> None:
+    machine, restored = counted_after((Checkpoint(5, 1, 1), 1), *steps), KeyValue()
+    restored.restore(machine.snapshot())
+    assert [each._store.leases.timers.elapsed(1) for each in (machine, restored)] == [elapsed] * 2
+
+
+def test_new_cluster_starts_the_ttl_of_an_inherited_lease_again() -> None:
+    machine = counted_after((Checkpoint(5, 1, 1), 1), (Checkpoint(50, 2, 1), 1))
+    machine.on_new_cluster(ApplyContext(Cursor(2, 5), 9, b""), 9000)
+    assert machine._store.leases.timers.elapsed(1) == 0

@@ -7,18 +7,24 @@ position of its end. Neither a wall clock nor the log time takes part. The rules
 
 1. A renewal is a command, so a quorum has stored it before the holder learns of it.
 2. The leader starts a lease's timer when it applies the grant or a renewal, which is after the
-   holder sent it. A new leader starts every timer again. See `Timers`.
+   holder sent it. See `Timers`.
 3. An `Expire` names the last renewal that the leader had applied. It is void if another renewal
    precedes it in the log.
 4. An `Expire` names the term in which the TTL was measured. It is void in an entry of another term.
    That happens if a deposed leader forwards it to its successor.
+5. A new leader deducts from each TTL only what checkpoints have counted. A `Checkpoint` advances one
+   clock for all leases, so its size does not depend on their number. Each leader continues that clock
+   from the last checkpoint, so it stands still without a leader.
+6. A checkpoint names the renewals that the leader had applied when it read the clock, and its term. A
+   renewal counts from the first checkpoint that names it. In another term, a checkpoint is void.
 
-So a lease lasts at least its TTL, on a leader's clock, from the sending of each confirmed renewal.
+So a lease lasts at least its TTL, on the leaders' clocks, from the sending of each confirmed renewal.
 
 A new cluster skips a pseudo-random number of ids, so whatever the clocks say, it does not repeat those
 that a predecessor granted after the backup. A lease that it *inherits* is not alive: it cannot be
 renewed, used or revoked. It keeps its keys and its place in a queue until its timer fires, because a
-holder that has not reached the new cluster still trusts it.
+holder that has not reached the new cluster still trusts it. That holder may have renewed it after the
+backup, so its TTL starts again.
 
 A lock is a queue of leases, and the first one holds it. Each grant is an event whose revision is
 the fencing token. The event's key names the lease, so a handoff wakes only the next waiter.
@@ -27,13 +33,14 @@ the fencing token. The event's key names the lease, so a handoff wakes only the 
 from __future__ import annotations
 
 from collections import OrderedDict
+from math import inf
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from mosaik.machines.events import INTERNAL, EventHistory
-from mosaik.machines.key_value.requests import Acquire, Claim, Expire, Holder, LockState
+from mosaik.machines.key_value.requests import Acquire, Checkpoint, Claim, Expire, Holder, LockState
 from mosaik.machines.state_machine import Timers
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
@@ -60,6 +67,7 @@ class LeaseRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
         lock: The name of the lock that it holds or waits for, if any.
         value: What the lock's observers see while it holds the lock.
         token: Its fencing token, or 0 unless it holds the lock.
+        since: The clock of the first checkpoint that named `renewed`, or None.
     """
 
     id: int
@@ -69,6 +77,7 @@ class LeaseRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     lock: str = ""
     value: bytes = b""
     token: int = 0
+    since: float | None = None
 
 
 class LeaseTable:
@@ -82,13 +91,16 @@ class LeaseTable:
         self._history: Final = history
         self.records: Final[dict[int, LeaseRecord]] = {}
         self.last_id = self.inherited = 0
-        self.timers: Final = Timers(self._expiry)
+        self.timers: Final = Timers(self._expiry, Checkpoint, self._elapsed)
+        #: The leases whose `since` is None.
+        self._uncounted: set[int] = set()
         self._queues: Final[dict[str, OrderedDict[int, None]]] = {}
 
     def clear(self) -> None:
         self.last_id = self.inherited = 0
         self.records.clear()
         self.timers.clear()
+        self._uncounted.clear()
         self._queues.clear()
 
     def start_cluster(self, time_ms: int, checksum: int) -> None:
@@ -96,11 +108,18 @@ class LeaseTable:
         # With 48 bits, ids stay exact as JSON numbers.
         self.last_id += int.from_bytes(Digest(f"{time_ms}/{checksum}")[:6])
         self.inherited = self.last_id
+        for record in self.records.values():
+            self._start(replace(record, since=None))
+
+    def _start(self, record: LeaseRecord) -> None:
+        self.records[record.id] = record
+        if record.since is None:
+            self._uncounted.add(record.id)
+        self.timers.start(record.id, record.ttl)
 
     def add(self, record: LeaseRecord) -> None:
         """Add a lease with a higher id than all others, and start its timer."""
-        self.records[record.id] = record
-        self.timers.start(record.id, record.ttl)
+        self._start(record)
         if record.lock:
             self._queues.setdefault(record.lock, OrderedDict())[record.id] = None
 
@@ -127,9 +146,23 @@ class LeaseTable:
         """Restart a lease's TTL in the entry ``at``. Return False if the lease has ended."""
         if not self.is_alive(id):
             return False
-        record = self.records[id] = replace(self.records[id], renewed=int(at.index))
-        self.timers.start(id, record.ttl)
+        self._start(replace(self.records[id], renewed=int(at.index), since=None))
         return True
+
+    def checkpoint(self, checkpoint: Checkpoint, at: Cursor) -> bool:
+        """Apply a checkpoint in the entry ``at``. Return False if it is void."""
+        if checkpoint.term != at.term or not self.timers.clock <= checkpoint.clock < inf:
+            return False
+        clock = self.timers.clock = float(checkpoint.clock)
+        named = {id for id in self._uncounted if self.records[id].renewed <= checkpoint.renewed}
+        self._uncounted -= named
+        for id in named:
+            self.records[id] = replace(self.records[id], since=clock)
+        return True
+
+    def _elapsed(self, id: int) -> float:
+        since = self.records[id].since
+        return 0.0 if since is None else self.timers.clock - since
 
     def _expiry(self, id: int, term: int) -> Expire:
         return Expire(id, self.records[id].renewed, term)
@@ -143,6 +176,7 @@ class LeaseTable:
         """End a lease. If it holds a lock, grant that to the next waiter."""
         record = self.records.pop(id)
         self.timers.cancel(id)
+        self._uncounted.discard(id)
         if not record.lock:
             return
         queue = self._queues[record.lock]

@@ -11,6 +11,7 @@ from mosaik.machines.events import EventHistory
 from mosaik.machines.key_value.requests import (
     MAX_KEYS_PER_COMMAND,
     Acquire,
+    Checkpoint,
     Claim,
     Condition,
     Delete,
@@ -108,6 +109,8 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
                 return store.leases.grant(command.ttl, at)
             case Renew():
                 return store.leases.renew(command.lease, at)
+            case Checkpoint():
+                return store.leases.checkpoint(command, at)
             case Acquire():
                 return store.leases.acquire(command, at)
             case Revoke():

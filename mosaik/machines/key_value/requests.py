@@ -265,6 +265,17 @@ class Expire(_Request, Command[bool], frozen=True):
     term: int
 
 
+class Checkpoint(_Request, Command[bool], frozen=True):
+    """Advance the clock of the leases, and return True if that was valid. The leader proposes it.
+
+    The leader of `term` read `clock`, in seconds, when it had applied the renewals up to the index `renewed`.
+    """
+
+    clock: float
+    renewed: int
+    term: int
+
+
 class Acquire(_Request, Command[Claim | None], frozen=True):
     """Create a lease of `ttl` seconds and append it to the queue of a lock.
 
@@ -325,7 +336,6 @@ class GetLock(_Request, Query[LockState], frozen=True):
         check_key(self.name)
 
 
-KeyValueCommand = (
-    Put | Delete | DeletePrefix | Transaction | Grant | Renew | Revoke | Expire | Acquire
-)
+_LeaseCommand = Grant | Renew | Revoke | Expire | Checkpoint | Acquire
+KeyValueCommand = Put | Delete | DeletePrefix | Transaction | _LeaseCommand
 KeyValueQuery = Get | GetPage | GetRevision | GetClaim | GetLock

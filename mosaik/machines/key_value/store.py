@@ -19,8 +19,10 @@ from mosaik.machines.key_value.requests import Item, Page
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records, require_end
 from mosaik.primitives.encoding.codec import Codec
 
-#: A snapshot starts with the last lease id, the last inherited one, and the numbers of leases and items.
-_header_codec: Final[Codec[tuple[int, int, int, int]]] = Codec(tuple[int, int, int, int])
+#: A snapshot starts with the last lease id, the last inherited one, the clock of the leases, and the
+#: numbers of leases and items.
+_Header = tuple[int, int, float, int, int]
+_header_codec: Final[Codec[_Header]] = Codec(_Header)
 
 #: A larger segment is split in half.
 _MAX_SEGMENT: Final = 256
@@ -179,8 +181,8 @@ class Store:
 
     def snapshot(self) -> Iterator[bytes]:
         """Copy the state now, and return an iterator that encodes the copy."""
-        leases = list(self.leases.records.values())
-        header = (self.leases.last_id, self.leases.inherited, len(leases), len(self.items))
+        table, leases = self.leases, list(self.leases.records.values())
+        header = (table.last_id, table.inherited, table.timers.clock, len(leases), len(self.items))
         return chain(
             [_header_codec.encode(header)],
             encode_records(drain(leases)),
@@ -190,9 +192,10 @@ class Store:
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Replace the state. Raise `CodecError` if a chunk is invalid, missing or surplus."""
-        last_id, inherited, leases, items = _header_codec.decode(next(chunks, b""))
+        last_id, inherited, clock, leases, items = _header_codec.decode(next(chunks, b""))
         self.clear()
         self.leases.last_id, self.leases.inherited = last_id, inherited
+        self.leases.timers.clock = clock
         for lease in chain.from_iterable(decode_records(chunks, LeaseRecord, leases)):
             self.leases.add(lease)
         for item in chain.from_iterable(decode_records(chunks, Item, items)):
@@ -207,5 +210,6 @@ class Store:
             "leases": self.leases.records,
             "last_lease": self.leases.last_id,
             "inherited": self.leases.inherited,
+            "clock": self.leases.timers.clock,
             "history": self.history,
         }

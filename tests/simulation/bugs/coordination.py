@@ -17,10 +17,8 @@ from mosaik.coordination.target import Target
 from mosaik.groups.clients.wire import Kind, Replies
 from mosaik.groups.runtime.machine.host import LeaderClock
 from mosaik.machines.events import EventHistory, EventPage, EventRequest
-from mosaik.machines.key_value.leases import LeaseTable
-from mosaik.machines.key_value.requests import Expire
+from mosaik.machines.key_value.leases import LeaseRecord, LeaseTable
 from mosaik.machines.state_machine import Timers
-from mosaik.primitives.position import Cursor
 from tests.simulation import NetworkQuality, Property, Scenario
 from tests.simulation.bugs.bug import bug
 
@@ -82,23 +80,26 @@ def client_forgets_the_index_that_it_has_seen(patch: pytest.MonkeyPatch) -> None
 
 
 @bug(
-    Property.TTL_RESTARTS,
+    Property.LEASE_LASTS,
+    Property.TTL_NEEDS_LEADER,
     seeds=10,
     coordination=True,
     scenario=_slow_scenario("leadership transfer"),
 )
-def expiry_is_valid_in_any_term(patch: pytest.MonkeyPatch) -> None:
-    """A deposed leader forwards an expiry to its successor."""
-    is_valid = LeaseTable.is_valid
+def lease_counts_from_before_its_renewal(patch: pytest.MonkeyPatch) -> None:
+    """A new leader deducts all the time that checkpoints have counted."""
+    start = LeaseTable._start
 
-    def ignoring_term(table: LeaseTable, expire: Expire, at: Cursor) -> bool:
-        return is_valid(table, replace(expire, term=at.term), at)
+    def start_with_old_count(table: LeaseTable, record: LeaseRecord) -> None:
+        start(table, record)
+        table.records[record.id] = replace(record, since=0.0)
+        table._uncounted.discard(record.id)
 
-    patch.setattr(LeaseTable, "is_valid", ignoring_term)
+    patch.setattr(LeaseTable, "_start", start_with_old_count)
 
 
-@bug(Property.TTL_RESTARTS, seeds=3, coordination=True)
-def new_leader_does_not_restart_ttls(patch: pytest.MonkeyPatch) -> None:
+@bug(Property.TTL_NEEDS_LEADER, seeds=3, coordination=True)
+def time_without_a_leader_is_counted(patch: pytest.MonkeyPatch) -> None:
     """It counts each TTL from the time at which it applied the renewal as a follower."""
     start = Timers.start
     deadlines: dict[tuple[Timers, int], float] = {}
@@ -120,9 +121,9 @@ def new_leader_starts_no_timers(patch: pytest.MonkeyPatch) -> None:
     """A lease that is not renewed after a failover never expires."""
     poll = LeaderClock.poll
 
-    def poll_new_timers(clock: LeaderClock) -> float:
+    def poll_new_timers(clock: LeaderClock, applied: int) -> float:
         clock._unstarted.clear()
-        return poll(clock)
+        return poll(clock, applied)
 
     patch.setattr(LeaderClock, "poll", poll_new_timers)
 
@@ -170,7 +171,7 @@ def holder_learns_of_loss_only_from_its_timer(patch: pytest.MonkeyPatch) -> None
 
 @bug(
     Property.LEASE_LASTS,
-    Property.TTL_RESTARTS,
+    Property.TTL_NEEDS_LEADER,
     seeds=10,
     coordination=True,
     scenario=_slow_scenario("clock jump"),
@@ -186,8 +187,14 @@ def leader_measures_ttls_on_the_wall_clock(patch: pytest.MonkeyPatch) -> None:
     def create_with_wall_clock(clock: Any, *arguments: Any) -> None:
         create(clock, *arguments)
         clock._loop = WallClock()
-        poll: Callable[[], float] = clock.poll
-        clock.poll = lambda: poll() - time.time() + time.monotonic()
+        clock._checkpointed_at = time.time()
+        clock._origin += time.time() - time.monotonic()
+        poll: Callable[[int], float] = clock.poll
+
+        def poll_in_loop_time(applied: int) -> float:
+            return poll(applied) - time.time() + time.monotonic()
+
+        clock.poll = poll_in_loop_time
 
     patch.setattr(LeaderClock, "__init__", create_with_wall_clock)
 

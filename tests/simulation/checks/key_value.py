@@ -65,6 +65,10 @@ class KeyValueRecord:
         self._outcomes: Final[dict[int, tuple[object, list[_Event]]]] = {}
         #: By term: when its leader was elected.
         self._elected: Final[dict[int, float]] = {}
+        #: By term: when its leader was last seen in office.
+        self._led_until: Final[dict[int, float]] = {}
+        #: By lease: when its last grant or renewal was first applied.
+        self._started: Final[dict[int, float]] = {}
         #: By lease: when its last confirmed grant or renewal was sent.
         self._renewed: Final[dict[int, float]] = {}
         #: By lease: when it expired, and the least time for which it had to last.
@@ -78,6 +82,11 @@ class KeyValueRecord:
     def on_leading(self, term: int, now: float) -> None:
         """Record that a member leads a term."""
         self._elected.setdefault(term, now)
+        self._led_until[term] = now
+
+    def on_started(self, lease: int, now: float) -> None:
+        """Record that a grant or renewal is applied for the first time."""
+        self._started[lease] = now
 
     def on_applied(self, node: str, at: Cursor, result: object, events: list[_Event]) -> bool:
         """Record the outcome of a command. Return True if no member has applied it before."""
@@ -98,11 +107,14 @@ class KeyValueRecord:
         least = ttl / self._max_clock_rate
         self._expired[lease] = (now, least)
         self._check_expiry(lease)
-        led = now - self._elected[term]
+        started, ends = self._started[lease], self._led_until | {term: now}
+        led = sum(
+            max(ends[each] - max(elected, started), 0.0) for each, elected in self._elected.items()
+        )
         self._require(
             led >= least,
-            Property.TTL_RESTARTS,
-            f"lease {lease} with a TTL of {ttl:g} s expired {led:.3f} s into term {term}",
+            Property.TTL_NEEDS_LEADER,
+            f"lease {lease} with a TTL of {ttl:g} s expired after {led:.3f} s under a leader",
         )
 
     # -- holders ------------------------------------------------------------------------------------

@@ -67,7 +67,7 @@ class Property(StrEnum):
     ONE_HOLDER = "One Holder at a Time"
     HOLDER_STOPS_FIRST = "Holder Stops before Expiry"
     LEASE_LASTS = "Lease Lasts Its TTL after Each Renewal"
-    TTL_RESTARTS = "New Leader Restarts Every TTL"
+    TTL_NEEDS_LEADER = "Only Time under a Leader Counts"
     WATCH = "Watcher Sees Every Event Once"
 
     # Checked at all times.

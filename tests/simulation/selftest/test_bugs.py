@@ -60,7 +60,7 @@ def test_every_end_to_end_property_detects_some_bug() -> None:
         Property.ONE_HOLDER,
         Property.HOLDER_STOPS_FIRST,
         Property.LEASE_LASTS,
-        Property.TTL_RESTARTS,
+        Property.TTL_NEEDS_LEADER,
         Property.WATCH,
     }
     assert needed <= {which for bug in BUGS for which in bug.detected_by}

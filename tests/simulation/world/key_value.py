@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from mosaik.machines import ApplyContext
 from mosaik.machines.key_value import KeyValue
-from mosaik.machines.key_value.requests import Expire
+from mosaik.machines.key_value.requests import Expire, Renew
 from tests.simulation.checks.key_value import HISTORY_EVENTS
 from tests.simulation.world.context import RunContext
 
@@ -30,8 +30,13 @@ class RecordingKeyValue(KeyValue):
             if isinstance(command, Expire)
             else None
         )
+        last_id = self._store.leases.last_id
         result = super().apply(command, context)
         is_first = run.key_value.on_applied(self._node, at, result, list(history.after(revision)))
+        if is_first:
+            renewed = [command.lease] if isinstance(command, Renew) and result else []
+            for lease in (*renewed, *range(last_id + 1, self._store.leases.last_id + 1)):
+                run.key_value.on_started(lease, run.now)
         if is_first and ttl is not None and result:
             run.trace(f"lease {command.lease} expires")
             run.ledger.counts["leases expired"] += 1

@@ -25,10 +25,20 @@ _MAX_IN_FLIGHT: Final = 256
 _BUSY_DELAY: Final = 0.005
 #: Seconds until a timer fires again, unless its command has been applied by then.
 _RETRY_DELAY: Final = 1.0
+#: The range of the seconds between two checkpoints. Within it, the interval is a fraction of the term so far
+#: and of the delays of recent timers, so that a change of leader loses little of either.
+_MIN_INTERVAL: Final = 0.25
+_MAX_INTERVAL: Final = 60.0
+_INTERVAL_FRACTION: Final = 0.1
+#: A checkpoint is also due after this many starts, because applying it visits each of them.
+_STARTS_PER_CHECKPOINT: Final = 1000
 
 
 class LeaderClock:
-    """The deadlines of a machine's timers in one term of this node as the leader. All start again now."""
+    """The deadlines of a machine's timers in one term of this node as the leader, and its checkpoints.
+
+    The node must have applied all entries of earlier terms, so that it continues from their last checkpoint.
+    """
 
     def __init__(
         self, timers: Timers, term: int, propose: Callable[[Any], asyncio.Future[Any]]
@@ -41,13 +51,17 @@ class LeaderClock:
         self._queue: Final[SortedList[tuple[float, int]]] = SortedList()
         self._unstarted: Final = list(timers.delays)
         self._in_flight = 0
+        self._checkpointed_at = self._loop.time()
+        #: The loop time at which `Timers.clock` would have been 0.
+        self._origin: Final = self._checkpointed_at - timers.clock
+        self._interval, self._starts = _MIN_INTERVAL, 0
         timers.on_change = self._restart
 
     def stop(self) -> None:
         self._timers.on_change = None
 
-    def poll(self) -> float:
-        """Propose the commands of the timers that are due. Return the loop time of the next poll."""
+    def poll(self, applied: int) -> float:
+        """Propose the commands and the checkpoint that are due. Return the loop time of the next poll."""
         now = self._loop.time()
         for _ in range(min(len(self._unstarted), _STARTS_PER_TURN)):
             id = self._unstarted.pop()
@@ -56,14 +70,30 @@ class LeaderClock:
         queue = self._queue
         while queue and queue[0][0] <= now and self._in_flight < _MAX_IN_FLIGHT:
             self._fire(queue[0][1])
+        if not queue:
+            self._checkpointed_at = now  # There is nothing to count, so the group may go idle.
+        elif (
+            now >= self._checkpointed_at + self._interval or self._starts >= _STARTS_PER_CHECKPOINT
+        ):
+            self._checkpoint(now, applied)
         if self._unstarted:
             return now
         if self._in_flight >= _MAX_IN_FLIGHT:
             return now + _BUSY_DELAY
-        return queue[0][0] if queue else float("inf")
+        return min(queue[0][0], self._checkpointed_at + self._interval) if queue else inf
+
+    def _checkpoint(self, now: float, applied: int) -> None:
+        longer = self._interval + (now - self._checkpointed_at) * _INTERVAL_FRACTION
+        self._checkpointed_at, self._interval, self._starts = now, min(longer, _MAX_INTERVAL), 0
+        self._submit(self._timers.checkpoint(now - self._origin, applied, self.term))
 
     def _restart(self, id: int) -> None:
-        self._schedule(id, self._timers.delays.get(id))
+        delay = self._timers.delays.get(id)
+        if delay is not None:
+            self._starts += 1
+            self._interval = min(self._interval, max(delay * _INTERVAL_FRACTION, _MIN_INTERVAL))
+            delay -= self._timers.elapsed(id)
+        self._schedule(id, delay)
 
     def _schedule(self, id: int, delay: float | None) -> None:
         if id in self._deadlines:
@@ -75,8 +105,11 @@ class LeaderClock:
     def _fire(self, id: int) -> None:
         # Applying the command cancels or restarts the timer. Until then, it stays due for a retry.
         self._schedule(id, _RETRY_DELAY)
+        self._submit(self._timers.command(id, self.term))
+
+    def _submit(self, command: Any) -> None:
         try:
-            pending = self._propose(self._timers.command(id, self.term))
+            pending = self._propose(command)
         except Offline:
             return
         self._in_flight += 1
@@ -137,6 +170,8 @@ class MachineHost:
         self.watchers.on_applied()
         self._publisher.on_applied(first + len(results) - 1, self.applier.version)
         self.snapshots.on_applied()
+        if self._clock is None and self._timers is not None:
+            self.update_clock()
         self.poll_timers()
         self.requests.retry_queued()
 
@@ -179,17 +214,19 @@ class MachineHost:
         self.watchers.stop(error)
 
     def update_clock(self) -> None:
-        """Run the machine's timers if this node is the leader, from the start in each new term."""
+        """Run the machine's timers if this node is the leader and has applied an entry of its term."""
         view, timers = self._port.view, self._timers
         if timers is None or view is None or not view.is_leader or self.applier.is_suspended:
             self._stop_clock()
         elif self._clock is None or self._clock.term != view.term:
-            self._clock = LeaderClock(timers, view.term, self._propose)
+            self._stop_clock()
+            if self.applier.last_id.term == view.term:
+                self._clock = LeaderClock(timers, view.term, self._propose)
 
     def poll_timers(self) -> None:
         """Propose the commands of the timers that are due, and schedule a turn for the next one."""
         if self._clock is not None:
-            self._port.turns.request_by(self._clock.poll())
+            self._port.turns.request_by(self._clock.poll(self.applier.applied))
 
     def _propose(self, command: Any) -> Pending[Any]:
         return self.requests.execute(command)
