@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from mosaik.client.operator import Operator
     from mosaik.groups import ConsensusConfig, Consistency, Group, GroupKey, SnapshotPolicy
     from mosaik.machines import Machine, command, query
+    from mosaik.machines.values.unknown import Unknown
     from mosaik.network import Network
     from mosaik.primitives.encoding.records import Since
     from mosaik.primitives.ids import Digest, PeerId
@@ -72,6 +73,7 @@ __all__ = [
     "StorageError",
     "Term",
     "UnexpectedStore",
+    "Unknown",
     "__version__",
     "command",
     "query",
@@ -100,6 +102,7 @@ _HOMES = {
     "Since": "mosaik.primitives.encoding.records",
     "SnapshotPolicy": _GROUPS,
     "Term": _CURSOR,
+    "Unknown": "mosaik.machines.values.unknown",
     "command": _MACHINES,
     "query": _MACHINES,
 }

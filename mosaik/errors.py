@@ -438,7 +438,7 @@ class GroupMismatch(GroupError):
 
     Either a node without a log found a peer with the same key and machine but other parameters or
     validators, or the state machine differs: it has another signature, it is older than the version in
-    force, or its commands or state defaults changed within one version.
+    force, or its commands, state defaults or state types changed.
 
     Attributes:
         peer: The id of the peer with other parameters or validators. Empty if the machine differs.

@@ -102,6 +102,7 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
     peer = Attribute[PeerId]()
     member = Attribute[PeerId | None]()
     leader = Attribute[PeerId | None]()
+    machine_version = Attribute[int | None]()
     connect = waits(aio.Client[C, Q, R].connect)
     read_events = waits(aio.Client[C, Q, R].read_events)
 

@@ -189,6 +189,12 @@ class Client(Generic[C, Q, R]):
         return connection.status.leader if connection else None
 
     @property
+    def machine_version(self) -> int | None:
+        """The machine version in force as that member last reported it, or None."""
+        connection = self._running and self._running[1].connection
+        return connection.status.version if connection else None
+
+    @property
     def _cluster(self) -> Watch[bytes]:
         """See `mosaik.coordination.target.cluster_of`."""
         return self._running[1].cluster if self._running else Watch(b"")

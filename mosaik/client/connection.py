@@ -273,7 +273,7 @@ def _check_schema(address: str, welcome: Welcome, machine: StateMachine[Any, Any
     ours, theirs = internals_of(machine).schema(version), welcome.schema
     if ours != theirs:
         difference = describe_difference(ours.items(), theirs.items(), f"at {address}")
-        raise GroupMismatch.at(welcome.version, difference)
+        raise GroupMismatch.at(version, difference)
 
 
 def _check_member(

@@ -340,7 +340,8 @@ class Dispatcher:
             if kind is _EVENTS:
                 result: Any = event_page_codec.decode(reply.data)
             else:
-                result = self._outcomes.decode_result(reply.data)
+                version = self.connection.welcome.version if self.connection else 1
+                result = self._outcomes.decode_result(reply.data, call.value, version)
         except CodecError as error:
             self._on_error(call, reply, error)
             return

@@ -11,8 +11,9 @@ from typing import Any, Final, Generic, Self, TypeVar, overload
 from msgspec.structs import replace
 
 from mosaik.coordination.target import RETRY_DELAY, Target, check_target, require_cluster
-from mosaik.errors import ConfigError, QueryOffline
+from mosaik.errors import CodecError, ConfigError, QueryOffline
 from mosaik.machines.events import MAX_WAIT, Event, EventPage, EventRequest, StoredEvent
+from mosaik.machines.values.unknown import decode_event
 from mosaik.primitives.encoding.codec import Codec
 
 V = TypeVar("V")
@@ -134,7 +135,8 @@ def watch(
     Args:
         target: A `Client` or a `Group`.
         key: The prefix of the events' keys. By default, all events match.
-        type: The type as which each event's value is decoded. A mismatch raises `CodecError`.
+        type: The type as which each event's value is decoded. A mismatch raises `CodecError`. A
+            member that the type lacks arrives as `mosaik.Unknown`, and a field that it lacks is dropped.
         exact: Match only ``key`` itself.
         since: Start after this revision. By default, start when the iteration does.
         timeout: Seconds without contact with a quorum after which the iteration raises.
@@ -143,11 +145,11 @@ def watch(
         The iterator. See `Watch` for its guarantees and errors.
     """
     codec: Codec[Any] = Codec(type)
-    return Watch(
-        target,
-        key,
-        exact=exact,
-        since=since,
-        timeout=timeout,
-        decode=lambda value: None if value is None else codec.decode(value),
-    )
+
+    def decode(value: bytes | None) -> Any:
+        try:
+            return None if value is None else codec.decode(value)
+        except CodecError:
+            return decode_event(value, type)
+
+    return Watch(target, key, exact=exact, since=since, timeout=timeout, decode=decode)

@@ -231,7 +231,9 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         return Internals(
             definition.required_version,
             definition.schema,
+            definition.result_type,
             definition.state.default_fingerprints,
+            definition.state.describe_types,
             self.__events.history,
         )
 

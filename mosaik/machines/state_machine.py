@@ -122,9 +122,12 @@ class Internals(NamedTuple):
             is refused while an older version is in force.
         schema: Describes the commands of one version, as the shape of each part by its path. Members
             compare it with each other and with the log. An empty mapping is not compared.
+        result_type: Returns the declared type of the result of a command or query.
         state_defaults: Returns a fingerprint of each part of the state after `reset`, by its name.
             The log records them with each version. A node whose code gives a recorded name another
             fingerprint stops, because it would replay the log to another state.
+        state_types: Returns the classes that each part of the state may hold, by its path. The log
+            records them too. A node whose code no longer allows one of them stops.
         event_history: The events that `Group.read_events` serves. They are part of the state. This
             and `leader_timers` are the same objects for the life of the machine.
         leader_timers: The timers for which the leader proposes commands.
@@ -132,7 +135,9 @@ class Internals(NamedTuple):
 
     required_version: Callable[[Any], int]
     schema: Callable[[int], Mapping[str, str]]
+    result_type: Callable[[Any], Any] = lambda _: Any
     state_defaults: Callable[[], Mapping[str, str]] = dict
+    state_types: Callable[[], Mapping[str, str]] = dict
     event_history: EventHistory | None = None
     leader_timers: Timers | None = None
 
@@ -350,7 +355,8 @@ class StateMachine(ABC, Generic[C, Q, R]):
             commands, queries = _measure(self.command_type), _measure(self.query_type)
             return max(commands(request), queries(request))
 
-        return Internals(required_version, partial(describe_schema, self.command_type))
+        schema = partial(describe_schema, self.command_type)
+        return Internals(required_version, schema, lambda _: self.result_type)
 
 
 def internals_of(machine: StateMachine[Any, Any, Any]) -> Internals:

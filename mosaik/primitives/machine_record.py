@@ -25,13 +25,14 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
 
     `version`, with its command `schema`, is in force from this entry on. `signature` is that of the machine
     that wrote the record: after a rebind to another machine, the schema no longer applies. `defaults` are the
-    items of `Internals.state_defaults`.
+    items of `Internals.state_defaults`, and `types` those of `Internals.state_types`.
     """
 
     version: MachineVersion = 1
     signature: bytes = b""
     schema: Schema = ()
     defaults: Schema = ()
+    types: Schema = ()
 
 
 machine_record_codec: Final[Codec[MachineRecord]] = Codec(MachineRecord, limit=_MAX_RECORD_BYTES)
@@ -71,6 +72,21 @@ def describe_changed_default(
             return (
                 f"the default of {machine}.{name} was changed, which would change the stored state. "
                 "Restore the default, and assign the new value in a command or in migrate()"
+            )
+    return ""
+
+
+def describe_changed_type(
+    machine: str, types: Mapping[str, str], recorded: Iterable[tuple[str, str]]
+) -> str:
+    """Describe a part of the state that may hold what its type no longer allows, or return ""."""
+    for path, before in recorded:
+        old, new = set(before.split(" | ")), set(types.get(path, "Any").split(" | "))
+        if "Any" not in old | new and not old <= new:
+            return (
+                f"the type of {machine}.{path} was changed from {before} to {types[path]}, but the stored "
+                "values keep their type. Restore the type or declare a union of both, and convert the "
+                "values in migrate()"
             )
     return ""
 

@@ -10,7 +10,7 @@ from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.calls import Returning, preview
 from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.machine_record import describe_changed_default
+from mosaik.primitives.machine_record import describe_changed_default, describe_changed_type
 from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.digest import digest_of, parts_of
 from mosaik.testing.checks.snapshots import SnapshotDiffers
@@ -150,7 +150,7 @@ class MachineHarness(Generic[C, Q, R]):
 
         Raises:
             ConfigError: The code is another machine, is older than the version in force, or has
-                other commands in that version or other defaults.
+                other commands in that version or other defaults or state types.
         """
         factory = factory or self._factory
         old, new = self.machine, factory()
@@ -171,6 +171,9 @@ class MachineHarness(Generic[C, Q, R]):
                 )
         defaults = before.state_defaults().items()
         if change := describe_changed_default(name, after.state_defaults(), defaults):
+            raise ConfigError(change)
+        types = before.state_types().items() if old.version <= new.version else ()
+        if change := describe_changed_type(name, after.state_types(), types):
             raise ConfigError(change)
         chunks = list(old.snapshot())
         self._load(factory)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -10,13 +11,13 @@ import msgspec
 from mosaik import errors
 from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError
 from mosaik.groups.clients.wire import MAX_PAYLOAD
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
+from mosaik.machines.values.unknown import mark_literals
 from mosaik.primitives.encoding.codec import Codec
 
 _MAX_MESSAGE: Final = 4096
 _SMALL: Final = frozenset((type(None), bool, int, float))
-_REMEDY: Final = "declare its classes in the machine's result_type"
 
 _error_codec: Final[Codec[tuple[str, str]]] = Codec(tuple[str, str])
 
@@ -30,6 +31,8 @@ class OutcomeCodec:
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
         declared = (machine.command_type, machine.query_type, machine.result_type)
         self._results = ResultCodec(declared, across_versions=True)
+        self._version = machine.version
+        self._result_type = internals_of(machine).result_type
 
     def encode_result(self, result: Any) -> bytes:
         """Encode a result, or raise `CodecError` if it would not arrive as it is or is too large."""
@@ -52,11 +55,14 @@ class OutcomeCodec:
         except OverflowError:
             return None
 
-    def decode_result(self, data: bytes) -> Any:
-        """Decode a result, or raise `CodecError` if this side's machine does not declare its class."""
+    def decode_result(self, data: bytes, request: Any = None, version: int = 1) -> Any:
+        """Decode a request's result from a member that implements ``version``, or raise `CodecError`."""
         result = self._results.decode(data)
         if isinstance(result, UnavailableResult):
-            raise CodecError(f"the client cannot decode the result; {_REMEDY}")
+            raise CodecError("the client cannot decode the result; give it the members' classes")
+        if version > self._version:
+            with suppress(RecursionError):  # A result that is nested so deeply stays as it is.
+                return mark_literals(result, self._result_type(request), {})
         return result
 
     @staticmethod

@@ -64,7 +64,7 @@ class ClientService:
             proof=proof,
             entry=running.node.entry().raw,
             status=self.publish_status(),
-            version=version,
+            version=running.machine.version,
             schema=self._schemas[version],
             heartbeat_interval=running.settings.heartbeat_interval,
             election_timeout=running.settings.election_timeout,
@@ -131,7 +131,8 @@ class ClientService:
 
     async def _wait_for_change(self) -> None:
         state, changed = self._running.state, asyncio.Event()
-        waiters = [each.changed() for each in (state.leader, state.online, state.draining)]
+        watches = (state.leader, state.online, state.draining, state.machine_version)
+        waiters = [each.changed() for each in watches]
         for waiter in waiters:
             waiter.add_done_callback(lambda _: changed.set())
         try:
@@ -170,4 +171,5 @@ class ClientService:
             problem = "it knows no leader; check that a majority of the voters is running"
         elif not state.online.value:
             problem = "it is catching up with the leader"
-        return Status(state.leader.value, members, problem, state.draining.value)
+        version = state.machine_version.value
+        return Status(state.leader.value, members, problem, state.draining.value, version)

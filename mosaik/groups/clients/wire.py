@@ -93,12 +93,14 @@ class Status(msgspec.Struct, frozen=True, array_like=True):
         members: The member itself and the members that it is bonded with.
         problem: Why the member cannot serve commands now, or empty if it can.
         draining: The member is shutting down. It still answers the requests that it has.
+        version: The machine version in force.
     """
 
     leader: PeerId | None
     members: tuple[Member, ...]
     problem: str
     draining: bool
+    version: int = 1
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=0):
@@ -107,8 +109,8 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=0):
     Attributes:
         proof: See `prove`.
         entry: The member's signed peer entry, with its tickets.
-        version: The newest machine version that both sides implement.
-        schema: The member's `StateMachine.schema` for that version.
+        version: The newest machine version that the member implements.
+        schema: The member's `Internals.schema` for the newest version that both sides implement.
         max_requests: The most unanswered requests that the client may have.
         max_bytes: The client may send a request only while its unanswered ones hold fewer bytes.
     """

@@ -149,6 +149,10 @@ class Definition:
         measure = handler.arguments_version
         return since if measure is None else max(since, measure(request))
 
+    def result_type(self, request: object) -> Any:
+        handler = self.commands.get(type(request)) or self.queries.get(type(request))
+        return Any if handler is None else handler.result_type
+
     def schema(self, version: int) -> dict[str, str]:
         """Describe the commands of a version. Queries are in no log, so members need not agree on them."""
         return {
@@ -182,7 +186,8 @@ class Definition:
                     f"{self._name}.{path} is {new.get(path, 'missing')}, but in version "
                     f"{earlier._version} it is {old.get(path, 'missing')}. Keep the earlier commands "
                     f"as they are. Mark a new command with since={self._version}, and a new argument "
-                    f"as Annotated[TYPE, Since({self._version})] with a default"
+                    f"as Annotated[TYPE, Since({self._version})] with a default. For a new member of "
+                    "an enum or a Literal, see mosaik.Since"
                 )
 
     def _attributes(self, bases: list[type], members: dict[str, Any]) -> dict[str, Attribute]:

@@ -28,7 +28,16 @@ from mosaik.machines.values.shapes import (
     cached_properties,
     shape_of,
 )
-from mosaik.primitives.encoding.annotations import annotations_within, class_in, is_union, unaliased
+from mosaik.machines.values.unknown import Unknown
+from mosaik.primitives.encoding.annotations import (
+    annotations_within,
+    bare_type,
+    class_in,
+    is_union,
+    parts_of,
+    unaliased,
+    union_members,
+)
 from mosaik.primitives.encoding.records import RecordField, fields_of, is_model, is_record
 from mosaik.primitives.encoding.wire_type import validated_class
 
@@ -47,6 +56,32 @@ def _classes_within(of: Any) -> Iterable[tuple[str, Any, Any]]:
             yield path, part, validated_class(cls) or cls
         elif cls is Literal:
             yield from ((path, part, it.__class__) for it in get_args(part) if isinstance(it, Enum))
+
+
+def kinds_within(of: Any, path: str, seen: set[Any]) -> Iterable[tuple[str, str]]:
+    """Yield the path and kind of each part of a type. Records and enums may be renamed, so none is named."""
+    members = [*map(bare_type, union_members(of))]
+    records = sum(is_record(class_in(each)) for each in members)
+    for member in members:
+        cls = validated_class(member) or class_in(member)
+        if cls is Literal:
+            yield from ((path, _kind(it.__class__)) for it in get_args(member))
+            continue
+        yield path, _kind(cls)
+        if (key := cls if is_record(cls) else repr(member)) not in seen:  # types can be recursive
+            seen.add(key)
+            own = f"{path}({_name_of(cls)})" if is_record(cls) and records > 1 else path
+            for at, inner in parts_of(member, own):
+                yield from kinds_within(inner, at, seen)
+            seen.discard(repr(member))  # A record is described only once, which bounds the size.
+
+
+def _kind(cls: Any) -> str:
+    if not isinstance(cls, type) or cls is object or cls.__module__ == abc.__name__:
+        return "Any"
+    if is_record(cls):
+        return "dict" if issubclass(cls, dict) else "record"
+    return "enum" if issubclass(cls, Enum) else cls.__name__
 
 
 def require_storable(of: Any) -> None:
@@ -186,6 +221,18 @@ class _Factory(Shape):
         return self.cls
 
 
+class _Undeclared(Shape):
+    """A class that only newer code declares. `cls` is its name."""
+
+    def new(self) -> Any:
+        return Unknown(self.cls, {})
+
+    def build(self, empty: Any, names: Names, parts: Any) -> Any:
+        unknown = empty or self.new()
+        unknown.value.update(zip(names, parts, strict=False))
+        return unknown
+
+
 _encode_header: Final = msgspec.msgpack.Encoder().encode
 _decode_header: Final = msgspec.msgpack.Decoder(Header).decode
 
@@ -194,7 +241,8 @@ class Classes:
     """The classes that may occur in the values of one machine, given its declared `types`.
 
     `factories` are the functions that may be the factory of a `defaultdict`, by a lasting name. With
-    `drop_factories`, any other such function is saved as None instead of being refused.
+    `drop_factories`, any other such function is saved as None instead of being refused. With
+    `across_versions`, a class is found only by its name, and an undeclared one is read as `Unknown`.
     """
 
     def __init__(
@@ -203,7 +251,9 @@ class Classes:
         factories: Mapping[str, Any] | None = None,
         *,
         drop_factories: bool = False,
+        across_versions: bool = False,
     ) -> None:
+        self.across_versions: Final = across_versions
         self._drop_factories = drop_factories
         self._declared: dict[Any, None] = {}
         self._factories: dict[str, Any] = {
@@ -274,6 +324,11 @@ class Classes:
     def _layout(self, header: Header) -> Layout:
         if header.is_factory and not header.module and header.name in self._factories:
             return Layout(_Factory(self._factories[header.name]), ())
+        # A new class may have the fields of an old one, as `Cancelled(job)` has those of `Done(job)`.
+        is_known = header.module == "." or header.name in map(_name_of, self._declared)
+        if self.across_versions and not is_known:
+            unknown = _Factory(None) if header.is_factory else _Undeclared(header.name)
+            return Layout(unknown, header.names, header.has_identity)
         shape = STANDARD[header.name] if header.module == "." else shape_of(self._find(header))
         assert shape is not None
         if header.is_factory:

@@ -53,12 +53,11 @@ class ResultCodec:
     """The encoder and decoder of one machine's results. A result may be a `Rejected`.
 
     `declared` has the machine's command, query and result types. `across_versions` drops the fields that a
-    record's class lacks, because a client may run another version.
+    record's class lacks and reads new members and classes as `Unknown`, because a client may be older.
     """
 
     def __init__(self, declared: Iterable[Any], *, across_versions: bool = False) -> None:
-        self._across_versions = across_versions
-        self._classes = Classes(declared, drop_factories=True)
+        self._classes = Classes(declared, drop_factories=True, across_versions=across_versions)
         self._rejections: set[type[Rejected]] = set()
         #: The first token of each struct that is only its fields, and the class for each header.
         self._tokens: dict[type, tuple[int, bytes]] = {}
@@ -113,7 +112,7 @@ class ResultCodec:
             header = node[0][1] if node[0].__class__ is list else b""
             if (cls := self._structs.get(header)) is not None and list not in map(type, node[1:]):
                 return cls(*node[1:])
-            result = Reader(self._classes, drop_unknown=self._across_versions).read(iter(node))
+            result = Reader(self._classes).read(iter(node))
             cls = result.__class__
             if _is_plain_struct(cls) and header == self._classes.header(cls, cls.__match_args__):
                 self._structs[header] = cls

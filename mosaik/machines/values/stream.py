@@ -25,6 +25,7 @@ from __future__ import annotations
 import heapq
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from enum import Enum
 from functools import lru_cache
 from itertools import zip_longest
 from operator import eq, length_hint
@@ -44,6 +45,7 @@ from mosaik.machines.values.shapes import (
     UnsupportedValue,
     shape_of,
 )
+from mosaik.machines.values.unknown import Unknown
 from mosaik.primitives.encoding.chunks import drain
 from mosaik.primitives.encoding.records import fields_of, is_record
 
@@ -272,11 +274,10 @@ class Writer:
 
 
 class Reader:
-    """The reader of one stream. It refuses a field that its class lacks, unless `drop_unknown`."""
+    """The reader of one stream. It refuses a field that its class lacks, unless `across_versions`."""
 
-    def __init__(self, classes: Classes, *, drop_unknown: bool = False) -> None:
+    def __init__(self, classes: Classes) -> None:
         self._classes = classes
-        self._drop_unknown = drop_unknown
         self._layouts: list[Layout] = []
         self._objects: list[Any] = []
 
@@ -308,7 +309,7 @@ class Reader:
     def _start(self, header: bytes | int) -> tuple[Layout, Any]:
         if isinstance(header, bytes):
             self._layouts.append(layout := self._classes.layout(header))
-            if layout.removed and not self._drop_unknown:
+            if layout.removed and not self._classes.across_versions:
                 raise UnsupportedValue(
                     f"{layout.shape.cls.__name__} has no field {layout.removed[0][:100]!r}. Run the "
                     "version that wrote it, or declare the field again"
@@ -328,7 +329,12 @@ class Reader:
             order = dict.fromkeys([*(each.name for each in fields_of(shape.cls)), *names])
             names = tuple(name for name in order if name in given and name not in removed)
             parts = [given[name] for name in names]
-        value = shape.build(empty, names, parts)
+        try:
+            value = shape.build(empty, names, parts)
+        except (KeyError, ValueError):
+            if not (self._classes.across_versions and issubclass(shape.cls, Enum)):
+                raise
+            return Unknown(shape.cls.__name__, names[0] if parts[0] is None else parts[0])
         if len(parts) > _CHUNK_TOKENS:
             release(parts)
         return value

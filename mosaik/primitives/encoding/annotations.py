@@ -9,6 +9,7 @@ from __future__ import annotations
 import typing
 from collections import abc
 from collections.abc import Iterator, Mapping
+from enum import Enum, Flag
 from functools import lru_cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
@@ -40,11 +41,15 @@ def unaliased(part: Any) -> Any:
     return unaliased(part.__supertype__) if hasattr(part, "__supertype__") else part
 
 
+def bare_type(part: Any) -> Any:
+    """Return an annotation without its metadata."""
+    is_wrapped = get_origin(part) in (Annotated, typing.Required, typing.NotRequired)
+    return bare_type(unaliased(get_args(part)[0])) if is_wrapped else part
+
+
 def class_in(part: Any) -> Any:
     """Return the class of an annotation, without its metadata and type arguments."""
-    if get_origin(part) is Annotated:
-        return class_in(unaliased(get_args(part)[0]))
-    return get_origin(part) or part
+    return get_origin(bare := bare_type(part)) or bare
 
 
 def union_members(part: Any) -> Iterator[Any]:
@@ -88,33 +93,70 @@ def _walk(of: Any) -> tuple[tuple[str, Any], ...]:
             if key in seen:
                 return
             seen.add(key)
-        for inner_path, inner in _children(part, path):
+        for inner_path, inner in parts_of(part, path):
             yield from visit(inner, inner_path, depth + 1)
         yield path, part
 
     return tuple(visit(of, "", 0))
 
 
+def added_constants(of: Any) -> dict[object, dict[Any, int]]:
+    """Return the version of each member that was added to an enum or a `Literal` within a type.
+
+    The key is the enum, or the set of the `Literal` members of a union, each as the set of its values.
+    Raise `TypeError` for an invalid mark.
+    """
+    added: dict[object, dict[Any, int]] = {}
+    for path, part in annotations_within(of):
+        if isinstance(part, type) and issubclass(part, Enum):
+            marks: dict[str, int] = getattr(part, "__since__", {})
+            is_valid = type(marks) is dict and all(type(it) is int for it in marks.values())
+            if (
+                not is_valid
+                or marks.keys() - part.__members__
+                or (marks and issubclass(part, Flag))
+            ):
+                raise TypeError(
+                    f"{part.__name__}.__since__ must be a dict from names of members to versions. A "
+                    "Flag cannot gain members; use a set of an enum instead"
+                )
+            added[part] = {part[name]: since for name, since in marks.items()}
+        elif is_union(part):
+            literals = [it for it in union_members(part) if class_in(it) is Literal]
+            groups = {frozenset(get_args(bare_type(it))): since_of(it) for it in literals}
+            own = {
+                value: since for values, since in groups.items() for value in values if since > 1
+            }
+            if added.setdefault(frozenset(groups), own) != own:
+                raise TypeError(
+                    f"Since at {path} differs from that in another {part}; mark both alike"
+                )
+    return {key: versions for key, versions in added.items() if versions}
+
+
 def check_since(of: Any) -> None:
-    """Raise `TypeError` for a `Since` that marks neither a field nor one of a union's several records."""
+    """Raise `TypeError` for a `Since` that marks neither a field nor one of several records or literals."""
     parts = annotations_within(of)
+    added_constants(of)
     if all(since_of(part) == 1 for _, part in parts):
         return
     for path, part in parts:
         if is_record(get_origin(part) or part):
             continue
-        records = (
-            [it for it in union_members(part) if is_record(class_in(it))] if is_union(part) else []
-        )
-        for _, inner in _children(part, path):
-            if since_of(inner) > 1 and not (len(records) > 1 and inner in records):
+        members = list(union_members(part)) if is_union(part) else []
+        records = [it for it in members if is_record(class_in(it))]
+        literals = [it for it in members if class_in(it) is Literal]
+        markable = [it for kind in (records, literals) if len(kind) > 1 for it in kind]
+        for _, inner in parts_of(part, path):
+            if since_of(inner) > 1 and inner not in markable:
                 raise TypeError(
                     f"Since has no effect inside {path or part}; put it around the field's whole "
                     "type, as in Annotated[str | None, Since(2)]"
                 )
 
 
-def _children(part: Any, path: str) -> Iterator[tuple[str, Any]]:
+def parts_of(part: Any, path: str) -> Iterator[tuple[str, Any]]:
+    """Yield the path and the annotation of each part that is directly within a type."""
     origin, args = get_origin(part) or part, get_args(part)
     if is_record(origin):
         try:

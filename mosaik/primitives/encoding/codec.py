@@ -83,11 +83,9 @@ class UnknownFields:
     def _check(self, part: inspect.Type, encoded: Any, path: str) -> None:
         if id(part) not in self._relevant:
             return
-        view = memoryview(encoded)
-        is_map = view[0] in _MAP_HEADERS
-        if not is_map and view[0] not in _ARRAY_HEADERS:
+        is_map, items = split_encoded(encoded)
+        if items is None:
             return
-        items = _map_items(view) if is_map else _decode_array(view)
         for member in members_of(part):
             if isinstance(member, Record):
                 if is_positional(member) != is_map:
@@ -125,11 +123,17 @@ class UnknownFields:
             self._check(field.type, item, f"{path}.{field.name}")
 
 
-def _map_items(view: memoryview) -> list[Raw]:
-    """Return the keys and values of a map, alternating. A key may be a record, which no dict can hold."""
+def split_encoded(encoded: Any) -> tuple[bool, list[Raw] | None]:
+    """Return whether an encoded value is a map, and its encoded items, or None if it is a scalar.
+
+    The keys and values of a map alternate. A key may be a record, which no dict can hold.
+    """
+    view = memoryview(encoded)
+    if view[0] not in _MAP_HEADERS:
+        return False, _decode_array(view) if view[0] in _ARRAY_HEADERS else None
     size = _MAP_HEADERS[view[0]]
     count = int.from_bytes(view[1:size]) if size > 1 else view[0] & 0x0F
-    return _decode_array(container_header(0x90, 0xDC, 2 * count) + view[size:])
+    return True, _decode_array(container_header(0x90, 0xDC, 2 * count) + view[size:])
 
 
 def to_plain(value: Any) -> Any:

@@ -31,7 +31,9 @@ class Since:
 
     A field is written as `note: Annotated[str, Since(2)] = ""` and must have a default. It is left
     out of the encoding while it equals that default, so code that predates it can decode the value.
-    A member of a union is written as `Reserve | Annotated[Release, Since(2)]`.
+    A member of a union is written as `Reserve | Annotated[Release, Since(2)]`, and one of a `Literal` as
+    `Literal["email"] | Annotated[Literal["sms"], Since(2)]`. An enum lists its new members in the class
+    attribute `__since__ = {"SMS": 2}`.
 
     Args:
         version: The first version of the machine that has the field or member, at least 1.

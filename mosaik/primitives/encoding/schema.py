@@ -8,6 +8,7 @@ from typing import Any, Final
 from msgspec import inspect
 
 from mosaik.primitives.encoding.annotations import (
+    added_constants,
     annotations_within,
     class_in,
     is_union,
@@ -40,42 +41,55 @@ def describe_schema(of: Any, version: int) -> dict[str, str]:
 
     Two types have equal descriptions if each version of the code reads the other's values alike. The
     order of union members and of named fields, docstrings, and class names that are not tags do not
-    matter. Fields and union members with a `Since` after ``version`` are left out.
+    matter. Fields and members that were added after ``version`` are left out.
 
     The result has the shape of each part by its path, sorted. A path consists of tags and field names, such
     as ``reserve.seats[item].row``. A type that cannot be encoded raises `CodecError`.
     """
     Codec[Any](of)
-    return dict(sorted(_Describer(_added_classes(of), version).describe(type_info(of), "", {})))
+    return dict(sorted(_Describer(_Marks(of), version).describe(type_info(of), "", {})))
 
 
 def required_version_of(of: Any) -> _Measure | None:
     """Return a function that gives the lowest machine version that can decode a value of the type.
 
-    That is the highest `Since` among the value's union members, and its fields that differ from their
-    defaults, at any depth. It is 1 if there is none. A part of the wrong type counts as 1. Return None if the
-    type contains no `Since`. Raise `CodecError` if it cannot be encoded.
+    That is the highest `Since` among the value's union and enum members, and its fields that differ from
+    their defaults, at any depth. It is 1 if there is none. A part of the wrong type counts as 1. Return None
+    if the type contains no `Since`. Raise `CodecError` if it cannot be encoded.
     """
     Codec[Any](of)
-    root, classes = type_info(of), _added_classes(of)
-    relevant = parts_leading_to(
-        root,
-        lambda part: (
-            isinstance(part, Record) and bool(added_fields(part) or class_of(part) in classes)
-        ),
-    )
-    return _Measurer(classes, relevant).of(root) if relevant else None
+    root, marks = type_info(of), _Marks(of)
+    relevant = parts_leading_to(root, marks.concern)
+    return _Measurer(marks, relevant).of(root) if relevant else None
 
 
-def _added_classes(of: Any) -> dict[Any, int]:
-    """Return the classes that are marked with `Since` as members of a union, with their versions."""
-    return {
-        class_in(member): since_of(member)
-        for _, part in annotations_within(of)
-        if is_union(part)
-        for member in union_members(part)
-        if since_of(member) > 1
-    }
+class _Marks:
+    """The versions of the members that were added to the unions, enums and literals within a type."""
+
+    def __init__(self, of: Any) -> None:
+        self._constants = added_constants(of)
+        self.classes: Final = {
+            class_in(member): since_of(member)
+            for _, part in annotations_within(of)
+            if is_union(part)
+            for member in union_members(part)
+            if since_of(member) > 1
+        }
+
+    def constants(self, part: inspect.Type) -> dict[Any, int]:
+        """Return the enum members and literal values that were added to a part itself."""
+        members = list(members_of(part))
+        literals = [frozenset(it.values) for it in members if isinstance(it, inspect.LiteralType)]
+        keys = [
+            frozenset(literals),
+            *(it.cls for it in members if isinstance(it, inspect.EnumType)),
+        ]
+        return {value: it for key in keys for value, it in self._constants.get(key, {}).items()}
+
+    def concern(self, part: inspect.Type) -> bool:
+        if isinstance(part, Record):
+            return bool(added_fields(part)) or class_of(part) in self.classes
+        return bool(self.constants(part))
 
 
 def _join(path: str, step: object) -> str:
@@ -83,9 +97,10 @@ def _join(path: str, step: object) -> str:
 
 
 class _Describer:
-    def __init__(self, added_classes: dict[Any, int], version: int) -> None:
+    def __init__(self, marks: _Marks, version: int) -> None:
         self._version = version
-        self._later = {cls for cls, since in added_classes.items() if since > version}
+        self._marks = marks
+        self._later = {cls for cls, since in marks.classes.items() if since > version}
 
     def describe(
         self, part: inspect.Type, path: str, outer: dict[int, str], note: str = ""
@@ -93,8 +108,11 @@ class _Describer:
         """Yield the entries of a part. `outer` has the paths of the records that enclose it."""
         shapes: list[str] = []
         members = list(members_of(part))
+        later = [it for it, since in self._marks.constants(part).items() if since > self._version]
         for member in members:
-            if not isinstance(member, Record):
+            if later and isinstance(member, _CONSTANTS):
+                shapes += _constants_without(member, later)
+            elif not isinstance(member, Record):
                 label, below = describe_node(member)
                 shapes += label.split("|") if isinstance(member, _CONSTANTS) else [label]
                 for step, child in zip(_steps(member), below, strict=False):
@@ -130,6 +148,14 @@ class _Describer:
                 yield from self.describe(field.type, _join(path, field.encode_name), outer, note)
 
 
+def _constants_without(part: inspect.LiteralType | inspect.EnumType, later: list[Any]) -> list[str]:
+    if isinstance(part, inspect.EnumType):
+        values: Any = tuple(each.value for each in part.cls if each not in later)
+    else:
+        values = tuple(each for each in part.values if each not in later)
+    return describe_node(inspect.LiteralType(values))[0].split("|") if values else []
+
+
 def _steps(part: inspect.Type) -> Iterable[object]:
     if isinstance(part, inspect.TupleType):
         return range(len(part.item_types))
@@ -152,19 +178,22 @@ def _first_version(_: Any) -> int:
 class _Measurer:
     """Builds the functions of `required_version_of`. They visit only the parts that lead to a `Since`."""
 
-    def __init__(self, added_classes: dict[Any, int], relevant: set[int]) -> None:
-        self._classes = added_classes
+    def __init__(self, marks: _Marks, relevant: set[int]) -> None:
+        self._marks = marks
         self._relevant = relevant
         self._records: dict[object, _Measure] = {}
 
     def of(self, part: inspect.Type) -> _Measure:
         members = list(members_of(part))
-        by_class: dict[Any, _Measure] = {}
+        constants = self._marks.constants(part)
+        by_class: dict[Any, _Measure] = {
+            it.__class__: lambda v: constants.get(v, 1) for it in constants
+        }
         for member in members:
-            if id(member) not in self._relevant:
+            if id(member) not in self._relevant or isinstance(member, _CONSTANTS):
                 continue
             if isinstance(member, Record):
-                floor = self._classes.get(class_of(member), 1) if len(members) > 1 else 1
+                floor = self._marks.classes.get(class_of(member), 1) if len(members) > 1 else 1
                 by_class[value_class(member)] = self._record(member, floor)
             else:
                 by_class.update(self._container(member))

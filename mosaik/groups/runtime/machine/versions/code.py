@@ -20,6 +20,7 @@ from mosaik.primitives.machine_record import (
     MachineRecord,
     Schema,
     describe_changed_default,
+    describe_changed_type,
     describe_difference,
     machine_record_codec,
     machine_record_of,
@@ -35,6 +36,7 @@ class MachineCode:
         self._signature = bytes(machine.signature())
         self._internals = internals_of(machine)
         self._defaults = dict(self._internals.state_defaults())
+        self._types = dict(self._internals.state_types())
         self.version: Final = machine.version
         if type(self.version) is not int or not 1 <= self.version <= MAX_MACHINE_VERSION:
             raise ConfigError(
@@ -56,7 +58,9 @@ class MachineCode:
 
     def _record(self, version: int) -> MachineRecord:
         defaults = tuple(sorted(self._defaults.items()))
-        return MachineRecord(version, self._signature, self.schemas[version - 1], defaults)
+        # The code of an earlier version may have narrower types, which this code does not know.
+        types = tuple(self._types.items()) if version == self.version else ()
+        return MachineRecord(version, self._signature, self.schemas[version - 1], defaults, types)
 
     def payload(self, version: int) -> bytes:
         """Return the encoded record of a version. It is empty if there is nothing to record."""
@@ -78,13 +82,14 @@ class MachineCode:
             )
 
     def require(self, record: MachineRecord, where: str) -> None:
-        """Check that this code has a record's version, with the same schema and initial state."""
+        """Check that this code has a record's version, with the same schema, state types and defaults."""
         self.require_version(record.version, where)
         schema = self.schemas[record.version - 1]
         if schema and self.describes(record) and record.schema != schema:
             difference = describe_difference(schema, record.schema, where)
             raise GroupMismatch.at(record.version, difference)
         change = describe_changed_default(self._name, self._defaults, record.defaults)
+        change = change or describe_changed_type(self._name, self._types, record.types)
         if change and self.describes(record):
             raise GroupMismatch(change)
 

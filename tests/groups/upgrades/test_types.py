@@ -1,0 +1,220 @@
+"""Enums, literals, results, events and state types that differ between versions of a machine."""
+
+# The classes of each release are built at run time, as if their module had been edited.
+# mypy: disable-error-code="valid-type,name-defined,misc"
+# pyright: basic, reportInvalidTypeForm=false
+
+import enum
+from collections import deque
+from dataclasses import make_dataclass
+from types import SimpleNamespace
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
+
+import msgspec
+import pydantic
+import pytest
+
+from mosaik import Machine, Since, Unknown, command, query
+from mosaik.coordination import watch
+from mosaik.errors import CodecError, ConfigError, GroupMismatch, VersionNotInForce
+from mosaik.machines.values.unknown import decode_event, mark_literals
+from mosaik.primitives.encoding.schema import describe_schema, required_version_of
+from mosaik.testing import MachineHarness
+from tests.client.member import member
+from tests.groups.upgrades.support import Nodes
+
+
+def release(version: int) -> Any:
+    is_new = version > 1
+
+    class Kind(enum.Enum):
+        EMAIL = "email"
+        if version > 1:
+            SMS = "sms"
+            __since__ = {"SMS": 2}
+
+    speed: Any = Literal["slow"]
+    speed = speed | Annotated[Literal["fast"], Since(2)] if is_new else speed
+    retry: Any = make_dataclass("Retry", [("delays", list[int])])
+    added: Any = [("retry", Annotated[retry | None, Since(2)], None)] if is_new else []
+    job: Any = make_dataclass("Job", [("kind", Kind), ("speed", speed), *added])
+    done, cancelled = (make_dataclass(name, [("id", int)]) for name in ("Done", "Cancelled"))
+    outcome: Any = done | cancelled if is_new else done
+
+    class Queue(Machine, name="queue", version=version):
+        jobs: list[job] = []
+
+        @command
+        def submit(self, each: job) -> None:
+            self.jobs.append(each)
+            self.emit("jobs", each)
+
+        @command
+        def claim(self) -> job:
+            return self.jobs.pop()
+
+        @query
+        def counts(self) -> dict[Kind, list[speed]]:
+            return {each.kind: [each.speed] for each in self.jobs}
+
+        @query
+        def last(self) -> outcome:
+            return cancelled(7)
+
+    return SimpleNamespace(Queue=Queue, Job=job, Kind=Kind, Retry=retry)
+
+
+OLD, NEW = release(1), release(2)
+SMS, FAST = Unknown("Kind", "sms"), Unknown("", "fast")
+
+
+async def test_new_member_is_refused_until_its_version_is_in_force(nodes: Nodes) -> None:
+    (node,) = await nodes.form(OLD.Queue(), auto_upgrade=False)
+    group = await node.restart(NEW.Queue())
+    jobs = [NEW.Job(NEW.Kind.SMS, "slow"), NEW.Job(NEW.Kind.EMAIL, "fast"), NEW.Job("sms", "slow")]
+    for job in jobs:
+        with pytest.raises(VersionNotInForce):
+            await group.execute(NEW.Queue.submit(job))
+    await group.execute(NEW.Queue.submit(NEW.Job(NEW.Kind.EMAIL, "slow")))
+    group = await node.restart(OLD.Queue())
+    assert await group.query(OLD.Queue.counts()) == {OLD.Kind.EMAIL: ["slow"]}
+    group = await node.restart(NEW.Queue())
+    await group.upgrade()
+    await group.execute_many([NEW.Queue.submit(job) for job in jobs])
+
+
+async def test_old_client_reads_new_members_as_unknown_and_drops_new_fields() -> None:
+    async with member(NEW.Queue()) as node, node.client(OLD.Queue()) as client:
+        assert client.machine_version == 2
+        await node.group.execute(NEW.Queue.submit(NEW.Job(NEW.Kind.SMS, "fast", NEW.Retry([1]))))
+        assert await client.query(OLD.Queue.counts()) == {SMS: [FAST]}
+        assert await client.query(OLD.Queue.last()) == Unknown("Cancelled", {"id": 7})
+        job = (await client.execute(OLD.Queue.claim())).result
+        assert job == OLD.Job(SMS, FAST)
+        assert (await anext(watch(client, type=OLD.Job, since=0))).value == job
+        with pytest.raises(CodecError):
+            await client.execute(OLD.Queue.submit(job))
+
+
+def test_mark_on_a_literal_leaves_the_same_value_elsewhere_alone() -> None:
+    other = Literal["a", "b"]
+    old = tuple[Literal["a"], other]
+    new: Any = tuple[Literal["a"] | Annotated[Literal["b"], Since(2)], other]
+    assert describe_schema(new, 1) == describe_schema(old, 1)
+    assert describe_schema(new, 2) == describe_schema(tuple[other, other], 2)
+    required: Any = required_version_of(new)
+    assert [required(("a", "b")), required(("b", "a"))] == [1, 2]
+
+
+@pytest.mark.parametrize(
+    ("base", "marks"), [(enum.Enum, {"C": 2}), (enum.Enum, ["B"]), (enum.Flag, {"B": 2})]
+)
+def test_invalid_mark_on_an_enum_is_refused(base: Any, marks: Any) -> None:
+    kind = base("Kind", ["A", "B"])
+    kind.__since__ = marks
+    with pytest.raises(CodecError, match="__since__ must be"):
+        describe_schema(kind, 1)
+
+
+Slow = Literal["slow"]
+
+
+class Model(pydantic.BaseModel):
+    speed: Slow
+
+
+class Pair(NamedTuple):
+    speed: Slow
+
+
+class Typed(TypedDict):
+    speed: Slow
+    then: NotRequired[Slow | None]
+
+
+class Started(msgspec.Struct, tag=True, rename="upper", forbid_unknown_fields=True):
+    speed: Slow
+
+
+class Stopped(msgspec.Struct, tag=True):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("of", "sent", "expected"),
+    [
+        (OLD.Kind | None, "sms", SMS),
+        (dict[OLD.Kind, set[Slow]], {"sms": ["slow", "fast"]}, {SMS: {"slow", FAST}}),
+        (tuple[int, Slow], [1, "fast"], (1, FAST)),
+        (Model, {"speed": "fast", "new": 1}, Model.model_construct(speed=FAST)),
+        (Pair, ["slow", "new"], Pair("slow")),
+        (Typed, {"speed": "fast", "then": "fast"}, {"speed": FAST, "then": FAST}),
+        (Stopped | Started, {"type": "Started", "SPEED": "slow", "NEW": 1}, Started("slow")),
+        (Started | Stopped, {"type": "Paused", "why": 1}, Unknown("Paused", {"why": 1})),
+    ],
+)
+def test_event_of_a_later_version_is_decoded(of: Any, sent: Any, expected: Any) -> None:
+    assert decode_event(msgspec.msgpack.encode(sent), of) == expected
+
+
+@pytest.mark.parametrize(
+    ("of", "sent"), [(OLD.Kind, 1), (Slow, None), (Model, {}), (Typed, {}), (list[int], ["a"])]
+)
+def test_event_of_another_type_is_an_error(of: Any, sent: Any) -> None:
+    with pytest.raises(CodecError):
+        decode_event(msgspec.msgpack.encode(sent), of)
+
+
+@pytest.mark.parametrize(
+    ("of", "result", "expected"),
+    [
+        (deque[Slow | None], deque(["slow", None, "fast"]), deque(["slow", None, FAST])),
+        (tuple[str, Slow, Slow | str], ("fast",) * 3, ("fast", FAST, "fast")),
+        (Typed | None, {"speed": "fast"}, {"speed": FAST}),
+        (Model, Model.model_construct(speed="fast"), Model.model_construct(speed=FAST)),
+    ],
+)
+def test_only_a_value_that_its_literal_lacks_is_marked(of: Any, result: Any, expected: Any) -> None:
+    assert mark_literals(result, of, {}) == expected
+
+
+def holding(of: Any) -> Any:
+    class Ledger(Machine, name="ledger"):
+        entries: dict[str, of] = {}
+
+        @command
+        def clear(self) -> None:
+            self.entries.clear()
+
+    return Ledger
+
+
+def record(name: str = "Entry", **fields: Any) -> Any:
+    return make_dataclass(name, [(field, of, None) for field, of in fields.items()])
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_changed_type_of_an_attribute_stops_the_node(
+    nodes: Nodes, has_snapshot: bool
+) -> None:
+    (node,) = await nodes.form(holding(int)())
+    if has_snapshot:
+        await node.group.snapshot()
+    await node.group.close()
+    error = await node.failure(holding(str)())
+    assert isinstance(error, GroupMismatch)
+    assert "Ledger.entries[value] was changed from int to str" in str(error)
+    await node.restart(holding(int | str)())
+
+
+def test_harness_refuses_a_narrower_state_type_and_accepts_a_wider_one() -> None:
+    for old, new in [(list[int], set[int]), (int | None, int), (record(a=int), record(a=str))]:
+        with pytest.raises(ConfigError, match=r"type of Ledger\.entries"):
+            MachineHarness(holding(old)).restart(holding(new))
+    for old, new in [
+        (record(a=int), record("Renamed", a=int | None, b=str)),
+        (record(a=int), record(a=int) | record("Other", a=str)),
+        (OLD.Job, NEW.Job),
+        (Any, int),
+    ]:
+        MachineHarness(holding(old)).restart(holding(new))
