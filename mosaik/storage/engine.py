@@ -19,10 +19,10 @@ backend.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import StrEnum
 from pathlib import Path
-from typing import Final, NamedTuple, Protocol, runtime_checkable
+from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
 
 import msgspec
 
@@ -31,6 +31,9 @@ from mosaik.storage.url import StorageURL
 
 #: The maximum size of a segment in bytes, unless it holds a single larger entry.
 SEGMENT_SIZE: Final = 64 * 1024
+#: The exceptions that concern the process. Any other that a driver raises, even a `BaseException`, is a
+#: failure of its store.
+INTERRUPTS: Final = (KeyboardInterrupt, SystemExit, GeneratorExit)
 
 
 class Layout(StrEnum):
@@ -198,6 +201,14 @@ class Fenced(Protocol):
             StorageLocked: Another process has opened the store since.
         """
         ...
+
+
+@runtime_checkable
+class Adapter(Protocol):
+    """The extra members of the `Engine` that runs an application's `Storage`."""
+
+    #: For each log, the function with which `Batch.commands` decodes. The framework fills it.
+    decoders: dict[bytes, Callable[[bytes], Any]]
 
 
 @runtime_checkable

@@ -9,16 +9,32 @@ from __future__ import annotations
 import inspect
 import os
 from abc import abstractmethod
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Final, Protocol, TypeVar, runtime_checkable
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Generic,
+    Protocol,
+    TypeVar,
+    get_args,
+    get_origin,
+    runtime_checkable,
+)
 
 import msgspec
 
 from mosaik.errors import ConfigError
 from mosaik.storage.contract import Capability
 
-C_co = TypeVar("C_co", covariant=True)
+C_contra = TypeVar("C_contra", contravariant=True)
+if TYPE_CHECKING:  # A store that ignores the commands writes a bare `Batch`.
+    import typing_extensions
+
+    C_co = typing_extensions.TypeVar("C_co", covariant=True, default=Any)
+else:
+    C_co = TypeVar("C_co", covariant=True)
 
 #: The required methods of a `Storage`, with their parameters.
 METHODS: Final = {
@@ -30,7 +46,7 @@ METHODS: Final = {
 }
 
 
-class Batch(msgspec.Struct, frozen=True, kw_only=True):
+class Batch(msgspec.Struct, Generic[C_co], frozen=True, kw_only=True, dict=True):
     """One transaction of a `Storage`. The store applies the fields in the order listed.
 
     Attributes:
@@ -44,13 +60,25 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     entries: Sequence[tuple[int, bytes]] = ()
     state: bytes
 
+    def commands(self) -> Iterator[tuple[int, C_co]]:
+        """Decode the commands in `entries`, and yield each with its index there.
+
+        They are appended, not applied: a later batch may delete or replace one, a retried command may
+        occur twice, and the state machine may reject any. Entries without a command of the application
+        are left out, and so are commands that this process cannot decode. Only the batch that mosaik
+        passed to `Storage.write` has commands; a copy of it has none.
+        """
+        # The source is not a field, so that a store can still serialize the batch.
+        source: Callable[[], Iterator[tuple[int, C_co]]] = vars(self).get("source", tuple)
+        yield from source()
+
 
 @runtime_checkable
-class Storage(Protocol[C_co]):
+class Storage(Protocol[C_contra]):
     """A log store: a table of entries by index, and one state record.
 
-    Entries and the state record are opaque bytes. The type parameter names the commands that the entries
-    encode; the store never decodes them. An index is an integer from 0 to 2**63 - 1, and the indexes in use
+    Entries and the state record are opaque bytes. The type parameter is the type of
+    `Batch.commands`. An index is an integer from 0 to 2**63 - 1, and the indexes in use
     may have large gaps.
 
     The methods block. mosaik calls them one at a time, never on an event loop, and makes all calls from
@@ -86,7 +114,7 @@ class Storage(Protocol[C_co]):
         """Return the ``(index, data)`` pairs from ``first`` to ``last``, both included, in any order."""
 
     @abstractmethod
-    def write(self, batch: Batch) -> None:
+    def write(self, batch: Batch[C_contra]) -> None:
         """Apply a batch atomically: after a crash the store holds all of it or none of it.
 
         Raises:
@@ -151,6 +179,15 @@ def capabilities_of(store: object) -> frozenset[Capability]:
     if Capability.POWER_SAFE not in capabilities:
         return capabilities - {Capability.SYNC_FAILURE_SAFE}
     return capabilities
+
+
+def command_type_of(store: object) -> Any:
+    """Return ``T`` if the store's class derives from ``Storage[T]``, and otherwise None."""
+    for cls in type(store).__mro__:
+        for base in vars(cls).get("__orig_bases__", ()):
+            if get_origin(base) is Storage and not isinstance(get_args(base)[0], TypeVar):
+                return get_args(base)[0]
+    return None
 
 
 def path_of(store: object) -> Path | None:

@@ -289,7 +289,7 @@ class RunningGroup:
         """Try to prune a corrupt entry, or repair it from the peers. Return True on success."""
         if not index or index in self._repaired:
             return False  # Index 0 is metadata. A repeat means that the disk loses writes.
-        open_store = partial(open_corrupt_log, self.storage, self.config, self.node)
+        open_store = partial(open_corrupt_log, self.storage, self.config, self.node, self.machine)
         if index not in self._pruned_for:
             self._pruned_for.add(index)
             if await discard_covered(str(self.config), index, open_store):

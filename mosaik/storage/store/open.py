@@ -26,7 +26,7 @@ from mosaik._util.descriptors import track_files
 from mosaik._util.file_lock import FileLock, LockHeld
 from mosaik._util.fs import make_directory, sync_directory
 from mosaik.errors import MosaikError, StorageFull, StorageLocked, StorageUnavailable
-from mosaik.storage.engine import Engine, Fenced, Layout, Probe, SavesCopy
+from mosaik.storage.engine import INTERRUPTS, Engine, Fenced, Layout, Probe, SavesCopy
 from mosaik.storage.store.crash_recovery import is_complete
 from mosaik.storage.store.fork_safety import close_engine, register_engine
 from mosaik.storage.store.format.watermark import Watermark
@@ -242,9 +242,9 @@ def translate_open_errors(url: str) -> Generator[None]:
     """Convert an error of the kernel or the driver that occurs while opening a store."""
     try:
         yield
-    except MosaikError:
+    except (MosaikError, *INTERRUPTS):
         raise
-    except Exception as error:  # A driver may raise anything.
+    except BaseException as error:  # A driver may raise anything.
         if isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT}:
             raise StorageFull("no space to open the store", url=url) from error
         raise StorageUnavailable(f"the store cannot be opened: {error}", url=url) from error

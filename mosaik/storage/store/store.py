@@ -48,7 +48,7 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import Description, LogIdentity
-from mosaik.storage.engine import Change, Engine, Fenced
+from mosaik.storage.engine import INTERRUPTS, Adapter, Change, Engine, Fenced
 from mosaik.storage.store.batch import BatchPlan, plan_batch
 from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
 from mosaik.storage.store.fork_safety import ForkSafeLock, close_engine
@@ -92,6 +92,8 @@ class EngineStore:
         self.catalog: Final = LogCatalog(engine, watermark, url)
         self._engine: Engine | None = engine
         self.fence: Final = engine if isinstance(engine, Fenced) else None
+        #: See `Adapter.decoders`. Other engines do not read it.
+        self.decoders: Final = engine.decoders if isinstance(engine, Adapter) else {}
         self.key: Final = key
         self._watermark = watermark
         self._on_release = released
@@ -118,6 +120,8 @@ class EngineStore:
             engine = self._require_usable()
             check_identity(identity, self.record, self.url)
             identity = plain_identity(identity)
+            if decode is not None:
+                self.decoders[identity.group] = decode
             slot = self._slots.get(identity.group)
             if slot is None:
                 with self.translate_errors():
@@ -462,7 +466,7 @@ class EngineStore:
     ) -> None:
         try:
             plans = self._plan(batches)
-        except Exception:
+        except BaseException:
             # Entered only after an error: a context manager would cost a tenth of an append.
             with self.translate_errors():
                 raise
@@ -570,9 +574,9 @@ class EngineStore:
             if self._poison is None:
                 self._mark_poisoned(error)
             raise
-        except MosaikError:
+        except (MosaikError, *INTERRUPTS):
             raise
-        except Exception as error:  # A driver may raise anything.
+        except BaseException as error:  # A driver may raise anything.
             raise StorageUnavailable(f"reading failed: {error}", url=self.url) from error
 
     def transact(self, engine: Engine, changes: list[Change]) -> None:
@@ -585,7 +589,7 @@ class EngineStore:
             self._mark_poisoned(error)
             if isinstance(error, StorageLocked):
                 raise  # Nothing was written: another process owns the store now.
-            if isinstance(error, Exception):
+            if not isinstance(error, INTERRUPTS):
                 raise self._poisoned_error() from error
             raise
         if self._watermark is not None:
@@ -655,18 +659,20 @@ class EngineStore:
             with suppress(OSError):  # The next server may be a standby that lacks the last commits.
                 self._watermark.flush()
         try:
-            self._release()
-        except Exception as close_error:  # noqa: BLE001
+            self._close_engine()
+        except MosaikError as close_error:
             # The first failure is the one to report. The second adds nothing about the disk.
-            error.add_note(f"closing the engine then failed, too: {close_error!r}")
+            error.add_note(
+                f"closing the engine then failed, too: {close_error.__cause__ or close_error!r}"
+            )
 
     def _close_engine(self) -> None:
         """Release the engine, and convert a driver's exception into `StorageUnavailable`."""
         try:
             self._release()
-        except MosaikError:
+        except (MosaikError, *INTERRUPTS):
             raise
-        except Exception as error:  # A driver may raise anything.
+        except BaseException as error:  # A driver may raise anything.
             raise StorageUnavailable(f"closing failed: {error}", url=self.url) from error
 
     def _release(self) -> None:

@@ -329,11 +329,14 @@ async def _open_writer(choice: StorageChoice, node: HostNode, check: StoreCheck 
 
 
 async def open_corrupt_log(
-    choice: StorageChoice, config: GroupConfig, node: HostNode
+    choice: StorageChoice, config: GroupConfig, node: HostNode, machine: StateMachine[Any, Any, Any]
 ) -> CorruptLog:
     """Open the store of a corrupt log, but not the log itself. Raise `StorageError` on failure."""
     identity = _identity_of(config, node)
-    return CorruptLog(await _open_writer(choice, node, _store_check(node, identity)), identity)
+    decode = Codec[Any](machine.command_type, strict=True).decode
+    writer = await _open_writer(choice, node, _store_check(node, identity))
+    writer.store.shared.decoders[identity.group] = decode
+    return CorruptLog(writer, identity)
 
 
 async def open_log(

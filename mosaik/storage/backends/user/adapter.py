@@ -10,8 +10,11 @@ entries and one state record. The adapter maps the first onto the second, and on
 Each log owns a window of `WINDOW` store indexes. The first log's window begins at 0, so in a store
 with one group the store index is the log index.
 
-*State.* The state record lists each log's metadata, its window, and its first and last index. It
-has a checksum and is rewritten by every batch. The store therefore needs no query but a range read.
+*State.* Each log has a record with its metadata, its window, and its first and last index, so the
+store needs no query but a range read. The records of the store itself and of its first group are in
+the state record, which every batch rewrites. Any other is stored as an entry, at an index above all
+windows, and is written only when its log changes. The state record has the sum of their checksums,
+which reveals one that is missing or stale.
 
 *Missing entries.* An index that the state record lists and the store does not return is presented
 as an empty segment. The framework then reports or repairs it like any other corrupt entry; it never
@@ -28,26 +31,35 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import cached_property, partial
 from itertools import count
 from typing import Any, Final
+from zlib import crc32
 
 import msgspec
 from msgspec.structs import replace
 
-from mosaik.errors import CorruptEntry, StorageFull, StorageLocked, StorageUnavailable
+from mosaik.errors import CodecError, CorruptEntry, StorageFull, StorageLocked, StorageUnavailable
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.entry import Corruption, EntryKind, unseal
+from mosaik.primitives.session_header import command_of
 from mosaik.storage.backends.user.thread import StoreThread
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
-from mosaik.storage.protocol import Batch, Storage, capabilities_of
+from mosaik.storage.protocol import Batch, Storage, capabilities_of, command_type_of
 from mosaik.storage.store.format.metadata import RecordCodec
 from mosaik.storage.store.format.segments import segment_of_entry, split_segment
 
 #: The number of store indexes that one log owns.
 WINDOW: Final = 1 << 48
-#: The maximum number of logs in one store. Every batch rewrites a record that lists them all.
+#: The maximum number of logs in one store. Opening it reads the records of all.
 MAX_GROUPS: Final = 1024
+#: The records in this many slots are part of the state record.
+_INLINE_SLOTS: Final = 2
+#: The store index of any other record is this plus its slot.
+_RECORDS_START: Final = 1 << 62
 #: The maximum number of entries requested in one call of `Storage.read`.
 _MAX_READ: Final = 4096
 #: A claim waits this many seconds, plus a multiple of the time that it took to write, for competing claims.
@@ -58,13 +70,14 @@ _TEST_START: Final = (1 << 63) - 16
 
 
 class _Log(msgspec.Struct, frozen=True, array_like=True):
-    """One log in the state record.
+    """The record of one log. No two logs have the same ``slot``.
 
     ``meta`` is `Change.meta`, or empty. ``offset`` is the store index minus the log index. The store
     holds the log indexes from ``first`` to ``last``; ``last`` is less than ``first`` if it holds none.
     """
 
     key: bytes
+    slot: int = 0
     meta: bytes = b""
     offset: int = 0
     first: int = 1
@@ -87,15 +100,24 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
         epoch: See `Fenced.last_write_epoch`.
         revision: Counts the batches, so that each changes the record. A database may skip a write,
             and its sync, if no byte changes.
+        logs: The records in the first `_INLINE_SLOTS` slots.
+        checksum: The sum of the checksums of all other records.
     """
 
     name: str
     epoch: int = 0
     revision: int = 0
     logs: tuple[_Log, ...] = ()
+    checksum: int = 0
 
 
 _codec: Final = RecordCodec(_State, "store's state")
+_log_codec: Final = RecordCodec(_Log, "log")
+
+
+def _checksum(record: bytes) -> int:
+    """Return a checksum that is never 0, so that a sum of 0 means that there are no records."""
+    return crc32(record) + 1
 
 
 class StorageEngine:
@@ -109,14 +131,16 @@ class StorageEngine:
             engine=type(store).__qualname__,
             capabilities=capabilities_of(store),
         )
+        self._command_type = command_type_of(store)
+        self.decoders: dict[bytes, Callable[[bytes], Any]] = {}
         self._store = StoreThread(store, url)
         try:
             self._initial_state = self._load()
+            self._state = self._initial_state or _State(os.urandom(8).hex())
+            self._logs = self._load_logs()
         except BaseException:  # close the store on any failure
             self._store.close()
             raise
-        self._state = self._initial_state or _State(os.urandom(8).hex())
-        self._logs = {log.key: log for log in self._state.logs}
         self._epoch = self._state.epoch + 1
 
     @property
@@ -168,9 +192,11 @@ class StorageEngine:
         builder = _BatchBuilder(self._logs, self._url)
         for change in changes:
             builder.apply(change)
-        state = self._next_state(tuple(builder.logs.values()))
-        entries = list(builder.entries.items())
-        self._write(Batch(delete=builder.delete, entries=entries, state=_codec.encode(state)))
+        state = builder.finish(self._next_state())
+        entries = [*builder.entries.items(), *builder.records.items()]
+        batch: Batch = Batch(delete=builder.delete, entries=entries, state=_codec.encode(state))
+        vars(batch)["source"] = partial(self._commands, builder)
+        self._write(batch)
         self._state, self._logs = state, builder.logs
 
     def describe(self) -> Description:
@@ -189,8 +215,42 @@ class StorageEngine:
         blob = self._store.state()
         return _codec.decode(blob, url=self._url) if blob else None
 
-    def _next_state(self, logs: tuple[_Log, ...]) -> _State:
-        return _State(self.name, self._epoch, self._state.revision + 1, logs)
+    def _load_logs(self) -> dict[bytes, _Log]:
+        logs, checksum = list(self._state.logs), self._state.checksum
+        if checksum:
+            records = self._store.read(_RECORDS_START, _RECORDS_START + MAX_GROUPS).values()
+            if sum(map(_checksum, records)) != checksum:
+                reason = "the record of a log is missing, corrupt or older than the state record"
+                raise CorruptEntry(0, reason, url=self._url)
+            logs += [_log_codec.decode(each, url=self._url) for each in records]
+        return {log.key: log for log in logs}
+
+    def _next_state(self) -> _State:
+        return replace(self._state, epoch=self._epoch, revision=self._state.revision + 1)
+
+    def _commands(self, builder: _BatchBuilder) -> Iterator[tuple[int, Any]]:
+        """Implement `Batch.commands`. An entry that cannot be decoded must still be stored."""
+        changed = [builder.logs[key] for key in builder.changed if key in builder.logs]
+        keys = {log.window: log.key for log in changed if log.has_entries}
+        for index, data in builder.entries.items():
+            decode = self.decoders.get(keys[index // WINDOW]) or self._declared_decoder
+            try:
+                entry = unseal(data)
+                payload = command_of(entry.payload) if entry.kind is EntryKind.COMMAND else None
+                if decode is None or payload is None:
+                    continue
+                command = decode(payload)
+            except (CodecError, Corruption):
+                continue
+            yield index, command
+
+    @cached_property
+    def _declared_decoder(self) -> Callable[[bytes], Any] | None:
+        """The decoder for a tool such as ``mosaik log copy``, which has no state machine."""
+        with suppress(CodecError):
+            if self._command_type is not None:
+                return Codec[Any](self._command_type, strict=True).decode
+        return None
 
     def _test_new_store(self) -> None:
         """Write, replace, read and delete a few entries. A crash during the test leaves a usable store.
@@ -204,7 +264,7 @@ class StorageEngine:
         self._claim()
 
         def next_state() -> bytes:
-            self._state = self._next_state(())
+            self._state = self._next_state()
             return _codec.encode(self._state)
 
         def require(condition: bool, rule: str) -> None:
@@ -269,7 +329,7 @@ class RemoteStorageEngine(StorageEngine):
     def _claim(self) -> None:
         began = time.monotonic()
         self._require_state(self._initial_state)
-        state = self._next_state(())
+        state = self._next_state()
         self._store.write(Batch(state=_codec.encode(state)))
         self._initial_state = self._state = state
         time.sleep(_CLAIM_DELAY + _CLAIM_WRITES * (time.monotonic() - began))
@@ -290,13 +350,17 @@ class _BatchBuilder:
 
     def __init__(self, logs: dict[bytes, _Log], url: str) -> None:
         self.logs = dict(logs)
+        #: The previous records of the logs that have changed. None for a new log.
+        self.changed: dict[bytes, _Log | None] = {}
+        self.records: dict[int, bytes] = {}
         self.delete: list[tuple[int, int]] = []
         self.entries: dict[int, bytes] = {}
         self._url = url
 
     def apply(self, change: Change) -> None:
         """Add one change."""
-        log = self.logs.pop(change.log, None) or _Log(change.log)
+        self.changed.setdefault(change.log, self.logs.get(change.log))
+        log = self.logs.pop(change.log, None) or self._new_log(change.log)
         if change.drop:
             log = self._keep(log, 1, 0)
         if change.delete_from is not None:
@@ -313,12 +377,33 @@ class _BatchBuilder:
                 raise StorageFull(f"a Storage holds at most {MAX_GROUPS} logs", url=self._url)
             self.logs[log.key] = log
 
+    def finish(self, state: _State) -> _State:
+        """Add the records of the changed logs to the batch, and return the state record with them."""
+        inline = [log for log in state.logs if log.key not in self.changed]
+        checksum = state.checksum
+        for key, old in self.changed.items():
+            new = self.logs.get(key)
+            if old is not None and old.slot >= _INLINE_SLOTS:
+                checksum -= _checksum(_log_codec.encode(old))
+                if new is None or new.slot != old.slot:
+                    self.delete.append((_RECORDS_START + old.slot, _RECORDS_START + old.slot))
+            if new is not None and new.slot >= _INLINE_SLOTS:
+                record = self.records[_RECORDS_START + new.slot] = _log_codec.encode(new)
+                checksum += _checksum(record)
+            elif new is not None:
+                inline.append(new)
+        return replace(state, logs=tuple(inline), checksum=checksum)
+
+    def _new_log(self, key: bytes) -> _Log:
+        used = {log.slot for log in self.logs.values()}
+        return _Log(key, next(slot for slot in count() if slot not in used))
+
     def _keep(self, log: _Log, first: int, last: int) -> _Log:
         """Delete the entries outside ``first`` to ``last``."""
         first, last = max(first, log.first), min(last, log.last)
         if first > last:
             self._delete(log, log.first, log.last)
-            return _Log(log.key, log.meta)
+            return _Log(log.key, log.slot, log.meta)
         self._delete(log, log.first, first - 1)
         self._delete(log, last + 1, log.last)
         return replace(log, first=first, last=last)

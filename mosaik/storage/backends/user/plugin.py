@@ -28,7 +28,7 @@ from mosaik.errors import ConfigError, MosaikError, StorageUnavailable
 from mosaik.storage.backends.user.adapter import RemoteStorageEngine, StorageEngine
 from mosaik.storage.backends.user.builtin import is_native
 from mosaik.storage.backends.user.thread import StoreMethodError
-from mosaik.storage.engine import Layout, Probe
+from mosaik.storage.engine import INTERRUPTS, Layout, Probe
 from mosaik.storage.plugin import Plugin
 from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage
 from mosaik.storage.store.fork_safety import store_file_matcher
@@ -188,9 +188,9 @@ class ClassPlugin(Plugin[Any]):
             arguments = [str(data_dir / (self.scheme if self._cls else cls.__name__))]
         try:
             store: Storage[Any] = cls(*arguments, **keywords)
-        except MosaikError:
+        except (MosaikError, *INTERRUPTS):
             raise
-        except Exception as error:  # the application's constructor may raise anything
+        except BaseException as error:  # the application's constructor may raise anything
             raise ConfigError(
                 f"{cls.__qualname__} cannot be constructed for {url}: {error!r}"
             ) from error

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Future
-from inspect import getfile
 from queue import SimpleQueue
 from threading import Thread
 from traceback import extract_tb
@@ -19,8 +18,6 @@ from mosaik.errors import MosaikError, StorageUnavailable
 from mosaik.storage.protocol import Batch, Storage
 
 T = TypeVar("T")
-#: The source files of the stack frames between a caller and the store's method.
-_OWN_FILES: Final = (__file__, getfile(Future))
 
 
 class StoreMethodError(Exception):
@@ -30,8 +27,8 @@ class StoreMethodError(Exception):
 class StoreThread:
     """An open `Storage` whose calls are forwarded to its thread. Each call blocks.
 
-    A `MosaikError` from the store propagates unchanged. Any other exception becomes a
-    `StoreMethodError`.
+    A `MosaikError` from the store propagates unchanged. Any other exception, even a `BaseException`,
+    becomes a `StoreMethodError`.
     """
 
     def __init__(self, store: Storage[Any], url: str) -> None:
@@ -96,15 +93,13 @@ class StoreThread:
     def _call(self, method: str, work: Callable[[], T]) -> T:
         result: Future[T] = Future()
         self._calls.put((work, result))
-        try:
+        # Not `except`: that could not tell the store's `BaseException` from an interrupt of this thread.
+        if (error := result.exception()) is None:
             return result.result()
-        except MosaikError:
-            raise
-        except Exception as error:  # the application's store may raise anything
-            message = (
-                f"{self.name}.{method}() raised {type(error).__name__}{_location(error)}: {error}"
-            )
-            raise StoreMethodError(message) from error
+        if isinstance(error, MosaikError):
+            raise error
+        message = f"{self.name}.{method}() raised {type(error).__name__}{_location(error)}: {error}"
+        raise StoreMethodError(message) from error
 
     def _run(self) -> None:
         while (call := self._calls.get()) is not None:
@@ -115,7 +110,7 @@ class StoreThread:
                 result.set_exception(error)
 
 
-def _location(error: Exception) -> str:
+def _location(error: BaseException) -> str:
     """Return the file and line in the store's method that raised, or an empty string if there is none."""
-    frames = [each for each in extract_tb(error.__traceback__) if each.filename not in _OWN_FILES]
+    frames = [each for each in extract_tb(error.__traceback__) if each.filename != __file__]
     return f" at {frames[0].filename}:{frames[0].lineno}" if frames else ""

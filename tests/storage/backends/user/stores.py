@@ -24,7 +24,7 @@ class DictStore:
         self.entries: dict[int, bytes] = {}
         self.record: bytes | None = None
         self.calls: list[str] = []
-        self.failures: list[Exception] = []
+        self.failures: list[BaseException] = []
         self._thread: threading.Thread | None = None
 
     def open(self) -> None:

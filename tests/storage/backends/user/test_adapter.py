@@ -173,11 +173,25 @@ def test_exception_in_a_store_names_class_method_and_line(method: str) -> None:
 # -- faults -----------------------------------------------------------------------------------------
 
 
-def test_write_that_raises_poisons_and_closes_the_store() -> None:
+class DriverError(BaseException):
+    """Not an `Exception`, like the errors of the libmdbx binding."""
+
+
+@pytest.mark.parametrize("method", ["open", "state", "read", "write"])
+def test_base_exception_while_opening_is_storage_unavailable(method: str) -> None:
+    def fail(*_: object) -> None:
+        raise DriverError
+
+    with pytest.raises(StorageUnavailable, match=rf"{method}\(\) raised DriverError"):
+        opened(type("Failing", (DictStore,), {method: fail})())
+
+
+@pytest.mark.parametrize("error", [OSError, DriverError])
+def test_write_that_raises_poisons_and_closes_the_store(error: type[BaseException]) -> None:
     store = DictStore()
     with opened(store) as handle:
         log = handle.log(identity())
-        store.failures.append(OSError("lost"))
+        store.failures.append(error("lost"))
         with pytest.raises(StoragePoisoned):
             log.append(entries(2))
         assert store.calls[-1] == "close"
@@ -363,6 +377,51 @@ def test_read_with_a_limit_fetches_little_more_than_the_limit() -> None:
         fetched.clear()
         assert len(log.get_range(1, 100, limit=250_000)) == 3
     assert sum(fetched) <= 5
+
+
+def test_batch_size_does_not_depend_on_idle_groups() -> None:
+    class Measured(DictStore):
+        size = 0
+
+        def write(self, batch: Batch) -> None:
+            self.size = len(batch.state) + sum(len(data) for _, data in batch.entries)
+            super().write(batch)
+
+    store, sizes = Measured(), list[int]()
+    with opened(store) as handle:
+        for count in (2, 50):
+            log = [handle.log(identity(str(each))) for each in range(count)][-1]
+            log.append(entries(1))
+            sizes.append(store.size)
+    assert sizes[1] < 1.1 * sizes[0]
+
+
+def test_records_of_many_logs_survive_deletion_and_reopening() -> None:
+    store = DictStore()
+    with opened(store) as handle:
+        for count, name in enumerate("abcd", 1):
+            handle.log(identity(name)).append(entries(count))
+        for name in "acd":
+            handle.log(identity(name)).delete()
+        for name in "ef":
+            handle.log(identity(name)).append(entries(5))
+    with opened(store) as handle:
+        found = {each.group: handle.log(each).last_id.index for each in handle.logs()}
+    assert found == {identity(name).group: n for name, n in zip("bef", (2, 5, 5), strict=True)}
+
+
+@pytest.mark.parametrize("lost", [True, False], ids=["missing", "stale"])
+def test_missing_or_stale_record_of_a_log_is_refused(lost: bool) -> None:
+    store = DictStore()
+    with opened(store) as handle:
+        _, log = handle.log(identity("a")), handle.log(identity("b"))
+        [(index, record)] = store.entries.items()
+        log.append(entries(1))
+    store.entries[index] = record
+    if lost:
+        del store.entries[index]
+    with pytest.raises(CorruptEntry, match="the record of a log is missing"):
+        opened(store)
 
 
 def test_log_beyond_the_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:

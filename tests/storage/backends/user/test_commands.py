@@ -1,0 +1,75 @@
+"""`Batch.commands`: what a store sees of the commands that it is asked to write."""
+
+from __future__ import annotations
+
+import pickle
+from contextlib import closing
+from pathlib import Path
+from typing import assert_type
+
+import msgspec
+
+from mosaik import GroupKey, Network
+from mosaik.machines import Counter, Map
+from mosaik.primitives.entry import EntryKind, seal
+from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
+from mosaik.storage import Batch, Storage, open_storage
+from tests.groups.fakes import fast
+from tests.storage.backends.user.stores import DictStore
+from tests.storage.support import PEER, identity
+
+
+class Transfer(msgspec.Struct, frozen=True):
+    amount: int
+
+
+class Audited(DictStore, Storage[Transfer]):
+    def __init__(self) -> None:
+        super().__init__()
+        self.seen: list[tuple[int, Transfer]] = []
+
+    def write(self, batch: Batch[Transfer]) -> None:
+        self.seen += assert_type(list(batch.commands()), list[tuple[int, Transfer]])
+        assert pickle.loads(pickle.dumps(batch)) == batch  # as a store with a redo record may
+        assert msgspec.to_builtins(batch).keys() == {"delete", "entries", "state"}
+        super().write(batch)
+
+
+def test_commands_without_a_group_have_the_declared_type_and_omit_other_entries() -> None:
+    store, one = Audited(), msgspec.msgpack.encode(Transfer(1))
+    contents = [
+        (EntryKind.CONFIG, one),
+        (EntryKind.COMMAND, one),
+        (EntryKind.COMMAND, wrap(SessionHeader(SessionOp.OPEN, 7), one)),
+        (EntryKind.COMMAND, msgspec.msgpack.encode("not a transfer")),
+        (EntryKind.COMMAND, wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1), one)),
+    ]
+    with closing(open_storage(store, peer=PEER)) as handle:
+        log = handle.log(identity())
+        for index, (kind, payload) in enumerate(contents, 1):
+            previous = log.last_id.checksum
+            log.append([seal(kind, index, 1, 0, payload, previous)])
+    assert store.seen == [(2, Transfer(1)), (5, Transfer(1))]
+
+
+async def test_commands_of_groups_that_share_a_store_have_their_machines_types(
+    tmp_path: Path,
+) -> None:
+    seen: list[object] = []
+
+    class Untyped(DictStore):
+        def write(self, batch: Batch) -> None:
+            seen.extend(command for _, command in batch.commands())
+            super().write(batch)
+
+    store = Untyped()
+    async with Network("test", data_dir=tmp_path) as network:
+        builder = network.groups().with_key(GroupKey.generate())
+        builder = builder.with_consensus_config(fast(bootstrap_expect=1))
+        counter = builder.with_state_machine(Counter()).with_log_storage(store).join()
+        names = builder.with_state_machine(Map(str, bytes)).with_log_storage(store).join()
+        await counter.when().online()
+        await names.when().online()
+        await counter.execute(Counter.Increment(3))
+        await names.execute(Map.Insert("a", b"b"))
+    assert seen == [Counter.Increment(3), Map.Insert("a", b"b")]
