@@ -50,7 +50,7 @@ class Seats(Machine, name="seats", version=2):
         return self.reservations[order.seat]
 
     @command(since=2)
-    def cancel(self, seat: str) -> Reservation:
+    def release(self, seat: str) -> Reservation:
         if seat not in self.reservations:
             raise Rejected(f"{seat} is not reserved")
         self.seats_held[self.reservations[seat].guest] -= 1
@@ -73,7 +73,7 @@ async def reserve(order: Order, group: Replica) -> Reservation:
 @app.delete("/reservations/{seat}")
 async def cancel(seat: str, group: Replica) -> Reservation:
     """Cancel a reservation, and return it."""
-    return (await group.execute_once(Seats.cancel(seat))).result
+    return (await group.execute_once(Seats.release(seat))).result
 
 
 @app.get("/reservations")

@@ -150,6 +150,10 @@ class Consensus:
         """
         return leader.retain_index(self._core)
 
+    def log_time(self, now: float) -> int:
+        """Estimate the log time at the monotonic time ``now``, in milliseconds."""
+        return self._core.clock.estimate(now, self._core.log.last_time_ms)
+
     def idle_until(self) -> float | None:
         """Return until when the replica needs steps only for heartbeats, or None; see `quiescence`."""
         return quiescence.idle_until(self._core)

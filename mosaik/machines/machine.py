@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
 
@@ -12,6 +12,7 @@ from mosaik.machines.calls import Command, Query, describe_misuse
 from mosaik.machines.declarations.annotations import remember_scope
 from mosaik.machines.declarations.definition import Definition, declare_methods, is_mutable
 from mosaik.machines.declarations.emitter import Emitter
+from mosaik.machines.declarations.schedule import FireTimer, Schedule
 from mosaik.machines.state_machine import ApplyContext, Hasher, Internals, StateMachine
 from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.shapes import ATOMS
@@ -62,7 +63,9 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     __definition: Definition
     __context: ApplyContext | None = None
     __is_querying = False
+    __query_context: Callable[[], ApplyContext] | None = None
     __events: Emitter
+    __timers: Schedule
 
     def __init_subclass__(
         cls, *, name: str | None = None, version: int | None = None, **options: Any
@@ -103,7 +106,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
                 f'{cls.__name__} has no name; declare it as `class {cls.__name__}(Machine, name="...")`'
             )
         self = super().__new__(cls)
-        vars(self)["_Machine__events"] = Emitter()
+        vars(self).update(_Machine__events=Emitter(), _Machine__timers=Schedule())
         self.__definition.state.reset(vars(self))
         return self
 
@@ -119,7 +122,9 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         self.__definition.state.reset(vars(self))
 
     def __getstate__(self) -> dict[str, Any]:
-        derived = ("_Machine__definition", "_Machine__context", "_Machine__is_querying")
+        derived = [
+            f"_Machine__{it}" for it in ("definition", "context", "is_querying", "query_context")
+        ]
         return {name: value for name, value in vars(self).items() if name not in derived}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -162,23 +167,66 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     def context(self) -> ApplyContext:
         """The log position, log time and machine version of the command that is being applied.
 
+        A query gets the last applied position, and this node's estimate of the current log time. That
+        advances in an idle group too, and is never before the time of an applied command.
+
         Raises:
-            ConfigError: No command is being applied.
+            ConfigError: Neither a command nor a query is running.
         """
-        if self.__context is None:
+        if self.__context is None and self.__is_querying and self.__query_context is not None:
+            vars(self)["_Machine__context"] = self.__query_context()
+        return self.__context or self.__require_command("context")
+
+    def __require_command(self, member: str) -> ApplyContext:
+        if self.__context is None or self.__is_querying:
             raise ConfigError(
-                f"{type(self).__name__}.context exists only while a command is applied. In a test, "
+                f"{type(self).__name__}.{member} works only while a command is applied. In a test, "
                 "run the command through mosaik.testing.MachineHarness"
             )
         return self.__context
+
+    def schedule(self, command: Command[Any], *, after: float, key: str) -> None:
+        """From a command, start a timer that runs another command later.
+
+        Timers are part of the state. Each fires once and never early, in the order of due time and
+        key. It is late while the group has no leader. If the calling command raises, no timer
+        changes. If the timer's command raises, the timer has still fired. Its result is discarded.
+
+        Args:
+            command: A command of this machine, such as ``Jobs.expire(job)``. It is encoded at once,
+                with its dicts and sets sorted.
+            after: The delay in seconds of log time. Zero or less means as soon as possible.
+            key: The timer's name, of up to 1,024 characters. It replaces a timer with that key.
+
+        Raises:
+            CodecError: The command is not one of this machine.
+            ConfigError: No command is being applied, an argument is invalid, or all timers together
+                would exceed 128 MiB. Each takes 128 bytes besides its key and command.
+        """
+        context = self.__require_command("schedule()")
+        if type(self).last_applied is not Machine.last_applied:
+            raise ConfigError(
+                "a machine that overrides last_applied would lose timers at a restart"
+            )
+        encoded = self.__definition.encode_scheduled(command, context.version)
+        self.__timers.start(key, encoded, context.time_ms, after)
+
+    def cancel(self, key: str) -> None:
+        """From a command, remove the timer with this key if there is one. See `schedule`.
+
+        Raises:
+            ConfigError: No command is being applied.
+        """
+        self.__require_command("cancel()")
+        self.__timers.stage(key, None)
 
     def emit(self, key: str, value: object = None) -> None:
         """Publish an event from a command. `mosaik.coordination.watch` delivers it.
 
         The machine keeps its newest 100,000 events, or 16 MiB of them, also in snapshots. The events
         of a command that raises are discarded. Overrides of `reset`, `snapshot` and `restore` must
-        call the inherited methods, which cover the events. If an event cannot be encoded or exceeds
-        18 MiB, its command still succeeds. The node logs that, and watchers get `Compacted`.
+        call the inherited methods, which cover the events and timers. If an event cannot be encoded or
+        exceeds 18 MiB, its command still succeeds. The node logs that, and watchers get `Compacted`.
 
         Args:
             key: The key by which watchers select the event, such as ``"seats/A1"``.
@@ -188,11 +236,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         Raises:
             ConfigError: No command is being applied.
         """
-        if self.__context is None:
-            raise ConfigError(
-                f"{type(self).__name__}.emit() works only while a command is applied. In a test, "
-                "run the command through mosaik.testing.MachineHarness"
-            )
+        self.__require_command("emit()")
         self.__events.emit(key, value)
 
     @property
@@ -235,14 +279,20 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             definition.state.default_fingerprints,
             definition.state.describe_types,
             self.__events.history,
+            schedule=self.__timers,
+            set_query_context=lambda source: vars(self).update(_Machine__query_context=source),
         )
 
     def apply(self, command: Command[Any], context: ApplyContext) -> Any:
         handler = self.__definition.commands.get(type(command))
         if handler is None:
-            raise CodecError(f"{command!r} is not a command of {type(self).__name__}")
+            if not isinstance(command, FireTimer):
+                raise CodecError(f"{command!r} is not a command of {type(self).__name__}")
+            if (due := self.__timers.take(command, context.time_ms)) is not None:
+                self.apply(self.__definition.command_codec.decode(due), context)
+            return None
         values: Any = self.__dict__
-        events, state = self.__events, self.__definition.state
+        events, timers, state = self.__events, self.__timers, self.__definition.state
         values["_Machine__context"] = context
         try:
             result = handler.run(self, command)
@@ -250,8 +300,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
                 result = copy_value(result)
             if events.pending:
                 events.publish()
+            if timers.staged:
+                timers.commit()
         except BaseException:
             events.pending.clear()
+            timers.discard()
             raise
         finally:
             values["_Machine__context"] = None
@@ -278,21 +331,23 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             with self.__definition.state.keeping_keys(vars(self)):
                 return copy_value(handler.run(self, decoded))
         finally:
-            vars(self)["_Machine__is_querying"] = False
+            vars(self).update(_Machine__is_querying=False, _Machine__context=None)
 
     def reset(self) -> None:
-        """Give every declared attribute its default, and discard the events."""
+        """Give every declared attribute its default, and discard the events and timers."""
         self.__definition.state.reset(vars(self))
         self.__events.history.clear()
+        self.__timers.clear()
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the declared state, and return its chunks. An override may append further chunks."""
         chunks = self.__definition.state.snapshot(vars(self), lambda: self.__is_querying)
-        return chain(self.__events.snapshot(), chunks)
+        return chain(self.__timers.snapshot(), self.__events.snapshot(), chunks)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the declared state. Given an iterator, it leaves any appended chunks in it."""
-        self.__definition.state.restore(vars(self), self.__events.restore(chunks))
+        remaining = self.__events.restore(self.__timers.restore(chunks))
+        self.__definition.state.restore(vars(self), remaining)
 
     def state_digest(self) -> Hasher | None:
         """Return a hasher for the declared state, or None if the class overrides `snapshot`."""

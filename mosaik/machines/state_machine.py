@@ -8,6 +8,7 @@ from functools import lru_cache, partial
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from mosaik.errors import Rejected
+from mosaik.machines.declarations.schedule import Schedule
 from mosaik.machines.events import EventHistory
 from mosaik.machines.values.copying import detach
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
@@ -131,6 +132,8 @@ class Internals(NamedTuple):
         event_history: The events that `Group.read_events` serves. They are part of the state. This
             and `leader_timers` are the same objects for the life of the machine.
         leader_timers: The timers for which the leader proposes commands.
+        schedule: The timers of a `Machine`, which run on log time. It too is always the same object.
+        set_query_context: Receives the function that returns the context for a query.
     """
 
     required_version: Callable[[Any], int]
@@ -140,6 +143,8 @@ class Internals(NamedTuple):
     state_types: Callable[[], Mapping[str, str]] = dict
     event_history: EventHistory | None = None
     leader_timers: Timers | None = None
+    schedule: Schedule | None = None
+    set_query_context: Callable[[Callable[[], ApplyContext]], None] = lambda _: None
 
 
 @lru_cache(maxsize=256)

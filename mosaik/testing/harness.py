@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar, overload
 
 from mosaik.errors import ConfigError, Rejected, VersionNotInForce
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.calls import Returning, preview
+from mosaik.machines.declarations.schedule import FireTimer
 from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.machine_record import describe_changed_default, describe_changed_type
@@ -22,6 +24,7 @@ T = TypeVar("T")
 _Factory = Callable[[], StateMachine[Any, Any, Any]]
 
 _START_MS: Final = 1_700_000_000_000
+_TIMERS: Final = "_Machine__timers"
 
 
 class StateChanged(AssertionError):
@@ -43,6 +46,7 @@ class MachineHarness(Generic[C, Q, R]):
         machine: The machine under test.
         version: The version in force.
         time_ms: The log time of the next command, in Unix milliseconds. Only the test changes it.
+            An assignment fires no timer; `advance` does.
     """
 
     def __init__(
@@ -62,6 +66,10 @@ class MachineHarness(Generic[C, Q, R]):
         self._twin.reset()
         self._codec = CommandCodec(self.machine)
         self._decode = Codec[Any](self.machine.command_type).decode
+        internals_of(self.machine).set_query_context(self._context)
+
+    def _context(self) -> ApplyContext:
+        return ApplyContext(Cursor(1, self._index), self.time_ms, bytes(32), 0, self.version)
 
     @overload
     def execute(self, command: Returning[C, T]) -> T: ...
@@ -81,7 +89,7 @@ class MachineHarness(Generic[C, Q, R]):
         self._codec.validate([command], [payload])
         self._require_in_force(command)
         self._index += 1
-        context = ApplyContext(Cursor(1, self._index), self.time_ms, bytes(32), 0, self.version)
+        context = self._context()
         if self.machine.supports_snapshots:
             self._twin = self._factory()
             self._twin.restore(iter(list(self.machine.snapshot())))
@@ -95,6 +103,8 @@ class MachineHarness(Generic[C, Q, R]):
             )
             raise
         if isinstance(result, Rejected):
+            if isinstance(command, FireTimer):  # A refused command still uses up its timer.
+                before[_TIMERS] = _state_of(self.machine)[_TIMERS]
             self._require_unchanged(before, f"{preview(command)} raised {result!r}, but")
         (other,) = self._twin.apply_batch([(self._decode(payload), context)])
         differing = _differing(_state_of(self.machine), _state_of(self._twin))
@@ -124,6 +134,17 @@ class MachineHarness(Generic[C, Q, R]):
             return self.machine.query(query)
         finally:
             self._require_unchanged(before, f"{preview(query)} is a query, but")
+
+    def advance(self, seconds: float) -> None:
+        """Let log time pass, and fire each timer at its due time. Only `Rejected` is not raised."""
+        end, schedule = self.time_ms + round(seconds * 1000), internals_of(self.machine).schedule
+        while schedule is not None and schedule.queue and schedule.queue[0].due_ms <= end:
+            timer = schedule.queue[0]
+            self.time_ms = max(self.time_ms, timer.due_ms)
+            fire: Any = FireTimer(timer.key)
+            with suppress(Rejected):
+                self.execute(fire)
+        self.time_ms = end
 
     def upgrade(self, version: int | None = None) -> None:
         """Bring a version into force, by default the machine's newest, and run its migrations.

@@ -84,6 +84,10 @@ class LogClock:
             return max(self._wall_ms, last_entry_ms)
         return max(int(self._ms), last_entry_ms)
 
+    def estimate(self, now: float, last_entry_ms: int) -> int:
+        """Return about what `read` would return after a tick at ``now``."""
+        return self.read(last_entry_ms) + int((now - self._now) * 1000)
+
     def follow(self, leader_ms: int, *, first: bool) -> None:
         """Adopt the log time in a leader's message; 0 means that it sent none.
 

@@ -13,13 +13,13 @@ from collections.abc import (
     MutableSequence,
     MutableSet,
 )
-from functools import reduce
+from functools import cached_property, reduce
 from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
 
-from mosaik.errors import ConfigError
-from mosaik.machines.calls import Command
+from mosaik.errors import CodecError, ConfigError
+from mosaik.machines.calls import Command, describe_misuse, preview
 from mosaik.machines.declarations.annotations import (
     bare,
     bind_variables,
@@ -28,10 +28,12 @@ from mosaik.machines.declarations.annotations import (
     substitute,
 )
 from mosaik.machines.declarations.methods import NAME_FIELD, Method
+from mosaik.machines.declarations.schedule import FireTimer
 from mosaik.machines.declarations.state import Attribute, DeclaredState
 from mosaik.machines.values.classes import require_storable_state
 from mosaik.machines.values.sets import stable_set_type
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.depth import is_too_deep
 from mosaik.primitives.encoding.records import is_record
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 
@@ -39,7 +41,7 @@ _CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
 
 
 class _Nothing(msgspec.Struct, tag="", tag_field=NAME_FIELD):
-    """The command or query type of a machine that declares none."""
+    """The query type of a machine that declares none."""
 
 
 class Handler(NamedTuple):
@@ -120,7 +122,9 @@ class Definition:
                 )
             table = self.commands if method.base is Command else self.queries
             table[method.call] = self._handler(method, f"{self._name}.{attribute}")
-        self.command_type: Final = _union([each.call_type for each in self.commands.values()])
+        self.command_type: Final = _union(
+            [*(it.call_type for it in self.commands.values()), FireTimer]
+        )
         self.query_type: Final = _union([each.call_type for each in self.queries.values()])
         self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
         self.state: Final = DeclaredState(self._name, self._attributes(bases, members))
@@ -152,6 +156,32 @@ class Definition:
     def result_type(self, request: object) -> Any:
         handler = self.commands.get(type(request)) or self.queries.get(type(request))
         return Any if handler is None else handler.result_type
+
+    @cached_property
+    def command_codec(self) -> Codec[Any]:
+        return Codec(self.command_type, strict=True)
+
+    def encode_scheduled(self, command: object, version: int) -> bytes:
+        """Encode a timer's command alike on every replica, and check that `version` can run it."""
+        try:
+            # An inherited method builds the call of its own class, which a subclass may have extended.
+            is_own = type(command) in self.commands
+            codec = self.command_codec if is_own else Codec[Any](type(command))
+            if is_too_deep(codec.encode_checked(command)):
+                raise CodecError("it is nested too deeply")
+            encoded = codec.encode_canonical(command, keep_unset=True)
+            required = self.required_version(self.command_codec.decode(encoded))
+        except CodecError as error:
+            reason = describe_misuse(command, Command) or error.__cause__ or error
+            raise CodecError(
+                f"{self._name} cannot schedule {preview(command)}: {reason}"
+            ) from error
+        if required > version:
+            raise ConfigError(
+                f"{preview(command)} needs version {required}, but version {version} is in force; "
+                "check self.context.version before you schedule it"
+            )
+        return encoded
 
     def schema(self, version: int) -> dict[str, str]:
         """Describe the commands of a version. Queries are in no log, so members need not agree on them."""

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
-from mosaik.machines.state_machine import ApplyContext, StateMachine
+from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of
@@ -83,6 +83,8 @@ class _Script:
         """Return a new machine that has applied the first `count` commands."""
         machine = self._factory()
         machine.reset()
+        end = ApplyContext(Cursor(1, self.length), _START_MS + 1000 * self.length, bytes(32))
+        internals_of(machine).set_query_context(lambda: end)
         self._apply(machine, 0, count)
         return machine
 

@@ -222,6 +222,11 @@ class Applier:
         """Return the metadata for a snapshot of the applied state."""
         return msgspec.structs.replace(self._metadata, cluster_id=cluster_id, time_ms=self._time_ms)
 
+    def context_at(self, time_ms: int) -> ApplyContext:
+        """Return the context of a query: the last applied entry, at ``time_ms`` unless that is earlier."""
+        cursor, time_ms = Cursor(self._term, self.applied), max(time_ms, self._time_ms)
+        return ApplyContext(cursor, time_ms, self._group, self.checksum, self.version)
+
     def attach(self, source: EntrySource) -> None:
         self._discard_reads()
         self._source = source

@@ -11,6 +11,7 @@ from sortedcontainers import SortedList
 
 from mosaik.errors import GroupTerminated, Offline
 from mosaik.groups.results import Pending
+from mosaik.groups.runtime.machine.alarm import Alarm
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
 from mosaik.groups.runtime.machine.watchers import Watchers
@@ -161,6 +162,16 @@ class MachineHost:
         self._timers: Final = internals_of(machine).leader_timers
         #: Runs the machine's timers while this node is the leader.
         self._clock: LeaderClock | None = None
+        self._loop: Final = asyncio.get_running_loop()
+        internals = internals_of(machine)
+        self._alarm: Final = internals.schedule and Alarm(
+            internals.schedule, port.turns, self._propose
+        )
+        internals.set_query_context(lambda: self.applier.context_at(self._log_time()))
+
+    def _log_time(self) -> int:
+        core = self._port.core
+        return 0 if core is None else core.log_time(self._loop.time())
 
     def _catch_up(self) -> Pending[int]:
         return self.requests.catch_up()
@@ -227,6 +238,10 @@ class MachineHost:
         """Propose the commands of the timers that are due, and schedule a turn for the next one."""
         if self._clock is not None:
             self._port.turns.request_by(self._clock.poll(self.applier.applied))
+        if self._alarm is not None and self._alarm.schedule.timers:
+            view = self._port.view
+            if view is not None and view.is_leader and not self.applier.is_suspended:
+                self._alarm.poll(self._loop.time(), self._log_time())
 
     def _propose(self, command: Any) -> Pending[Any]:
         return self.requests.execute(command)

@@ -1,0 +1,55 @@
+"""The leader's part in the timers of a `Machine`. See `mosaik.machines.declarations.schedule`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import islice
+from typing import Any, Final
+
+from mosaik.errors import Offline
+from mosaik.groups.runtime.turns import Turns
+from mosaik.machines.declarations.schedule import FireTimer, Schedule, Timer
+
+#: The most timers in one round. It keeps a mass expiry from delaying other commands.
+_ROUND: Final = 256
+#: Seconds between two attempts to fire the same timer.
+_RETRY_DELAY: Final = 0.1
+
+
+class Alarm:
+    """Proposes the timers that are due, one round at a time. Its turns also wake a quiescent group."""
+
+    def __init__(
+        self, schedule: Schedule, turns: Turns, propose: Callable[[Any], asyncio.Future[Any]]
+    ) -> None:
+        self.schedule: Final = schedule
+        self._turns = turns
+        self._propose = propose
+        self._round: asyncio.Future[Any] | None = None
+        #: The first timer of the last round, and the loop time from which it may be proposed again.
+        self._first: Timer | None = None
+        self._retry_at = 0.0
+
+    def poll(self, now: float, time_ms: int) -> None:
+        """Start a round, or schedule a turn for it. ``time_ms`` is the log time at the loop time ``now``."""
+        if self._round is not None and not self._round.done():
+            return
+        first = self.schedule.queue[0]
+        at = now + (first.due_ms - time_ms) / 1000
+        if first == self._first:
+            at = max(at, self._retry_at)
+        if at > now:
+            self._turns.request_by(at)
+            return
+        self._first, self._retry_at = first, now + _RETRY_DELAY
+        proposed: list[asyncio.Future[Any]] = []
+        with suppress(Offline):
+            for timer in islice(self.schedule.queue, _ROUND):
+                if timer.due_ms > time_ms:
+                    break
+                proposed.append(self._propose(FireTimer(timer.key)))
+        # The outcomes do not matter: a timer that has not fired is still in the schedule.
+        self._round = asyncio.gather(*proposed, return_exceptions=True)
+        self._round.add_done_callback(lambda _: self._turns.request())
