@@ -47,6 +47,9 @@ _COMMANDS: Final = {
         "mosaik.cli.cluster.administration:leader", "Transfer the leadership of a running group."
     ),
     "lock": LazyCommand("mosaik.cli.cluster.lock:lock", "Run a command while holding a lock."),
+    "locks": LazyCommand(
+        "mosaik.cli.cluster.kv:locks", "List the locks with their holders and waiters."
+    ),
     "log": LazyCommand(
         "mosaik.cli.log:log", "Inspect, copy, back up and restore a stopped node's logs."
     ),

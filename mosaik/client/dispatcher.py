@@ -55,6 +55,7 @@ from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import (
     BATCH_BYTES,
     MAX_BATCH,
+    MAX_LOCK_WAITS,
     Kind,
     Outcome,
     Replies,
@@ -66,6 +67,7 @@ from mosaik.groups.clients.wire import (
     requests_codec,
 )
 from mosaik.groups.results import Pending, Watch
+from mosaik.machines.events import INTERNAL
 from mosaik.primitives.position import Applied
 from mosaik.primitives.session_header import SessionOp
 
@@ -113,8 +115,10 @@ class Dispatcher:
         #: The requests that the member has not answered, and the total size of their payloads.
         self._sent: dict[int, Request] = {}
         self._sent_bytes = 0
-        #: The ids of the sent requests for events, and the cancellations that are yet to be sent.
+        #: The ids of the sent requests for events, of watches and of waiters for a lock.
         self._polls: set[int] = set()
+        self._lock_waits: set[int] = set()
+        #: The cancellations that are yet to be sent.
         self._cancels: list[Request] = []
         self._session: ClientSession | None = None
         #: The request that is opening a session, and that session.
@@ -241,7 +245,7 @@ class Dispatcher:
             return
         items, self._cancels = self._cancels[:MAX_BATCH], self._cancels[MAX_BATCH:]
         limits, sent = connection.welcome, self._sent
-        room = min(MAX_BATCH - len(items), limits.max_requests - len(sent))
+        room = min(MAX_BATCH - len(items), limits.max_requests - len(sent) + len(self._lock_waits))
         size, max_size = self._sent_bytes, min(limits.max_bytes, self._sent_bytes + BATCH_BYTES)
         if room > 0 and size < max_size and not self._is_draining:
             first, second = self._sources
@@ -262,21 +266,26 @@ class Dispatcher:
     def _take_reads(self, connection: Connection) -> Iterator[Request]:
         """Remove queued reads one by one, and yield their requests."""
         queue, calls = self._reads, self._calls
-        max_polls = connection.welcome.max_requests // 2
+        max_polls = connection.welcome.max_requests // 2  # This leaves room for other calls.
         while queue:
             call = calls.get(queue.popleft())
             if call is None:
                 continue
             if call.kind is not _EVENTS:
                 yield Request(call.id, call.kind, call.payload, call.version)
-            elif len(self._polls) < max_polls:  # Long polls must leave room for other calls.
-                self._polls.add(call.id)
+                continue
+            is_lock = call.value.key.startswith(INTERNAL) and not call.value.prefix
+            polls = self._lock_waits if is_lock else self._polls
+            if len(polls) < (MAX_LOCK_WAITS if is_lock else max_polls):
+                polls.add(call.id)
                 wait = max(0.0, call.value.wait - (self._loop.time() - call.started))
-                request = msgspec.structs.replace(call.value, wait=wait)
-                yield Request(call.id, call.kind, event_request_codec.encode(request))
+                payload = event_request_codec.encode(msgspec.structs.replace(call.value, wait=wait))
+                yield Request(call.id, Kind.LOCK_WAIT if is_lock else _EVENTS, payload)
             else:
                 error = ConfigError(
-                    f"a client may have {max_polls} watches at once; watch a prefix instead, or "
+                    f"a client may wait for {MAX_LOCK_WAITS} locks at once; use more clients"
+                    if is_lock
+                    else f"a client may have {max_polls} watches at once; watch a prefix instead, or "
                     "raise [clients] max_requests on the members"
                 )
                 self._finish(call, error)
@@ -328,8 +337,8 @@ class Dispatcher:
                     self._seen = 0
                     self.cluster.set(replies.cluster)
                 self._seen = max(self._seen, seen)
-        if self._polls:
-            self._polls.difference_update(reply.id for reply in replies.items)
+        for polls in filter(None, (self._polls, self._lock_waits)):
+            polls.difference_update(reply.id for reply in replies.items)
         if self._commands or self._reads:
             self._flush_soon()
         self._notify()
@@ -415,6 +424,7 @@ class Dispatcher:
         sent, self._sent, self._sent_bytes = self._sent, {}, 0
         self.connection = self._opening = None
         self._polls.clear()
+        self._lock_waits.clear()
         self._cancels, self._is_draining, self._reason = [], False, reason
         for id_ in sent:
             if (call := self._calls.get(id_)) is not None:

@@ -13,15 +13,16 @@ loss before any of its timers has run. A loss is final, even if a late renewal s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Coroutine
 from contextlib import suppress
 from types import TracebackType
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from mosaik._util.loops import require_loop
 from mosaik.coordination.target import RETRY_DELAY, Target, cluster_of, execute
 from mosaik.errors import LeaseLost, MosaikError, Offline, OutcomeUnknown
 from mosaik.machines.key_value import Renew, Revoke
+from mosaik.machines.key_value.requests import Withdraw
 
 #: The part of the TTL for which the holder trusts a grant or renewal.
 TRUSTED_FRACTION: Final = 0.9
@@ -34,15 +35,19 @@ _CLEANUP_WAIT: Final = 2.0
 _cleanups: Final[set[asyncio.Task[None]]] = set()
 
 
-async def clean_up(work: Callable[[], Awaitable[object]]) -> None:
-    """Run a revocation that outlives a cancelled caller. If it fails, the lease expires by itself."""
+async def deliver(target: Target, revocation: Revoke | Withdraw) -> None:
+    """Retry until the target closes or refuses. The TTL is no limit, because an outage does not count."""
+    with suppress(MosaikError):
+        while True:
+            with suppress(Offline, OutcomeUnknown):
+                await execute(target, revocation)
+                return
+            await asyncio.sleep(RETRY_DELAY)
 
-    async def run() -> None:
-        # The target's timeout ends this. The TTL would be too early, because an election restarts it.
-        with suppress(MosaikError):
-            await work()
 
-    task = asyncio.create_task(run())
+async def clean_up(work: Coroutine[Any, Any, None]) -> None:
+    """Run a revocation that outlives a cancelled caller."""
+    task = asyncio.create_task(work)
     _cleanups.add(task)
     task.add_done_callback(_cleanups.discard)
     await asyncio.wait([task], timeout=_CLEANUP_WAIT)
@@ -137,8 +142,8 @@ class Lease:
     async def release(self) -> None:
         """Stop renewing the lease and end it. Calling this again does nothing.
 
-        It does not raise if the group is unavailable. It then returns after two seconds, and the
-        lease ends after its TTL at the latest, counted while the group has a leader.
+        It does not raise if the group is unavailable. It then returns after two seconds, and keeps
+        trying for as long as the client or group is open. Otherwise the lease ends after its TTL.
         """
         require_loop(self._loop, self)
         if self._is_released:
@@ -147,7 +152,7 @@ class Lease:
         if self.is_held:
             self._ending = "it was released"
         self._renewer.cancel()
-        await clean_up(lambda: execute(self._target, Revoke(self.id)))
+        await clean_up(deliver(self._target, Revoke(self.id)))
 
     async def __aenter__(self) -> Self:
         if not self.is_held:

@@ -3,20 +3,40 @@
 One command creates a lease and queues it, and one command releases the lock and grants it to the
 next waiter. That waiter already has a long poll open for the event of its own grant. So a handoff
 takes one commit, and wakes one process.
+
+Only the reply to that command names the lease, and the reply may be lost. So each request has a random
+nonce, by which a caller that fails or is cancelled withdraws it. The withdrawal follows the request's
+outcome in the same session, after which the group applies no delayed copy of the request.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
+import socket
 from types import TracebackType
 from typing import Final
 
-from mosaik.coordination.lease import Lease, clean_up
+from msgspec.structs import replace
+
+from mosaik.coordination.lease import Lease, clean_up, deliver
 from mosaik.coordination.target import RETRY_DELAY, Target, check_target, execute, query
-from mosaik.errors import Compacted, ConfigError, LockUnavailable, QueryOffline
+from mosaik.errors import (
+    Compacted,
+    ConfigError,
+    LockUnavailable,
+    MosaikError,
+    Offline,
+    QueryOffline,
+)
 from mosaik.machines.events import MAX_WAIT, EventRequest
-from mosaik.machines.key_value import Acquire, Claim, GetClaim, GetLock, LockState, Revoke
+from mosaik.machines.key_value import Acquire, Claim, GetClaim, GetLock, LockState
 from mosaik.machines.key_value.leases import grant_key
+from mosaik.machines.key_value.requests import Withdraw
+
+
+def _owner() -> str:
+    return f"{socket.gethostname()} pid {os.getpid()}"
 
 
 class LockLease(Lease):
@@ -63,14 +83,15 @@ class Lock:
         self.name: Final = name
         self._target: Final = check_target(target)
         self._timeout: Final = timeout
-        self._request: Final = Acquire(name, ttl, value, wait=timeout != 0)
+        self._request: Final = Acquire(name, ttl, value, wait=timeout != 0, owner=_owner())
         #: The leases of the open ``async with`` blocks. All but the last are lost.
         self._entered: Final[list[tuple[object, LockLease]]] = []
 
     async def acquire(self) -> LockLease:
         """Wait for the lock. A call that fails or is cancelled leaves the queue before it raises.
 
-        That takes up to two seconds if the group is unavailable, and then continues in the background.
+        That takes up to two seconds if the group is unavailable, and then continues in the background
+        for as long as the client or group is open.
         A waiter whose lease is lost during an outage joins the queue again, at its end.
 
         Returns:
@@ -96,12 +117,12 @@ class Lock:
     async def _attempt(self) -> LockLease | None:
         """Queue once. Return None if the lease is lost before the lock is granted."""
         sent_at = asyncio.get_running_loop().time()
-        # Only the reply names the lease, so a cancelled caller needs it too.
-        reply = asyncio.ensure_future(execute(self._target, self._request))
+        request = replace(self._request, nonce=int.from_bytes(os.urandom(8)) >> 1)
+        reply = asyncio.ensure_future(execute(self._target, request))
         try:
             claim = await asyncio.shield(reply)
-        except asyncio.CancelledError:
-            await clean_up(lambda: self._withdraw(reply))
+        except (asyncio.CancelledError, MosaikError):
+            await clean_up(self._withdraw(request, reply))
             raise
         if claim is None:
             raise LockUnavailable(f"the lock {self.name!r} is held; pass a timeout to wait for it")
@@ -114,10 +135,10 @@ class Lock:
                 await lease.release()
         return lease if is_acquired else None
 
-    async def _withdraw(self, reply: asyncio.Future[Claim | None]) -> None:
-        claim = await reply
-        if claim is not None:
-            await execute(self._target, Revoke(claim.lease))
+    async def _withdraw(self, request: Acquire, reply: asyncio.Future[Claim | None]) -> None:
+        await asyncio.wait([reply])
+        if not isinstance(reply.exception(), Offline):  # That means that it was not applied.
+            await deliver(self._target, Withdraw(request.nonce))
 
     async def _wait_for_grant(self, lease: Lease, since: int | None) -> int:
         """Return the fencing token, or 0 if the lease is lost first. None for ``since`` queries."""

@@ -34,6 +34,8 @@ MAX_PAGE_EVENTS: Final = 1000
 MAX_PAGE_BYTES: Final = 256 << 10
 #: The longest time that a request may wait, in seconds.
 MAX_WAIT: Final = 60.0
+#: The bytes of events that are kept however small the state is. The largest transaction fits.
+MIN_HISTORY_BYTES: Final = 4 << 20
 #: The most events that one request examines. That takes about a millisecond.
 MAX_SCANNED: Final = 5000
 
@@ -94,16 +96,18 @@ _header_codec: Final[Codec[tuple[int, int, int]]] = Codec(tuple[int, int, int])
 class EventHistory:
     """The most recent events of a state machine. See `Internals.event_history`.
 
-    Both limits must be equal on all members. The newest event is always kept. `max_bytes` counts keys and
-    values. `has_internal_keys` hides the keys that start with NUL from requests for all keys. `revision` is
+    The limits must be equal on all members. The newest event is always kept. `max_bytes` counts keys and
+    values. Beyond `min_bytes`, the events take no more than `state_bytes`, which the machine maintains.
+    `has_internal_keys` hides the keys that start with NUL from requests for all keys. `revision` is
     that of the newest event, or that at which the cluster started.
     """
 
     def __init__(
         self,
         max_events: int = 100_000,
-        max_bytes: int = 16 << 20,
+        max_bytes: int = MIN_HISTORY_BYTES,
         *,
+        min_bytes: int | None = None,
         has_internal_keys: bool = False,
     ) -> None:
         if max_events < 1 or max_bytes < 1:
@@ -113,6 +117,8 @@ class EventHistory:
             )
         self.max_events: Final = max_events
         self.max_bytes: Final = max_bytes
+        self.min_bytes: Final = min_bytes or max_bytes
+        self.state_bytes = 0
         self._has_internal_keys: Final = has_internal_keys
         self.revision = 0
         #: The revision before the very first event. A ``since`` of 0 stands for it.
@@ -133,7 +139,9 @@ class EventHistory:
         events[revision] = Event(revision, key, value)
         size = self._bytes + len(key) + len(value or b"")
         count = len(events)
-        while count > self.max_events or (size > self.max_bytes and count > 1):
+        while count > self.max_events or (
+            size > self.min_bytes and size > min(self.state_bytes, self.max_bytes) and count > 1
+        ):
             count -= 1
             oldest = events.pop(revision - count)
             size -= len(oldest.key) + len(oldest.value or b"")
@@ -200,5 +208,9 @@ class EventHistory:
         self.clear()
         self.revision, self._beginning = revision - count, beginning
         for event in chain.from_iterable(decode_records(chunks, StoredEvent, count)):
-            if self.append(event.key, event.value) != event.revision:
+            # `append` could drop events that the other members keep, if the state has shrunk.
+            self.revision += 1
+            if event.revision != self.revision:
                 raise CodecError(f"the snapshot's events lack revision {self.revision}")
+            self._events[event.revision] = event
+            self._bytes += len(event.key) + len(event.value or b"")

@@ -14,7 +14,7 @@ from mosaik.client import connection as client_connection
 from mosaik.client.connection import connect
 from mosaik.config import ClientsSection, Config
 from mosaik.coordination import KV
-from mosaik.errors import ConfigError, DialError, LinkClosed
+from mosaik.errors import ConfigError, DialError, LinkClosed, Offline
 from mosaik.groups.clients import connection
 from mosaik.groups.clients.wire import (
     PROTOCOL,
@@ -77,6 +77,16 @@ async def test_hostile_client_is_dropped_and_others_are_served(frames: Sequence[
         assert await close_code(link) == CloseReason.PROTOCOL_VIOLATION
         applied = await asyncio.gather(*(client.execute(ADD) for _ in range(20)))
         assert [each.result for each in applied] == list(range(1, 21))
+
+
+async def test_error_says_that_the_disk_of_the_member_is_full() -> None:
+    async with member(Counter()) as node:
+        assert node.group._running.port.log_io is not None
+        node.group._running.port.log_io._set_blocked("disk_full", "no space")
+        await node.group.when().offline()
+        async with node.client(Counter()) as client:
+            with pytest.raises(Offline, match="its disk is full"):
+                await client.execute(ADD, timeout=0.1)
 
 
 async def test_invalid_hello_is_refused() -> None:

@@ -7,11 +7,13 @@ import asyncio
 import pytest
 
 from mosaik import Client, ConsensusConfig, GroupKey, Network
+from mosaik.config import ClientsSection
 from mosaik.coordination import KV, Election, Event, Holder, Item, Lock, Put
 from mosaik.errors import Compacted, LockUnavailable, Rejected, WrongContext
 from mosaik.machines import KeyValue
 from mosaik.machines.events import MAX_SCANNED, EventHistory, EventPage, EventRequest
 from tests.client.member import member
+from tests.waiting import until
 
 
 @pytest.mark.asyncio
@@ -47,6 +49,46 @@ async def test_handles_work_on_a_client() -> None:
                 assert await election.leader() == Holder(b"me", second.token)
             with pytest.raises(Compacted):
                 await anext(kv.watch(since=0))
+
+
+@pytest.mark.asyncio
+async def test_waiters_for_locks_and_watches_do_not_share_a_limit() -> None:
+    limits = ClientsSection(max_requests=2)
+    async with member(KeyValue(), limits) as node, node.client(KeyValue()) as client:
+        kv, lock = KV(client), Lock(client, "job", ttl=600)
+
+        async def contend() -> None:
+            await (await lock.acquire()).release()
+
+        async with lock:
+            waiters = asyncio.gather(*(contend() for _ in range(6)))
+            await until(lambda: node.group._running.host.watchers.waiting == 6 or waiters.done())
+            event = asyncio.ensure_future(anext(kv.watch(since=await kv.revision())))
+            await until(lambda: node.group._running.host.watchers.waiting == 7 or event.done())
+            await kv.put("a", b"")
+            assert (await event).key == "a"
+        await waiters
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("is_election", [False, True])
+async def test_acquisition_cancelled_in_any_turn_of_the_loop_leaves_nothing(
+    is_election: bool,
+) -> None:
+    async with member(KeyValue()) as node, node.client(KeyValue()) as client:
+        lock, election = Lock(client, "job", ttl=600), Election(client, "job", ttl=600)
+        holder = await lock.acquire()
+        for turns in range(30):
+            release = asyncio.create_task(holder.release())
+            attempt = asyncio.create_task(election.campaign(b"") if is_election else lock.acquire())
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            while attempt.cancel():  # The cleanup is cancelled too.
+                await asyncio.sleep(0)
+            if not attempt.cancelled():
+                await attempt.result().release()
+            await release
+            holder = await Lock(client, "job", ttl=600, timeout=20).acquire()
 
 
 @pytest.mark.asyncio

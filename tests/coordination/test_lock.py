@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from mosaik import Client
-from mosaik.coordination import KV, Election, Holder, Lock, LockLease, Put
+from mosaik.coordination import KV, Election, Holder, Lock, LockLease, Put, target
 from mosaik.errors import LeaseLost, LockUnavailable, Offline, OutcomeUnknown
 from mosaik.groups.runtime.machine.watchers import Watchers
 from mosaik.machines import KeyValue
@@ -84,21 +84,45 @@ def test_acquire_cancelled_at_any_moment_leaves_nothing_behind(is_held: bool) ->
         cluster.run(node, scenario(Lock(cluster.group(node), "job")))
 
 
-def test_release_during_an_outage_longer_than_the_ttl_frees_the_lock_when_it_ends() -> None:
+def test_release_during_an_outage_longer_than_the_timeout_frees_the_lock_when_it_ends() -> None:
     with simulated() as cluster:
         node = cluster.followers[0]
-        lock = Lock(cluster.group(node), "job", ttl=5)
+        lock = Lock(cluster.group(node), "job", ttl=300)
         lease = cluster.run(node, lock.acquire())
         others = [each for each in cluster.nodes if each is not node]
         for other in others:
             other.crash()
         cluster.run(node, lease.release())
-        cluster.run_for(15)
+        cluster.run_for(35)
         for other in others:
             other.start()
         cluster.run_until(lambda: any(each.is_leader for each in cluster.nodes))
-        cluster.run_for(2.5)  # The new leader has restarted the TTL.
+        cluster.run_for(2.5)
         assert cluster.run(node, lock.state()).holder is None
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_acquire_whose_reply_is_lost_withdraws_after_the_outage(
+    is_cancelled: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(target, "_MEMBER_TIMEOUT", 1.0)
+    with simulated() as cluster:
+        leader, node = cluster.leader, cluster.followers[0]
+        cluster.run(node, KV(cluster.group(node)).put("opens the session", b""))
+        lock, last = Lock(cluster.group(leader), "job"), cluster.group(leader).log_position
+        attempt = cluster.start(node, Lock(cluster.group(node), "job", ttl=300).acquire())
+        while cluster.group(leader).log_position == last:
+            cluster.run_for(0.0001)
+        heal = cluster.isolate(node)
+        if is_cancelled:
+            with cluster.loop(node).as_running():
+                attempt.cancel()
+        with pytest.raises(asyncio.CancelledError if is_cancelled else OutcomeUnknown):
+            cluster.finish(attempt)
+        cluster.run_for(2)
+        assert cluster.run(leader, lock.state()).holder is not None
+        heal()
+        cluster.run_until(lambda: cluster.run(leader, lock.state()).holder is None, limit=20)
 
 
 def test_waiter_finds_its_grant_after_the_event_was_compacted() -> None:

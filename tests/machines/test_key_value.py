@@ -29,7 +29,7 @@ from mosaik.machines.key_value import (
     Transaction,
     ValueIs,
 )
-from mosaik.machines.key_value.requests import Checkpoint
+from mosaik.machines.key_value.requests import Checkpoint, Withdraw
 from mosaik.machines.key_value.store import SortedItems
 from mosaik.primitives.encoding.codec import Codec
 
@@ -225,6 +225,35 @@ def test_history_drops_events_by_size_but_keeps_the_newest() -> None:
     assert history.compacted == 1
     history.append("k", bytes(100))
     assert history.compacted == 3
+
+
+def test_default_history_follows_the_state_and_is_restored_as_it_is() -> None:
+    machine, restored, value = KeyValue(), KeyValue(), bytes(1_000_000)
+
+    def kept(each: KeyValue) -> int:
+        return each._store.history.revision - each._store.history.compacted
+
+    for keys, events in [(1, 4), (8, 8), (20, 16)]:
+        for number in range(20):
+            apply(machine, Put(chr(65 + number % keys), value))
+        assert kept(machine) == events
+    apply(machine, DeletePrefix(""))
+    apply(machine, Put("H", value[:500_000]))
+    for key in "ABCDEFGB":
+        apply(machine, Put(key, value))
+    apply(machine, Put("A", b""))
+    restored.restore(machine.snapshot())
+    for _ in range(2):
+        assert kept(restored) == kept(machine)
+        apply(machine, Put("z", b""))
+        apply(restored, Put("z", b""))
+
+
+def test_repeated_nonce_queues_once_and_is_withdrawn_after_a_restore() -> None:
+    machine, restored = KeyValue(), KeyValue()
+    assert apply(machine, Acquire("a", 5, nonce=7)) == apply(machine, Acquire("a", 5, nonce=7))
+    restored.restore(machine.snapshot())
+    assert [apply(restored, Withdraw(nonce)) for nonce in (0, 7, 7)] == [False, True, False]
 
 
 def test_history_page_is_bounded_in_count_bytes_and_scanned_events() -> None:

@@ -1,4 +1,4 @@
-"""``mosaik kv``: read, write and watch the keys of a `KeyValue` group."""
+"""``mosaik kv`` and ``mosaik locks``: the keys and the locks of a `KeyValue` group."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ import click
 
 from mosaik.cli.cluster.connection import Exit, with_client
 from mosaik.cli.options import json_option
-from mosaik.cli.output import print_result, print_warning, printable
+from mosaik.cli.output import format_table, print_lines, print_result, print_warning, printable
 from mosaik.client import Client
 from mosaik.coordination import KV
 from mosaik.errors import QueryOffline
-from mosaik.machines.key_value.requests import MAX_VALUE_BYTES
+from mosaik.machines.key_value.requests import MAX_VALUE_BYTES, GetClaimants
 
 _prefix_option: Final = click.option(
     "--prefix", is_flag=True, help="Match all keys that start with KEY."
@@ -46,7 +46,7 @@ async def get(client: Client[Any, Any, Any], key: str, prefix: bool, as_json: bo
     if prefix:
         async for each in KV(client).items(key):
             if as_json:
-                _print_json_line(each.key, each.value, each.revision)
+                _print_json_line(each.value, key=each.key, revision=each.revision)
             else:
                 click.echo(f"{printable(each.key)}\t{_escape(each.value)}")
         return Exit.OK
@@ -55,7 +55,7 @@ async def get(client: Client[Any, Any, Any], key: str, prefix: bool, as_json: bo
         print_warning(f"there is no key {key!r}; `mosaik kv get --prefix ''` lists all keys")
         return Exit.NOT_FOUND
     if as_json:
-        _print_json_line(item.key, item.value, item.revision)
+        _print_json_line(item.value, key=item.key, revision=item.revision)
     elif sys.stdout.isatty():
         click.echo("\n".join(map(_escape, item.value.splitlines())))
     else:
@@ -127,20 +127,43 @@ async def watch(
             print_warning("no quorum can be reached; still waiting")
             continue
         if as_json:
-            _print_json_line(event.key, event.value, event.revision)
+            _print_json_line(event.value, key=event.key, revision=event.revision)
         elif event.value is None:
             click.echo(f"{event.revision}\tdelete\t{printable(event.key)}")
         else:
             click.echo(f"{event.revision}\tput\t{printable(event.key)}\t{_escape(event.value)}")
 
 
+@click.command()
+@with_client
+@click.argument("prefix", default="")
+@json_option
+async def locks(client: Client[Any, Any, Any], prefix: str, as_json: bool) -> None:
+    """List the locks and elections of a KeyValue group whose names start with PREFIX.
+
+    Each holder is followed by its waiters, in the order in which they get the lock. With --json, each
+    is one line, and a waiter's token is 0.
+    """
+    rows, after = [["LOCK", "STATE", "OWNER", "TOKEN", "VALUE"]], ("", 0)
+    while items := (await client.query(GetClaimants(prefix, after))).items:
+        after = (items[-1].lock, items[-1].id)
+        for it in items:
+            if as_json:
+                _print_json_line(it.value, lock=it.lock, owner=it.owner, token=it.token, ttl=it.ttl)
+            state, token = ("holds", str(it.token)) if it.token else ("waits", "-")
+            name, owner = printable(it.lock), printable(it.owner)
+            rows.append([name, state, owner, token, _escape(it.value[:40])])
+    if not as_json:
+        print_lines(format_table(rows))
+
+
 def _escape(value: bytes) -> str:
     return printable(value.decode(errors="backslashreplace"))
 
 
-def _print_json_line(key: str, value: bytes | None, revision: int) -> None:
+def _print_json_line(value: bytes | None, **fields: object) -> None:
     try:
         content = {"value": None if value is None else value.decode()}
     except UnicodeDecodeError as error:
         content = {"value_base64": base64.b64encode(error.object).decode()}
-    click.echo(json.dumps({"key": key, **content, "revision": revision}))
+    click.echo(json.dumps(fields | content))

@@ -50,6 +50,7 @@ from mosaik.groups.clients.wire import (
     BATCH_BYTES,
     IDLE_TIMEOUT,
     MAX_BATCH,
+    MAX_LOCK_WAITS,
     Kind,
     Outcome,
     Replies,
@@ -86,6 +87,7 @@ _BACKLOG_POLL: Final = 0.005
 _MAX_EMPTY_FRAMES: Final = 1000
 # Python 3.11 is slow to look up the member of an enum.
 _CANCEL: Final = Kind.CANCEL
+_LOCK_WAIT: Final = Kind.LOCK_WAIT
 _RESULT: Final = Outcome.RESULT
 _PONG: Final = replies_codec.encode(Replies(b"", []))
 
@@ -129,6 +131,7 @@ class ClientConnection:
         self._unanswered_bytes = 0
         #: The task of each request for events, or None until its first step has run.
         self._polls: dict[int, asyncio.Task[EventPage] | None] = {}
+        self._lock_waits: set[int] = set()
         self._replies: list[Reply] = []
         self._reply_bytes = 0
         self._status: Status | None = None
@@ -154,13 +157,15 @@ class ClientConnection:
             if kind is _CANCEL:
                 self._cancel_polls(items)
                 continue
+            if kind is _LOCK_WAIT:
+                self._lock_waits.update(map(_id, items))
             self._admit(items)
             if max(map(_version, items)) > version:
                 self._queue(self._refuse_version, [it for it in items if it.version > version])
                 items = [it for it in items if it.version <= version]
             if kind is Kind.COMMAND:
                 self._queue(self._check, items)
-            elif kind is Kind.EVENTS:
+            elif kind is Kind.EVENTS or kind is _LOCK_WAIT:
                 self._polls.update(dict.fromkeys(map(_id, items)))
                 self._queue(self._start_poll, items)
             elif kind is Kind.WEAK_QUERY and self._is_current(requests):
@@ -201,6 +206,7 @@ class ClientConnection:
         self._unanswered_bytes += sum(sizes)
         if len(unanswered) < total:
             raise ProtocolViolation("the client reused the id of an unanswered request")
+        total -= min(len(self._lock_waits), MAX_LOCK_WAITS)
         if total > limits.max_requests or self._unanswered_bytes - sizes[-1] >= limits.max_bytes:
             raise ProtocolViolation(
                 f"the client exceeded its limit of {limits.max_requests} requests or "
@@ -332,6 +338,7 @@ class ClientConnection:
 
     def _finish_poll(self, id_: int, task: asyncio.Task[EventPage]) -> None:
         self._polls.pop(id_, None)
+        self._lock_waits.discard(id_)
         if task.cancelled():
             self._reply(id_, Outcome.NOT_SERVED)
             return

@@ -167,6 +167,8 @@ class ClientService:
             problem = "it is shutting down"
         elif view is not None and (view.lost or view.quarantined):
             problem = "it accepts no commands, because acknowledged entries were lost"
+        elif state.write_blocker == "disk_full":
+            problem = "its disk is full; free some space or enlarge the volume"
         elif state.leader.value is None:
             problem = "it knows no leader; check that a majority of the voters is running"
         elif not state.online.value:

@@ -36,6 +36,8 @@ PROTOCOL: Final = "mosaik/clients/1"
 #: results of commands that were applied together stay together, so a `Replies` may have more.
 BATCH_BYTES: Final = 256 * 1024
 MAX_BATCH: Final = 512
+#: The most locks that one client may wait for at once.
+MAX_LOCK_WAITS: Final = 16 * 1024
 #: The largest query or result, in bytes.
 MAX_PAYLOAD: Final = 16 * 1024 * 1024
 #: Seconds after which a member disconnects a client that sends nothing, or reads nothing.
@@ -155,6 +157,8 @@ class Kind(IntEnum):
     EVENTS = 3
     #: Ends the ``EVENTS`` request with the same id. It has no reply of its own.
     CANCEL = 4
+    #: ``EVENTS`` for the grant of a lock. It counts towards `MAX_LOCK_WAITS`, not ``max_requests``.
+    LOCK_WAIT = 5
 
 
 class Request(msgspec.Struct, array_like=True, gc=False):

@@ -33,14 +33,25 @@ the fencing token. The event's key names the lease, so a handoff wakes only the 
 from __future__ import annotations
 
 from collections import OrderedDict
+from heapq import nsmallest
+from itertools import dropwhile
 from math import inf
-from typing import Final
+from typing import Any, Final
 
-import msgspec
 from msgspec.structs import replace
 
-from mosaik.machines.events import INTERNAL, EventHistory
-from mosaik.machines.key_value.requests import Acquire, Checkpoint, Claim, Expire, Holder, LockState
+from mosaik.machines.events import INTERNAL, MAX_PAGE_BYTES, EventHistory
+from mosaik.machines.key_value.requests import (
+    MAX_PAGE_ITEMS,
+    Acquire,
+    Checkpoint,
+    Claim,
+    Claimants,
+    Expire,
+    Holder,
+    LeaseRecord,
+    LockState,
+)
 from mosaik.machines.state_machine import Timers
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
@@ -56,30 +67,6 @@ def grant_key(name: str, lease: int) -> str:
     return f"{lock_prefix(name)}{lease}"
 
 
-class LeaseRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A lease.
-
-    Attributes:
-        id: Its id. Ids increase and are never reused.
-        ttl: Its time to live in seconds.
-        renewed: The log index of its grant or last renewal.
-        is_private: True if it implements the TTL of one key, and ends when that key changes.
-        lock: The name of the lock that it holds or waits for, if any.
-        value: What the lock's observers see while it holds the lock.
-        token: Its fencing token, or 0 unless it holds the lock.
-        since: The clock of the first checkpoint that named `renewed`, or None.
-    """
-
-    id: int
-    ttl: float
-    renewed: int
-    is_private: bool = False
-    lock: str = ""
-    value: bytes = b""
-    token: int = 0
-    since: float | None = None
-
-
 class LeaseTable:
     """The leases of a store, and the queues of its locks. Each change of a holder goes to `history`.
 
@@ -90,6 +77,7 @@ class LeaseTable:
     def __init__(self, history: EventHistory) -> None:
         self._history: Final = history
         self.records: Final[dict[int, LeaseRecord]] = {}
+        self.by_nonce: Final[dict[int, int]] = {}
         self.last_id = self.inherited = 0
         self.timers: Final = Timers(self._expiry, Checkpoint, self._elapsed)
         #: The leases whose `since` is None.
@@ -99,6 +87,7 @@ class LeaseTable:
     def clear(self) -> None:
         self.last_id = self.inherited = 0
         self.records.clear()
+        self.by_nonce.clear()
         self.timers.clear()
         self._uncounted.clear()
         self._queues.clear()
@@ -120,21 +109,15 @@ class LeaseTable:
     def add(self, record: LeaseRecord) -> None:
         """Add a lease with a higher id than all others, and start its timer."""
         self._start(record)
+        if record.nonce:
+            self.by_nonce[record.nonce] = record.id
         if record.lock:
             self._queues.setdefault(record.lock, OrderedDict())[record.id] = None
 
-    def grant(
-        self,
-        ttl: float,
-        at: Cursor,
-        *,
-        is_private: bool = False,
-        lock: str = "",
-        value: bytes = b"",
-    ) -> int:
-        """Create a lease in the entry ``at``, and return its id."""
+    def grant(self, ttl: float, at: Cursor, **fields: Any) -> int:
+        """Create a lease in the entry ``at``, with further fields of its record. Return its id."""
         self.last_id += 1
-        self.add(LeaseRecord(self.last_id, float(ttl), int(at.index), is_private, lock, value))
+        self.add(LeaseRecord(self.last_id, float(ttl), int(at.index), **fields))
         return self.last_id
 
     def is_alive(self, id: int) -> bool:
@@ -177,6 +160,7 @@ class LeaseTable:
         record = self.records.pop(id)
         self.timers.cancel(id)
         self._uncounted.discard(id)
+        self.by_nonce.pop(record.nonce, None)
         if not record.lock:
             return
         queue = self._queues[record.lock]
@@ -188,10 +172,13 @@ class LeaseTable:
             self._grant_lock(next(iter(queue)))
 
     def acquire(self, request: Acquire, at: Cursor) -> Claim | None:
+        if request.nonce in self.by_nonce:
+            return self.claim(self.by_nonce[request.nonce])
         is_free = request.name not in self._queues
         if not is_free and not request.wait:
             return None
-        id = self.grant(request.ttl, at, lock=request.name, value=request.value)
+        fields = {"value": request.value, "owner": request.owner, "nonce": request.nonce}
+        id = self.grant(request.ttl, at, lock=request.name, **fields)
         if is_free:
             self._grant_lock(id)
         return self.claim(id)
@@ -213,3 +200,18 @@ class LeaseTable:
             return LockState(None, 0, self._history.revision)
         first = self.records[next(iter(queue))]
         return LockState(Holder(first.value, first.token), len(queue) - 1, self._history.revision)
+
+    def claimants(self, prefix: str, after: tuple[str, int]) -> Claimants:
+        """Return one page. A queue is in the order of the ids."""
+        names = (name for name in self._queues if name >= after[0] and name.startswith(prefix))
+        places = (
+            (name, id) for name in nsmallest(MAX_PAGE_ITEMS, names) for id in self._queues[name]
+        )
+        found: list[LeaseRecord] = []
+        size = 0
+        for name, id in dropwhile(lambda place: place <= after, places):
+            found.append(record := self.records[id])
+            size += len(name) + len(record.owner) + len(record.value)
+            if len(found) == MAX_PAGE_ITEMS or size >= MAX_PAGE_BYTES:
+                break
+        return Claimants(tuple(found))

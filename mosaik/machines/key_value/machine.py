@@ -7,18 +7,20 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final, assert_never
 
 from mosaik.errors import Rejected
-from mosaik.machines.events import EventHistory
+from mosaik.machines.events import MIN_HISTORY_BYTES, EventHistory
 from mosaik.machines.key_value.requests import (
     MAX_KEYS_PER_COMMAND,
     Acquire,
     Checkpoint,
     Claim,
+    Claimants,
     Condition,
     Delete,
     DeletePrefix,
     Expire,
     Get,
     GetClaim,
+    GetClaimants,
     GetLock,
     GetPage,
     GetRevision,
@@ -34,6 +36,7 @@ from mosaik.machines.key_value.requests import (
     RevisionIs,
     Revoke,
     Transaction,
+    Withdraw,
 )
 from mosaik.machines.key_value.store import Store
 from mosaik.machines.state_machine import (
@@ -46,7 +49,9 @@ from mosaik.machines.state_machine import (
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 
-KeyValueResult = int | bool | Item | Page | Claim | LockState | None
+KeyValueResult = int | bool | Item | Page | Claim | Claimants | LockState | None
+
+_HISTORY_BYTES: Final = (MIN_HISTORY_BYTES, 16 << 20)
 
 
 class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
@@ -57,13 +62,15 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
 
     Args:
         history_events: The most events to keep for watchers.
-        history_bytes: The most bytes of their keys and values to keep. Both limits are part of the
-            signature, so all members and clients must pass the same values.
+        history_bytes: The most bytes of their keys and values to keep. By default, as many as the
+            store holds, but between 4 and 16 MiB. Both limits are part of the signature, so all
+            members and clients must pass the same values.
     """
 
-    def __init__(self, *, history_events: int = 100_000, history_bytes: int = 16 << 20) -> None:
+    def __init__(self, *, history_events: int = 100_000, history_bytes: int | None = None) -> None:
+        least, most = _HISTORY_BYTES if history_bytes is None else (history_bytes, history_bytes)
         self._store: Final = Store(
-            EventHistory(history_events, history_bytes, has_internal_keys=True)
+            EventHistory(history_events, most, min_bytes=least, has_internal_keys=True)
         )
 
     @property
@@ -89,7 +96,8 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
 
     def signature(self) -> Digest:
         history = self._store.history
-        return Digest(f"mosaik.machines.KeyValue/{history.max_events}/{history.max_bytes}")
+        limits = f"{history.max_events}/{history.min_bytes}/{history.max_bytes}"
+        return Digest(f"mosaik.machines.KeyValue/{limits}")
 
     def apply(self, command: KeyValueCommand, context: ApplyContext) -> KeyValueResult:
         if isinstance(command, Put) and command.ttl is None and not command.lease:
@@ -113,15 +121,15 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
                 return store.leases.checkpoint(command, at)
             case Acquire():
                 return store.leases.acquire(command, at)
+            case Withdraw():
+                return store.revoke(store.leases.by_nonce.get(command.nonce, 0))
             case Revoke():
-                ends = store.leases.is_alive(command.lease)
+                return store.revoke(command.lease)
             case Expire():
-                ends = store.leases.is_valid(command, at)
-            case _:
-                assert_never(command)
-        if ends:
-            store.end_lease(command.lease)
-        return ends
+                if is_valid := store.leases.is_valid(command, at):
+                    store.end_lease(command.lease)
+                return is_valid
+        assert_never(command)
 
     def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
         super().on_new_cluster(context, origin)
@@ -177,6 +185,8 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
                 return store.leases.claim(query.lease)
             case GetLock():
                 return store.leases.lock_state(query.name)
+            case GetClaimants():
+                return store.leases.claimants(query.prefix, query.after)
         assert_never(query)
 
     def reset(self) -> None:

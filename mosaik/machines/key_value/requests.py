@@ -135,6 +135,39 @@ class LockState(msgspec.Struct, frozen=True, array_like=True, tag=True):
     revision: int
 
 
+class LeaseRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A lease.
+
+    Attributes:
+        id: Its id. Ids increase and are never reused.
+        ttl: Its time to live in seconds.
+        renewed: The log index of its grant or last renewal.
+        is_private: True if it implements the TTL of one key, and ends when that key changes.
+        lock: The name of the lock that it holds or waits for, if any.
+        value: What the lock's observers see while it holds the lock.
+        token: Its fencing token, or 0 unless it holds the lock.
+        since: The clock of the first checkpoint that named `renewed`, or None.
+        owner, nonce: Those of its `Acquire`.
+    """
+
+    id: int
+    ttl: float
+    renewed: int
+    is_private: bool = False
+    lock: str = ""
+    value: bytes = b""
+    token: int = 0
+    since: float | None = None
+    owner: str = ""
+    nonce: int = 0
+
+
+class Claimants(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """One page of holders and waiters, by lock and then in the order of its queue. Empty after the last."""
+
+    items: tuple[LeaseRecord, ...]
+
+
 class _Request(
     msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=True, omit_defaults=True
 ):
@@ -280,18 +313,28 @@ class Acquire(_Request, Command[Claim | None], frozen=True):
     """Create a lease of `ttl` seconds and append it to the queue of a lock.
 
     Lock names are separate from keys. Observers see `value` while the lease holds the lock. If the lock is
-    held and `wait` is False, change nothing and return None.
+    held and `wait` is False, change nothing and return None. `owner` describes the process to operators.
+    `nonce` is a random number for `Withdraw`, or 0. A repeated one returns the first request's claim.
     """
 
     name: str
     ttl: float
     value: bytes = b""
     wait: bool = True
+    owner: str = ""
+    nonce: int = 0
 
     def __post_init__(self) -> None:
         check_key(self.name)
         check_ttl(self.ttl)
         check_value(self.value)
+        check_prefix(self.owner)
+
+
+class Withdraw(_Request, Command[bool], frozen=True):
+    """End the lease of an `Acquire` whose reply may be lost. Return False if there is none."""
+
+    nonce: int
 
 
 class Get(_Request, Query[Item | None], frozen=True):
@@ -336,6 +379,16 @@ class GetLock(_Request, Query[LockState], frozen=True):
         check_key(self.name)
 
 
-_LeaseCommand = Grant | Renew | Revoke | Expire | Checkpoint | Acquire
+class GetClaimants(_Request, Query[Claimants], frozen=True):
+    """Return the next holders and waiters of the locks with a prefix, after a lock's name and a lease."""
+
+    prefix: str = ""
+    after: tuple[str, int] = ("", 0)
+
+    def __post_init__(self) -> None:
+        check_prefix(self.prefix)
+
+
+_LeaseCommand = Grant | Renew | Revoke | Expire | Checkpoint | Acquire | Withdraw
 KeyValueCommand = Put | Delete | DeletePrefix | Transaction | _LeaseCommand
-KeyValueQuery = Get | GetPage | GetRevision | GetClaim | GetLock
+KeyValueQuery = Get | GetPage | GetRevision | GetClaim | GetLock | GetClaimants

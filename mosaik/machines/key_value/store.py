@@ -14,8 +14,8 @@ from itertools import chain, islice, takewhile
 from typing import Final
 
 from mosaik.machines.events import MAX_PAGE_BYTES, EventHistory
-from mosaik.machines.key_value.leases import LeaseRecord, LeaseTable
-from mosaik.machines.key_value.requests import Item, Page
+from mosaik.machines.key_value.leases import LeaseTable
+from mosaik.machines.key_value.requests import Item, LeaseRecord, Page
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records, require_end
 from mosaik.primitives.encoding.codec import Codec
 
@@ -115,6 +115,7 @@ class Store:
         self._attached.clear()
         self.leases.clear()
         self.history.clear()
+        self.history.state_bytes = 0
 
     def _scan(self, prefix: str, after: str = "") -> Iterator[Item]:
         items = self.items.starting_at(max(prefix, after + "\0"))  # The lowest greater string.
@@ -137,8 +138,12 @@ class Store:
     def add(self, item: Item) -> None:
         """Store an item without an event."""
         old = self.items.put(item)
-        if old is not None and old.lease:
-            self._detach(old)
+        if old is None:
+            self.history.state_bytes += len(item.key) + len(item.value)
+        else:
+            self.history.state_bytes += len(item.value) - len(old.value)
+            if old.lease:
+                self._detach(old)
         if item.lease:
             self._attached[item.lease] = (*self.keys_of(item.lease), item.key)
 
@@ -162,6 +167,7 @@ class Store:
         """Delete a key, and return whether it existed."""
         item = self.items.pop(key)
         if item is not None:
+            self.history.state_bytes -= len(key) + len(item.value)
             self._detach(item)
             self.history.append(key, None)
         return item is not None
@@ -170,6 +176,12 @@ class Store:
         """Delete up to ``limit`` keys with a prefix, and return how many were deleted."""
         items = list(islice(self._scan(prefix), limit))
         return sum(self.delete(item.key) for item in items)
+
+    def revoke(self, lease: int) -> bool:
+        """End a lease if it is alive, and return whether it was."""
+        if is_alive := self.leases.is_alive(lease):
+            self.end_lease(lease)
+        return is_alive
 
     def end_lease(self, lease: int) -> None:
         """Delete a lease's keys, and then the lease."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import json
+import os
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -18,8 +19,9 @@ from msgspec.structs import replace
 from mosaik import Group, GroupKey, Network, Operator
 from mosaik.cli import main
 from mosaik.cli.app import cli
-from mosaik.coordination import KV
+from mosaik.coordination import KV, Lock
 from mosaik.machines import Counter, KeyValue
+from mosaik.machines.key_value import Acquire
 from mosaik.testing import free_ports
 from mosaik.tickets import Es256SigningKey, Jwt
 from tests.client.member import ALONE, KEY
@@ -146,6 +148,22 @@ async def test_kv_keeps_bytes_exact_and_escapes_them_in_lists(
     assert await asyncio.to_thread(main, ["kv", "delete", "--prefix", ""]) == 2
     assert await shell.run("kv delete a") == "deleted 0\n"
     assert await shell.run("kv delete --prefix a") == "deleted 2\n"
+
+
+async def test_locks_lists_each_holder_before_its_waiters_across_pages(shell: Shell) -> None:
+    large = bytes(200_000)
+    for name, owner in [("b", "first"), ("a", "only"), ("b", "second"), ("b", "third")]:
+        await shell.group.execute(Acquire(name, 600, large, owner=owner))
+    rows = [line.split()[:3] for line in (await shell.run("locks")).splitlines()[1:]]
+    assert rows == [
+        ["a", "holds", "only"],
+        ["b", "holds", "first"],
+        ["b", "waits", "second"],
+        ["b", "waits", "third"],
+    ]
+    async with Lock(shell.group, "job", ttl=600) as lease:
+        listed = await shell.json("locks j")
+    assert (listed["token"], listed["owner"].split()[-1]) == (lease.token, str(os.getpid()))
 
 
 async def test_operator_gets_an_identity_and_a_ticket_with_the_commands_alone(shell: Shell) -> None:

@@ -17,7 +17,8 @@ from mosaik.coordination.target import Target
 from mosaik.groups.clients.wire import Kind, Replies
 from mosaik.groups.runtime.machine.host import LeaderClock
 from mosaik.machines.events import EventHistory, EventPage, EventRequest
-from mosaik.machines.key_value.leases import LeaseRecord, LeaseTable
+from mosaik.machines.key_value.leases import LeaseTable
+from mosaik.machines.key_value.requests import LeaseRecord
 from mosaik.machines.state_machine import Timers
 from tests.simulation import NetworkQuality, Property, Scenario
 from tests.simulation.bugs.bug import bug

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from mosaik.consensus import Consensus
+from mosaik.coordination import lock
 from mosaik.groups.bonds import quiescence
 from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.log import open as log_open
@@ -85,6 +86,7 @@ def patch_system(
         (multiplex, "FRAGMENT", FRAGMENT),
         (multiplex, "WINDOW", 2 * FRAGMENT),
         (quiescence, "_IDLE_HEARTBEATS", _IDLE_HEARTBEATS),
+        (lock, "_owner", lambda: "a simulated process"),
         (lifecycle, "Consensus", create_core),
     ]
     originals = [(module, name, getattr(module, name)) for module, name, _ in patches]
