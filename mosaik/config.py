@@ -28,12 +28,14 @@ An unknown setting is an error. The message names its source and the most simila
 from __future__ import annotations
 
 import os
+import re
 import tomllib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal, NamedTuple, Self, cast
 
 import msgspec
+from msgspec.structs import asdict, replace
 
 from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError
@@ -42,6 +44,8 @@ __all__ = ["Config"]
 
 #: The environment variable that names the configuration file.
 PATH_VARIABLE: Final = "MOSAIK_CONFIG"
+#: The name of the group that `[group]` describes.
+DEFAULT_GROUP: Final = "default"
 _PREFIX: Final = "MOSAIK_"
 _SEPARATOR: Final = "__"
 #: The maximum size of a configuration file in bytes.
@@ -50,11 +54,15 @@ _MAX_FILE: Final = 1024 * 1024
 _PATHS: Final = {
     ("network", "data_dir"),
     ("clients", "identity_file"),
+    ("groups", "key_file"),
     *(("group", name) for name in ("key_file", "issuer_keys", "ticket_file")),
 }
 #: Settings that are lists, comma-separated in text form. Address lists may be empty.
 _ADDRESSES: Final = {"advertise", "bootstrap"}
 _LISTS: Final = {*_ADDRESSES, "issuer_keys"}
+#: A group's name is in lower case, so that a variable can spell it.
+_GROUP_SECTION: Final = re.compile(rf"groups\.(?!{DEFAULT_GROUP}$)[a-z0-9_-]+")
+_NO_KEY: Final = "[groups.{0}] has no key_file; create one with `mosaik key generate {0}.key`"
 _Positive = Annotated[int, msgspec.Meta(ge=1)]
 
 
@@ -88,9 +96,7 @@ class _Overrides(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def settings(self) -> dict[str, Any]:
         """Return the settings that are set, by name."""
-        return {
-            name: value for name, value in msgspec.structs.asdict(self).items() if value is not None
-        }
+        return {name: value for name, value in asdict(self).items() if value is not None}
 
 
 class SnapshotsSection(_Overrides, frozen=True, kw_only=True):
@@ -108,10 +114,9 @@ class SnapshotsSection(_Overrides, frozen=True, kw_only=True):
 
 
 class GroupSection(msgspec.Struct, frozen=True, kw_only=True):
-    """The `[group]` section: the group that `mosaik node` joins.
+    """The `[group]` section: the default group, and the settings that all groups of the node share.
 
-    The ticket settings also apply to every group of an embedded `Network`. With any `issuer_keys`,
-    members must present a ticket.
+    Only `key_file` and `machine` are its own. With any `issuer_keys`, members must present a ticket.
     """
 
     key_file: str | None = None
@@ -126,6 +131,13 @@ class GroupSection(msgspec.Struct, frozen=True, kw_only=True):
     def has_tickets(self) -> bool:
         """True if any ticket setting is set."""
         return any((self.issuer_keys, self.issuer, self.audience, self.ticket_file))
+
+
+class NamedGroupSection(msgspec.Struct, frozen=True, kw_only=True):
+    """A `[groups.NAME]` section: a further group, with a key of its own."""
+
+    key_file: str | None = None
+    machine: str | None = None
 
 
 class ConsensusSection(_Overrides, frozen=True, kw_only=True):
@@ -182,6 +194,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         snapshots: The `[snapshots]` section.
         logging: The `[logging]` section.
         group: The `[group]` section.
+        groups: The `[groups.NAME]` sections, by name.
         consensus: The `[consensus]` section.
         clients: The `[clients]` section.
         monitoring: The `[monitoring]` section.
@@ -192,6 +205,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     snapshots: SnapshotsSection = SnapshotsSection()
     logging: LoggingSection = LoggingSection()
     group: GroupSection = GroupSection()
+    groups: dict[str, NamedGroupSection] = {}
     consensus: ConsensusSection = ConsensusSection()
     clients: ClientsSection = ClientsSection()
     monitoring: MonitoringSection = MonitoringSection()
@@ -226,11 +240,36 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
             _from_arguments(arguments or {}),
         ):
             for setting in layer:
-                sections[setting.section][setting.name] = setting.validated()
+                value = setting.validated()
+                section, _, group = setting.section.partition(".")
+                table = sections[section].setdefault(group, {}) if group else sections[section]
+                table[setting.name] = value
+        for name, table in sections["groups"].items():
+            if "key_file" not in table:
+                raise ConfigError(_NO_KEY.format(name))
         return msgspec.convert(sections, cls)
+
+    @property
+    def group_names(self) -> list[str]:
+        """The names of the configured groups. That of `[group]` is "default", and comes first."""
+        has_default = self.group.key_file or self.group.machine or not self.groups
+        return [DEFAULT_GROUP, *self.groups] if has_default else [*self.groups]
+
+    def for_group(self, name: str = DEFAULT_GROUP) -> Self:
+        """Return these settings with the key and the machine of the named group in `group`.
+
+        Raises:
+            ConfigError: No group has this name.
+        """
+        if name not in self.group_names:
+            names = ", ".join(self.group_names)
+            raise ConfigError(f"no group {name!r} is configured; name one of these: {names}")
+        own = asdict(self.groups[name]) if name in self.groups else {}
+        return replace(self, group=replace(self.group, **own))
 
 
 _SECTIONS: Final = {field.name: field.type for field in msgspec.structs.fields(Config)}
+_SECTIONS["groups"] = NamedGroupSection
 _TYPES: Final = {
     (section, field.name): field.type
     for section, struct in _SECTIONS.items()
@@ -261,14 +300,18 @@ class _Setting(NamedTuple):
         Raises:
             ConfigError: The setting is unknown or the value is invalid.
         """
-        if self.section not in _SECTIONS:
+        table = self.section.partition(".")[0]
+        if table == "groups" and not _GROUP_SECTION.fullmatch(self.section):
+            raise ConfigError(
+                f"{self.source}: write [{self.section}] as [groups.NAME], with a name other than "
+                f"{DEFAULT_GROUP!r} that consists of a-z, 0-9, - and _"
+            )
+        if table != "groups" and self.section not in _SECTIONS:
             hint = did_you_mean(self.section, _SECTIONS)
             raise ConfigError(f"{self.source}: there is no section {self.section!r}; {hint}")
-        kind = _TYPES.get((self.section, self.name))
+        kind = _TYPES.get((table, self.name))
         if kind is None:
-            hint = did_you_mean(
-                self.name, (name for section, name in _TYPES if section == self.section)
-            )
+            hint = did_you_mean(self.name, (name for section, name in _TYPES if section == table))
             raise ConfigError(
                 f"{self.source}: there is no setting {self.name!r} in [{self.section}]; {hint}"
             )
@@ -305,8 +348,18 @@ def _from_file(path: Path) -> Iterator[_Setting]:
     for section, values in document.items():
         if not isinstance(values, dict):
             raise ConfigError(f"{path}: {section!r} is outside a section such as [network]")
-        for name, value in cast("dict[str, Any]", values).items():
-            resolved = _resolve_paths(path, value) if (section, name) in _PATHS else value
+        yield from _from_table(path, section, cast("dict[str, Any]", values))
+
+
+def _from_table(path: Path, section: str, values: dict[str, Any]) -> Iterator[_Setting]:
+    for name, value in values.items():
+        if section == "groups" and isinstance(value, dict):
+            if not value:
+                raise ConfigError(_NO_KEY.format(name))
+            yield from _from_table(path, f"groups.{name}", cast("dict[str, Any]", value))
+        else:
+            is_path = (section.partition(".")[0], name) in _PATHS
+            resolved = _resolve_paths(path, value) if is_path else value
             yield _Setting(section, name, resolved, str(path))
 
 
@@ -328,12 +381,12 @@ def _from_environment(environ: Mapping[str, str]) -> Iterator[_Setting]:
                 f"{variable} is not a setting; did you mean {_MISSPELLED_VARIABLES[variable]}?"
             )
         if variable.startswith(_PREFIX) and _SEPARATOR in variable:
-            section, _, name = variable.removeprefix(_PREFIX).lower().partition(_SEPARATOR)
-            yield _Setting(section, name, value, variable, text=True)
+            section, _, name = variable.removeprefix(_PREFIX).lower().rpartition(_SEPARATOR)
+            yield _Setting(section.replace(_SEPARATOR, ".", 1), name, value, variable, text=True)
 
 
 def _from_arguments(arguments: Mapping[str, Any]) -> Iterator[_Setting]:
     for path, value in arguments.items():
         if value is not None:
-            section, _, name = path.partition(".")
+            section, _, name = path.rpartition(".")
             yield _Setting(section, name, value, f"argument {path}", text=isinstance(value, str))

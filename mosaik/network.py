@@ -10,9 +10,9 @@ from contextlib import AsyncExitStack
 from functools import cached_property
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, overload
 
-from mosaik.config import Config, GroupSection
+from mosaik.config import DEFAULT_GROUP, Config, GroupSection
 from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY_PROTOCOL
 from mosaik.errors import ConfigError, NetworkError
@@ -23,8 +23,9 @@ from mosaik.transport.address import HostPort
 
 if TYPE_CHECKING:
     from mosaik.discovery.node_tickets import NodeTickets
-    from mosaik.groups import Groups
+    from mosaik.groups import Group, Groups
     from mosaik.groups.status.roster import Roster
+    from mosaik.machines import StateMachine
     from mosaik.monitoring import Monitor
     from mosaik.monitoring.app import MonitoringApp
 
@@ -34,6 +35,10 @@ __all__ = ["LocalNode", "Network", "TransportFactory"]
 TransportFactory = Callable[[SecretKey, Digest], Transport]
 
 Handler = Callable[[Link], None]
+
+C = TypeVar("C")
+Q = TypeVar("Q")
+R = TypeVar("R")
 
 
 class LocalNode(NamedTuple):
@@ -132,16 +137,17 @@ class Network:
         self._closed = False
 
     @classmethod
-    def from_config(cls, path: str | os.PathLike[str] | None = None) -> Self:
+    def from_config(cls, path: str | os.PathLike[str] | None = None, **overrides: Any) -> Self:
         """Create a node from a configuration file and the environment.
 
         Args:
             path: The TOML file. Defaults to the file that `MOSAIK_CONFIG` names.
+            **overrides: Arguments of `Network`, such as `listen`. They take precedence over the file.
 
         Raises:
             ConfigError: The file cannot be read, or a setting is invalid.
         """
-        return cls(config=Config.load(path))
+        return cls(config=Config.load(path), **overrides)
 
     @property
     def identity(self) -> Identity:
@@ -230,6 +236,34 @@ class Network:
             running.groups = Groups(node, validators, self.config.clients, running.roster)
             running.discovery.validators = running.groups.validators
         return running.groups
+
+    @overload
+    def join(self, group: str = ..., *, machine: StateMachine[C, Q, R]) -> Group[C, Q, R]: ...
+    @overload
+    def join(self, group: str = ...) -> Group[Any, Any, Any]: ...
+    def join(self, group: str = DEFAULT_GROUP, *, machine: Any = None) -> Group[Any, Any, Any]:
+        """Start a group that the configuration names, as `mosaik node` does, and return its handle.
+
+        Keep the handle. The group stops on this node when its last handle is closed or dropped.
+
+        Args:
+            group: The NAME of a `[groups.NAME]` section. Defaults to the group of `[group]`.
+            machine: The state machine, instead of the configured one. It gives the handle its types.
+
+        Raises:
+            ConfigError: There is no such group, or its key or its machine cannot be loaded. The other
+                errors are those of the builder's `join`.
+            NetworkError: The node is not running.
+        """
+        from mosaik.groups import GroupKey
+        from mosaik.machines.factory import create_machine
+
+        section = self.config.for_group(group).group
+        if section.key_file is None:
+            raise ConfigError("set [group] key_file, or join with network.groups().with_key()")
+        key = GroupKey.from_file(section.key_file, allow_group_access=self._allow_group_access)
+        machine = create_machine(section.machine) if machine is None else machine
+        return self.groups().with_key(key).with_state_machine(machine).join()
 
     def monitor(self) -> Monitor:
         """Return the source of this node's status and metrics, which any thread may then use.

@@ -10,6 +10,7 @@ from mosaik import client as aio
 from mosaik._util.validation import Seconds
 from mosaik.blocking.handle import Attribute, Closing, call, waits
 from mosaik.blocking.loop import current
+from mosaik.config import DEFAULT_GROUP
 from mosaik.groups.key import GroupKey
 from mosaik.groups.results import AppliedRange, Consistency
 from mosaik.machines.calls import Returning
@@ -72,23 +73,28 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
     @overload
     @classmethod
     def from_config(
-        cls, path: str | os.PathLike[str] | None = ..., *, machine: StateMachine[C2, Q2, R2]
+        cls,
+        path: str | os.PathLike[str] | None = ...,
+        *,
+        group: str = ...,
+        machine: StateMachine[C2, Q2, R2],
     ) -> Client[C2, Q2, R2]: ...
     @overload
     @classmethod
     def from_config(
-        cls, path: str | os.PathLike[str] | None = ..., *, machine: None = ...
+        cls, path: str | os.PathLike[str] | None = ..., *, group: str = ..., machine: None = ...
     ) -> Client[Any, Any, Any]: ...
     @classmethod
     def from_config(
         cls,
         path: str | os.PathLike[str] | None = None,
         *,
+        group: str = DEFAULT_GROUP,
         machine: StateMachine[Any, Any, Any] | None = None,
     ) -> Client[Any, Any, Any]:
         """Create a client from a configuration file; see `mosaik.Client.from_config`."""
         self: Client[Any, Any, Any] = cls.__new__(cls)
-        self._adopt(aio.Client.from_config(path, machine=machine))
+        self._adopt(aio.Client.from_config(path, group=group, machine=machine))
         return self
 
     def _adopt(self, client: aio.Client[C, Q, R]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar, overload
 
 from mosaik import network as aio
 from mosaik.blocking.group import Group
@@ -19,7 +19,7 @@ from mosaik.blocking.handle import (
     unwrap,
 )
 from mosaik.blocking.loop import current
-from mosaik.config import Config
+from mosaik.config import DEFAULT_GROUP, Config
 from mosaik.groups import ConsensusConfig, GroupKey, SnapshotPolicy, builder, manager
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest, PeerId
@@ -55,9 +55,9 @@ class Network(Closing[aio.Network]):
         super().__init__(aio.Network(*args, **kwargs))
 
     @classmethod
-    def from_config(cls, path: str | os.PathLike[str] | None = None) -> Self:
-        """Create a node from a configuration file and the environment."""
-        return cls(config=Config.load(path))
+    def from_config(cls, path: str | os.PathLike[str] | None = None, **overrides: Any) -> Self:
+        """Create a node from a configuration file, the environment and arguments of `Network`."""
+        return cls(config=Config.load(path), **overrides)
 
     name = Attribute[str]()
     network_id = Attribute[Digest]()
@@ -83,6 +83,14 @@ class Network(Closing[aio.Network]):
     def groups(self) -> Groups:
         """Return the node's group manager. Call `with_key` on it to start joining a group."""
         return Groups(read(self, aio.Network.groups))
+
+    @overload
+    def join(self, group: str = ..., *, machine: StateMachine[C, Q, R]) -> Group[C, Q, R]: ...
+    @overload
+    def join(self, group: str = ...) -> Group[Any, Any, Any]: ...
+    def join(self, group: str = DEFAULT_GROUP, *, machine: Any = None) -> Group[Any, Any, Any]:
+        """Start a group that the configuration names; see `mosaik.Network.join`."""
+        return Group(read(self, lambda network: network.join(group, machine=machine)))
 
     def __enter__(self) -> Self:
         self.start()

@@ -57,7 +57,9 @@ _COMMANDS: Final = {
         "mosaik.cli.cluster.administration:member",
         "List, inspect and remove the members of a running group.",
     ),
-    "node": LazyCommand("mosaik.cli.node:node", "Run one node of a group until SIGTERM or SIGINT."),
+    "node": LazyCommand(
+        "mosaik.cli.node:node", "Run a node of the configured groups until SIGTERM or SIGINT."
+    ),
     "reconfigure": LazyCommand(
         "mosaik.cli.cluster.administration:reconfigure", "Change the timeouts of a running group."
     ),

@@ -9,7 +9,8 @@ from typing import Any, Final
 from mosaik.cli.local_classes import allow_local_stores, search_working_directory
 from mosaik.config import PATH_VARIABLE, Config
 from mosaik.errors import ConfigError
-from mosaik.groups import GroupKey
+from mosaik.groups import ConsensusConfig, GroupKey
+from mosaik.groups.config import GroupConfig
 from mosaik.machines import StateMachine
 from mosaik.machines.factory import create_machine
 
@@ -42,3 +43,14 @@ def load_key_and_machine(config: Config) -> tuple[GroupKey, StateMachine[Any, An
     if config.group.machine is not None:
         search_working_directory()
     return key, create_machine(config.group.machine)
+
+
+def load_group(config: Config) -> tuple[GroupConfig, StateMachine[Any, Any, Any]]:
+    """Return the parameters, and so the id, with which a node would join the configured group."""
+    from mosaik.discovery.node_tickets import build_validator  # Slow to import.
+
+    key, machine = load_key_and_machine(config)
+    consensus = ConsensusConfig.from_mapping(config.consensus.settings())
+    validator = build_validator(config.group, allow_group_access=config.network.allow_group_access)
+    auth = [validator] if validator else []
+    return GroupConfig(key, consensus, machine.signature(), auth), machine

@@ -7,9 +7,16 @@ from typing import Final
 
 import click
 
-from mosaik.cli.config import DEFAULT_FILE, load_config
+from mosaik.cli.config import DEFAULT_FILE, load_config, load_group
 
 GROUP_ACCESS_HELP: Final = "Accept key files that their Unix group can access."
+GROUP_HELP: Final = "The name of a configured group, or a group's hex id or a prefix of it."
+
+
+def _group_id(_context: click.Context, _option: click.Parameter, group: str | None) -> str | None:
+    if group and group in (config := load_config(None, {})).group_names:
+        return load_group(config.for_group(group))[0].group_id.hex()
+    return group
 
 
 def _flag_or_configured(_context: click.Context, _option: click.Parameter, flag: bool) -> bool:
@@ -44,8 +51,9 @@ data_dir_option: Final = click.option(
 group_access_option: Final = click.option(
     "--allow-group-access", is_flag=True, callback=_flag_or_configured, help=GROUP_ACCESS_HELP
 )
+#: For commands that work on a store. They get an id.
 group_option: Final = click.option(
-    "--group", metavar="ID", help="Select one group by its hex id, or a prefix of it."
+    "--group", metavar="NAME|ID", callback=_group_id, help=GROUP_HELP
 )
 json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 #: Without the option, the environment or the configuration file decides.

@@ -19,7 +19,7 @@ from mosaik.client.settings import (
     read_settings,
     require_instance,
 )
-from mosaik.config import Config
+from mosaik.config import DEFAULT_GROUP, Config
 from mosaik.errors import (
     CodecError,
     ConfigError,
@@ -129,18 +129,23 @@ class Client(Generic[C, Q, R]):
     @overload
     @classmethod
     def from_config(
-        cls, path: str | os.PathLike[str] | None = ..., *, machine: StateMachine[C2, Q2, R2]
+        cls,
+        path: str | os.PathLike[str] | None = ...,
+        *,
+        group: str = ...,
+        machine: StateMachine[C2, Q2, R2],
     ) -> Client[C2, Q2, R2]: ...
     @overload
     @classmethod
     def from_config(
-        cls, path: str | os.PathLike[str] | None = ..., *, machine: None = ...
+        cls, path: str | os.PathLike[str] | None = ..., *, group: str = ..., machine: None = ...
     ) -> Client[Any, Any, Any]: ...
     @classmethod
     def from_config(
         cls,
         path: str | os.PathLike[str] | None = None,
         *,
+        group: str = DEFAULT_GROUP,
         machine: StateMachine[Any, Any, Any] | None = None,
     ) -> Client[Any, Any, Any]:
         """Create a client from a configuration file and the environment. A member's file works too.
@@ -151,13 +156,14 @@ class Client(Generic[C, Q, R]):
 
         Args:
             path: The TOML file. Defaults to the file that `MOSAIK_CONFIG` names.
+            group: The NAME of the `[groups.NAME]` section that has the key and the machine.
             machine: The state machine, instead of the one that the file names.
 
         Raises:
             ConfigError: The file cannot be read, or a setting is missing or invalid. Or the
                 identity file cannot be used.
         """
-        config = Config.load(path)
+        config = Config.load(path).for_group(group)
         settings = read_settings(config)
         return cls(
             **settings, machine=create_machine(config.group.machine) if machine is None else machine

@@ -23,7 +23,7 @@ import msgspec
 from mosaik._util.validation import Seconds, seconds
 from mosaik.client.connection import authenticate
 from mosaik.client.search import MemberSearch, most_specific
-from mosaik.client.settings import check_addresses, make_credentials, read_settings
+from mosaik.client.settings import check_addresses, make_credentials, read_settings, select_group
 from mosaik.config import Config
 from mosaik.errors import (
     CodecError,
@@ -149,9 +149,10 @@ class Operator:
 
         Args:
             path: The TOML file. A member's file works. Defaults to the file that `MOSAIK_CONFIG` names.
-            group: See `Operator`.
+            group: The name of a configured group, or else an id as for `Operator`.
         """
-        return cls(**read_settings(Config.load(path)), group=group)
+        config, group = select_group(Config.load(path), group)
+        return cls(**read_settings(config), group=group)
 
     async def status(self, member: PeerId | str | None = None) -> GroupReport:
         """Return one member's report. It needs no quorum.

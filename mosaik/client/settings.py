@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import string
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, TypedDict
 
@@ -32,6 +33,13 @@ class Settings(TypedDict):
     identity: SecretKey | None
     tickets: Callable[[], Sequence[Ticket]]
     validators: Sequence[TicketValidator]
+
+
+def select_group(config: Config, group: Digest | str) -> tuple[Config, str]:
+    """Take a group's name or id. Return that group's settings, and the id if it is not a name."""
+    text = group.hex() if isinstance(group, bytes) else group
+    is_id = text not in config.group_names and set(text) <= set(string.hexdigits)
+    return (config.for_group(), text) if is_id else (config.for_group(text), "")
 
 
 def read_settings(config: Config) -> Settings:

@@ -11,11 +11,12 @@ from typing import Any, Final
 import click
 
 from mosaik.cli.config import load_config
-from mosaik.cli.options import GROUP_ACCESS_HELP, config_option, group_option
+from mosaik.cli.options import GROUP_ACCESS_HELP, GROUP_HELP, config_option
 from mosaik.cli.output import format_error, print_warning
 from mosaik.client import Client
 from mosaik.client.operator import Operator
-from mosaik.client.settings import Settings, read_settings
+from mosaik.client.settings import Settings, read_settings, select_group
+from mosaik.config import DEFAULT_GROUP, Config
 from mosaik.errors import (
     AdminDisabled,
     ConfigError,
@@ -96,50 +97,59 @@ _SETTINGS: Final = {
 def with_operator(body: _Body) -> Callable[..., int]:
     """Give a command the connection options, and call it with an `Operator` as its first argument."""
 
-    async def run(settings: Settings, group: str | None, **options: Any) -> int | None:
-        async with Operator(**settings, group=group or "") as operator:
+    async def run(_: Config, settings: Settings, group_id: str, **options: Any) -> int | None:
+        async with Operator(**settings, group=group_id) as operator:
             return await body(operator, **options)
 
-    return group_option(_command(body, run))
+    return _command(body, run, takes_id=True)
 
 
 def with_client(body: _Body) -> Callable[..., int]:
     """Give a command the connection options, and call it with a connected `KeyValue` client."""
 
-    async def run(settings: Settings, **options: Any) -> int | None:
+    async def run(_: Config, settings: Settings, **options: Any) -> int | None:
         try:
             async with Client(**settings, machine=KeyValue()) as client:
                 return await body(client, **options)
         except GroupMismatch as error:
             raise GroupMismatch(
                 "`mosaik kv` and `mosaik lock` need a key that belongs to exactly one KeyValue "
-                "group; `mosaik status` shows the machine of this key's group. "
-                f"The member says: {error}"
+                "group; `mosaik status` shows the machine of this key's group, and --group selects "
+                f"another. The member says: {error}"
             ) from None
 
     return _command(body, run)
 
 
 def _command(
-    body: _Body, run: Callable[..., Coroutine[Any, Any, int | None]]
+    body: _Body, run: Callable[..., Coroutine[Any, Any, int | None]], *, takes_id: bool = False
 ) -> Callable[..., int]:
     @wraps(body)
-    def command(config_file: str | None, **options: Any) -> int:
+    def command(config_file: str | None, group: str, **options: Any) -> int:
         overrides = {setting: options.pop(name) or None for name, setting in _SETTINGS.items()}
         try:
-            return asyncio.run(run(_load_settings(config_file, overrides), **options)) or Exit.OK
+            config = load_config(config_file, overrides)
+            if group in config.groups and overrides["group.key_file"]:
+                raise click.UsageError("each group has its own key; pass --group or --key-file")
+            if takes_id:
+                config, options["group_id"] = select_group(config, group)
+            else:
+                config = config.for_group(group)
+            settings = _read_settings(config, overrides)
+            return asyncio.run(run(config, settings, **options)) or Exit.OK
         except MosaikError as error:
             print_warning(format_error(error))
             return _STATUSES.get(type(error), Exit.FAILED)
 
-    decorated: Callable[..., int] = command
+    metavar, text = ("NAME|ID", GROUP_HELP) if takes_id else ("NAME", "A configured group.")
+    group_option = click.option("--group", metavar=metavar, default=DEFAULT_GROUP, help=text)
+    decorated: Callable[..., int] = group_option(command)
     for option in reversed(_OPTIONS):
         decorated = option(decorated)
     return decorated
 
 
-def _load_settings(config_file: str | None, overrides: dict[str, Any]) -> Settings:
-    config = load_config(config_file, overrides)
+def _read_settings(config: Config, overrides: dict[str, Any]) -> Settings:
     network = config.network
     required = {
         "--bootstrap": network.bootstrap or network.advertise or network.listen,

@@ -8,13 +8,11 @@ from pathlib import Path
 import click
 
 from mosaik.admin.rebind import RebindResult, rebind_store
-from mosaik.cli.config import load_config, load_key_and_machine
-from mosaik.cli.options import GROUP_ACCESS_HELP, config_option, group_option, json_option
+from mosaik.cli.config import load_config, load_group
+from mosaik.cli.options import GROUP_ACCESS_HELP, GROUP_HELP, config_option, json_option
 from mosaik.cli.output import print_json
-from mosaik.discovery.node_tickets import build_validator
+from mosaik.client.settings import select_group
 from mosaik.errors import ConfigError
-from mosaik.groups import ConsensusConfig
-from mosaik.groups.config import GroupConfig
 from mosaik.primitives.ids import short
 from mosaik.storage import LogIdentity
 from mosaik.transport.identity import KEY_NAME, Identity
@@ -26,7 +24,7 @@ from mosaik.transport.identity import KEY_NAME, Identity
 @click.option("--data-dir", metavar="DIR", help="Override the configured data directory.")
 @click.option("--snapshots", metavar="URL", help="Override the configured snapshot store.")
 @click.option("--allow-group-access", is_flag=True, help=GROUP_ACCESS_HELP)
-@group_option
+@click.option("--group", metavar="NAME|ID", default="", help=GROUP_HELP)
 @json_option
 def rebind(
     url: str | None,
@@ -34,7 +32,7 @@ def rebind(
     data_dir: str | None,
     snapshots: str | None,
     allow_group_access: bool,
-    group: str | None,
+    group: str,
     as_json: bool,
 ) -> None:
     """Keep a log across a change of the group's parameters.
@@ -53,7 +51,7 @@ def rebind(
         "snapshots.url": snapshots,
         "network.allow_group_access": allow_group_access or None,
     }
-    config = load_config(config_file, arguments)
+    config, group = select_group(load_config(config_file, arguments), group)
     allow_group_access = config.network.allow_group_access
     url = url or config.storage.url
     if config.network.data_dir is None or url is None:
@@ -69,20 +67,17 @@ def rebind(
             f"there is no {missing} {directory}, so no node has run with this configuration; check "
             "[network] data_dir"
         )
-    key, machine = load_key_and_machine(config)
-    consensus = ConsensusConfig.from_mapping(config.consensus.settings())
-    validator = build_validator(config.group, allow_group_access=allow_group_access)
-    new = GroupConfig(key, consensus, machine.signature(), [validator] if validator else [])
+    new, machine = load_group(config)
     with closing(Identity.in_directory(directory, allow_group_access=allow_group_access)) as node:
         identity = LogIdentity(
-            group=new.group_id, peer=node.peer, key=key.fingerprint, components=new.components
+            group=new.group_id, peer=node.peer, key=new.key.fingerprint, components=new.components
         )
         result = rebind_store(
             url,
             directory,
             identity,
             machine,
-            group=group,
+            group=group or None,
             snapshots=config.snapshots.url,
         )
     _print_result(result, as_json)

@@ -61,7 +61,7 @@ def node(
     parent: int | None,
     apply_trace: bool,
 ) -> None:
-    """Run one node of a group until SIGTERM or SIGINT.
+    """Run a node of the configured groups until SIGTERM or SIGINT.
 
     The options override the configuration file. If the group requires tickets, SIGHUP reloads the
     ticket and the issuer's keys.

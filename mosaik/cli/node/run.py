@@ -11,9 +11,10 @@ import os
 import resource
 import signal
 import sys
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import click
@@ -24,7 +25,7 @@ from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.cli.output import format_error
 from mosaik.config import Config, LoggingSection
 from mosaik.errors import ConfigError, GroupTerminated, MosaikError, OutcomeUnknown
-from mosaik.groups import ConsensusConfig, Group
+from mosaik.groups import Group
 from mosaik.groups.runtime.lifecycle import ENDED
 from mosaik.network import Network
 
@@ -152,39 +153,41 @@ async def _serve(
     control: bool,
     apply_trace: bool,
 ) -> None:
-    """Join the configured group, and run until a signal arrives or the group ends."""
+    """Join the configured groups, and run until a signal arrives or one of them ends."""
     stop, renew = asyncio.Event(), asyncio.Event()
     loop = asyncio.get_running_loop()
     for signum in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(signum, stop.set)
     os.register_at_fork(after_in_child=_reset_signals)
-    key, machine = load_key_and_machine(config)
+    keys, machines = zip(
+        *(load_key_and_machine(config.for_group(name)) for name in config.group_names), strict=True
+    )
+    if len(set(keys)) < len(keys):
+        raise ConfigError("two groups have the same key; run `mosaik key generate` for each group")
     if config.group.has_tickets:
         loop.add_signal_handler(signal.SIGHUP, renew.set)
     if apply_trace and config.network.data_dir is not None:
         from mosaik.testing.checks.apply_trace import trace_machine
 
-        machine = trace_machine(machine, config.network.data_dir)
+        machines = (trace_machine(machines[0], config.network.data_dir), *machines[1:])
     gc.collect()  # takes 15 ms, so do it before any peer depends on this node
     async with Network(config=config) as network:
         report("listening", peer=str(network.peer), addresses=list(network.addresses))
-        builder = network.groups().with_key(key).with_state_machine(machine)
-        async with builder.with_consensus_config(
-            ConsensusConfig.from_mapping(config.consensus.settings())
-        ).join() as group:
-            # Exempt all objects so far from collection. Scanning them stalls the loop for 10 to 20 ms.
-            gc.freeze()
-            renewal = _renew_tickets(renew, network, reload)
-            coroutines: list[Coroutine[Any, Any, Any]] = [
-                _watch(group, report),
-                stop.wait(),
-                renewal,
-            ]
-            if control:
-                coroutines.append(serve_requests(group, machine, report))
-            await run_together(coroutines, until=asyncio.FIRST_COMPLETED)
-            if config.group.leave_on_shutdown:
-                await _leave(group, report)
+        groups = [  # The network closes them.
+            network.groups().with_key(key).with_state_machine(machine).join()
+            for key, machine in zip(keys, machines, strict=True)
+        ]
+        named = [partial(report, group=name) for name in config.group_names]
+        reports: Sequence[ReportEvent] = named if config.groups else [report]
+        # Exempt all objects so far from collection. Scanning them stalls the loop for 10 to 20 ms.
+        gc.freeze()
+        coroutines: list[Coroutine[Any, Any, Any]] = [*map(_watch, groups, reports), stop.wait()]
+        coroutines.append(_renew_tickets(renew, network, reload))
+        if control:
+            coroutines.append(serve_requests(groups[0], machines[0], report))
+        await run_together(coroutines, until=asyncio.FIRST_COMPLETED)
+        if config.group.leave_on_shutdown:
+            await asyncio.gather(*map(_leave, groups, reports))
     report("stopped")
 
 

@@ -1,0 +1,127 @@
+"""Several groups in one configuration file."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from mosaik import Client, GroupKey, Network, Operator, blocking
+from mosaik.cli import main
+from mosaik.config import Config
+from mosaik.coordination import KV
+from mosaik.errors import ConfigError
+from mosaik.machines import Counter
+from mosaik.testing import free_ports
+
+FILE = """
+[network]
+name = "app"
+data_dir = "data"
+listen = "127.0.0.1:{port}"
+[storage]
+url = "sqlite"
+[consensus]
+bootstrap_expect = 1
+bootstrap_delay = 0.01
+[group]
+key_file = "group.key"
+machine = "mosaik.machines:Counter"
+[groups.locks]
+key_file = "locks.key"
+"""
+
+
+@pytest.fixture
+def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    for name in ("group.key", "locks.key"):
+        GroupKey.generate().write_file(name)
+    (tmp_path / "mosaik.toml").write_text(FILE.format(port=free_ports(1)[0]))
+    return tmp_path / "mosaik.toml"
+
+
+def test_named_group_takes_its_key_and_machine_from_file_and_environment(path: Path) -> None:
+    environ = {"MOSAIK_GROUPS__JOBS__KEY_FILE": "jobs.key", "MOSAIK_GROUP__ISSUER": "us"}
+    config = Config.load(path, environ=environ)
+    assert config.group_names == ["default", "locks", "jobs"]
+    locks = config.for_group("locks").group
+    assert (locks.key_file, locks.machine) == (str(path.parent / "locks.key"), None)
+    assert locks.issuer == "us"
+    only_named = Config.load(environ=environ)
+    with pytest.raises(ConfigError, match=r"name one of these: jobs$"):
+        only_named.for_group()
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("[groups.a]", "mosaik key generate a.key"),
+        ("[groups.a]\nmachine = 'm:M'", "mosaik key generate a.key"),
+        ("[groups.a]\nkeyfile = 'k'", "did you mean"),
+        ("[groups]\nkey_file = 'k'", "groups.NAME"),
+        ("[groups.default]\nkey_file = 'k'", "other than 'default'"),
+        ("[groups.A]\nkey_file = 'k'", "a-z"),
+    ],
+)
+def test_invalid_named_group_is_refused(tmp_path: Path, text: str, message: str) -> None:
+    (tmp_path / "node.toml").write_text(text)
+    with pytest.raises(ConfigError, match=message):
+        Config.load(tmp_path / "node.toml", environ={})
+
+
+async def test_name_selects_the_group_for_nodes_clients_and_commands(
+    path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def run(line: str, status: int = 0) -> str:
+        assert await asyncio.to_thread(main, line.split()) == status, capsys.readouterr()
+        return "".join(capsys.readouterr())
+
+    async with Network.from_config(path) as network:
+        counter, locks = network.join(machine=Counter()), network.join("locks")
+        await asyncio.gather(counter.when().online(), locks.when().online())
+        await run("kv put --group locks colour magenta")
+        assert "--group" in await run("kv get colour", 1)
+        assert "these: default, locks" in await run("status --group lock", 1)
+        assert "own key" in await run("status --group locks --key-file group.key", 2)
+        assert counter.id.short in await run("status")
+        assert locks.id.short in await run("status --group locks")
+        async with Client.from_config(path, group="locks") as client:
+            assert await KV(client).get("colour")
+        async with Operator.from_config(path, group="locks") as operator:
+            assert (await operator.status()).machine == "KeyValue"
+    assert "colour" in await run("log dump sqlite --data-dir data --group locks")
+    assert "colour" not in await run("log dump sqlite --data-dir data --group default")
+    assert f"{locks.id.short}: the log already has" in await run("log rebind --group locks")
+
+
+def test_blocking_node_takes_overrides_and_joins_a_named_group(path: Path) -> None:
+    with blocking.Network.from_config(path, data_dir="other") as network:
+        with network.join("locks") as group:
+            group.when(timeout=30).online()
+        assert network.data_dir == path.parent / "other"
+
+
+@pytest.mark.slow
+def test_node_runs_every_configured_group_and_refuses_a_shared_key(path: Path) -> None:
+    command = [sys.executable, "-m", "mosaik", "node", "--events"]
+    online: set[str] = set()
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as node:
+        try:
+            for event in map(json.loads, node.stdout or ()):
+                if event["event"] == "online":
+                    online.add(event["group"])
+                    if len(online) == 2:
+                        node.terminate()
+        except BaseException:
+            node.kill()
+            raise
+    assert (node.returncode, online) == (0, {"default", "locks"})
+    path.write_text(path.read_text().replace("locks.key", "group.key"))
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    assert "two groups have the same key" in done.stderr
