@@ -20,7 +20,7 @@ import msgspec
 from bench import machines, many_groups, monitoring, snapshots
 from bench.baseline import compare as baseline
 from bench.chart import draw, draw_disk_usage
-from bench.clients import crowd, locks, startup
+from bench.clients import crowd, failover, locks, startup
 from bench.groups.compare import Comparison, Failure, compare
 from bench.groups.on_etcd import Etcd
 from bench.groups.on_mosaik import Mosaik
@@ -60,6 +60,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--puts", type=int, default=3_000_000, help="length of the snapshot runs")
     parser.add_argument("--keys", type=int, default=1_000_000, help="size of the clients' group")
     parser.add_argument("--clients", type=int, default=1000, help="clients connected at once")
+    parser.add_argument("--processes", type=int, default=20, help="client processes in a failover")
     parser.add_argument("--runs", type=int, default=5, help="alternating runs (default 5)")
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
@@ -151,6 +152,14 @@ def _clients(options: argparse.Namespace) -> Report:
     return Report.of_tables("\n\n".join(parts))
 
 
+def _failover(options: argparse.Namespace) -> Report:
+    with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as name:
+        measured = failover.run(
+            Path(name), options.stores[-1], processes=options.processes, runs=options.runs
+        )
+        return Report.of_tables(run_async(measured))
+
+
 def _many_groups(options: argparse.Namespace) -> Report:
     return run_async(many_groups.run(options.stores[-1], seconds=options.seconds))
 
@@ -168,6 +177,7 @@ PARTS = {
     "machines": _machines,
     "snapshots": _snapshots,
     "clients": _clients,
+    "failover": _failover,
     "many-groups": _many_groups,
     "monitoring": _monitoring,
 }

@@ -9,13 +9,15 @@ import asyncio
 import base64
 import json
 import sys
+import threading
 import time
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, contextmanager
+from functools import cache
 from typing import Any, Final
 
 from mosaik import Client
-from mosaik.coordination import KV, Lock
+from mosaik.coordination import KV, Lease, Lock
 
 __all__ = ["main"]
 
@@ -85,8 +87,40 @@ def _polling_lock(client: Any) -> Callable[[], AbstractContextManager[None]]:
     return hold
 
 
+class _Holders:
+    """Clients that each hold a default lease. A thread renews the leases between requests."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.new_event_loop()
+        self._leases: dict[KV, Lease] = {}
+        threading.Thread(target=self.loop.run_forever, daemon=True).start()
+
+    async def serve(self, request: dict[str, Any]) -> float:
+        """Return the number of lost leases if asked for it, and otherwise the time of completion."""
+        match request["op"]:
+            case "hold":
+                for _ in range(request["clients"]):
+                    store = KV(Client.from_config(request["target"]))
+                    self._leases[store] = await store.lease()
+            case "read":
+                while time.monotonic() < request["until"]:
+                    await asyncio.gather(*(store.get("k") for store in self._leases))
+                    await asyncio.sleep(0.5)
+            case "write":
+                await asyncio.gather(*(store.put("k", b"") for store in self._leases))
+            case _:
+                return sum(not lease.is_held for lease in self._leases.values())
+        return time.monotonic()
+
+
+_holders: Final = cache(_Holders)
+
+
 def _serve(request: dict[str, Any]) -> object:
     match request["op"]:
+        case "hold" | "read" | "write" | "lost":
+            holders = _holders()
+            return asyncio.run_coroutine_threadsafe(holders.serve(request), holders.loop).result()
         case "first_result":
             return asyncio.run(_first_result(request["target"], request["key"]))
         case "mosaik":
