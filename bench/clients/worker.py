@@ -12,12 +12,13 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Generator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import cache
 from typing import Any, Final
 
 from mosaik import Client
 from mosaik.coordination import KV, Lease, Lock
+from mosaik.errors import Offline, OutcomeUnknown
 
 __all__ = ["main"]
 
@@ -87,6 +88,14 @@ def _polling_lock(client: Any) -> Callable[[], AbstractContextManager[None]]:
     return hold
 
 
+async def _put(store: KV) -> None:
+    """Write a key, however long the group takes to serve the client."""
+    while True:
+        with suppress(Offline, OutcomeUnknown):
+            await store.put("k", b"")
+            return
+
+
 class _Holders:
     """Clients that each hold a default lease. A thread renews the leases between requests."""
 
@@ -107,7 +116,7 @@ class _Holders:
                     await asyncio.gather(*(store.get("k") for store in self._leases))
                     await asyncio.sleep(0.5)
             case "write":
-                await asyncio.gather(*(store.put("k", b"") for store in self._leases))
+                await asyncio.gather(*map(_put, self._leases))
             case _:
                 return sum(not lease.is_held for lease in self._leases.values())
         return time.monotonic()

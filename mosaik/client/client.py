@@ -208,8 +208,8 @@ class Client(Generic[C, Q, R]):
     async def connect(self) -> None:
         """Wait until the client is connected to a member. ``async with`` calls this.
 
-        It is optional, because the first call connects too. A refusal is raised as soon as every known
-        address has refused the client, and otherwise at the timeout.
+        It is optional, because the first call connects too. A refusal is raised soon if every known
+        address keeps refusing the client, and otherwise at the timeout.
 
         Raises:
             DialError: No member accepted the client within the timeout. It lists each address's reason.

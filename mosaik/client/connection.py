@@ -22,6 +22,7 @@ from mosaik.errors import (
 )
 from mosaik.groups.clients.wire import (
     IDLE_TIMEOUT,
+    KEY_NOT_YET_KNOWN,
     PROTOCOL,
     Hello,
     Member,
@@ -32,6 +33,7 @@ from mosaik.groups.clients.wire import (
     Welcome,
     answer_codec,
     hello_codec,
+    key_hint,
     prove,
     replies_codec,
     requests_codec,
@@ -39,7 +41,7 @@ from mosaik.groups.clients.wire import (
 from mosaik.groups.key import GroupKey
 from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.ids import Digest
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.machine_record import describe_difference
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
@@ -94,6 +96,14 @@ class MemberUnavailable(DialError):
     def __init__(self, message: str, members: Sequence[Member]) -> None:
         super().__init__(message)
         self.members = members
+
+
+class MemberStarting(DialError):
+    """A node does not know the key, but has just started and may yet join the group."""
+
+    def __init__(self, refusal: WrongKey) -> None:
+        super().__init__(str(refusal))
+        self.refusal = refusal
 
 
 class Connection:
@@ -171,8 +181,12 @@ class Connection:
             link.send(_PING)
 
 
-async def connect(transport: Transport, address: str, credentials: Credentials) -> Connection:
+async def connect(
+    transport: Transport, address: str, credentials: Credentials, met: set[PeerId] | None = None
+) -> Connection:
     """Connect to the member at an address. Both sides prove that they know the group key.
+
+    The nodes in ``met`` are skipped, and the one that answers is added to it.
 
     Raises:
         DialError: No member answered, or it cannot serve the client now.
@@ -181,7 +195,7 @@ async def connect(transport: Transport, address: str, credentials: Credentials) 
     queue = (asyncio.get_running_loop(), address)
     async with _handshakes.setdefault(queue, asyncio.Semaphore(_MAX_HANDSHAKES)):
         link, welcome, expires = await authenticate(
-            transport, address, credentials, PROTOCOL, answer_codec
+            transport, address, credentials, PROTOCOL, answer_codec, met
         )
     try:
         if credentials.machine is not None:
@@ -198,19 +212,23 @@ async def authenticate(
     credentials: Credentials,
     protocol: str,
     answers: Codec[W | Refusal],
+    met: set[PeerId] | None = None,
 ) -> tuple[Link, W, float]:
-    """Dial a member, and exchange the proofs of the key and the tickets. The errors are `connect`'s.
+    """Dial a member, and exchange the proofs of the key and the tickets; see `connect`.
 
     Returns:
         The link, the member's answer, and the Unix time at which the member's tickets expire.
     """
     network, secret, key, machine, _, validators = credentials
     entry = _own_entry(credentials)
-    link = await transport.dial(address, protocol, timeout=_CONNECT_TIMEOUT)
+    link = await transport.dial(address, protocol, avoid=met or (), timeout=_CONNECT_TIMEOUT)
+    if met is not None:
+        met.add(link.remote)
     try:
         proof = prove(key, link, secret.peer, network, by_client=True)
         signature, version = (b"", 1) if machine is None else (machine.signature(), machine.version)
-        link.send(hello_codec.encode(Hello(proof, signature, version, entry.raw)))
+        hint = key_hint(key.fingerprint, link)
+        link.send(hello_codec.encode(Hello(proof, signature, version, entry.raw, hint)))
         answer = await _receive_answer(link, address, answers)
         expected = prove(key, link, secret.peer, network, by_client=False)
         if not hmac.compare_digest(answer.proof, expected):
@@ -245,10 +263,9 @@ async def _receive_answer(link: Link, address: str, answers: Codec[W | Refusal])
     except CodecError as error:
         raise DialError(f"{address} sent an invalid handshake: {error}") from error
     except LinkClosed as error:
-        if error.code == CloseReason.INVALID_PROOF:
-            raise WrongKey(
-                f"no group at {address} has this key; use the members' key file"
-            ) from error
+        if error.code in (CloseReason.INVALID_PROOF, KEY_NOT_YET_KNOWN):
+            refusal = WrongKey(f"no group at {address} has this key; use the members' key file")
+            raise MemberStarting(refusal) if error.code == KEY_NOT_YET_KNOWN else refusal from error
         if error.code == CloseReason.INVALID_PROTOCOL:
             raise DialError(
                 f"{address} has joined no group, or its version of mosaik does not speak "

@@ -365,16 +365,19 @@ class Operator:
         if peer is not None:
             raise _unreachable(f"the member {peer.short}")
         best = max(answered, key=lambda each: (bool(each.group.leader), len(each.group.members)))
-        return await self._connect(best.address)
+        found = await self._search.find(
+            lambda each: each.link.remote == best.link.remote, errors.append, among=[best.address]
+        )
+        return found or await self._connect(best.address, set())
 
-    async def _connect(self, address: str) -> _Contact:
+    async def _connect(self, address: str, met: set[PeerId]) -> _Contact:
         if self._is_closed:
             raise GroupTerminated("the operator is closed; create a new one")
         credentials = self._credentials
         if self._transport is None:
             self._transport = self._make_transport(credentials.secret, credentials.network)
         link, greeting, _ = await authenticate(
-            self._transport, address, credentials, OPERATOR_PROTOCOL, greeting_codec
+            self._transport, address, credentials, OPERATOR_PROTOCOL, greeting_codec, met
         )
         try:
             group = self._select(address, greeting)

@@ -5,10 +5,14 @@ Theory of operation
 A client uses one member at a time. Any member will do, because a follower forwards commands. The
 leader is better, because it saves a round trip and fails only when a failover is needed anyway.
 
-Without a connection, the router takes the first member that answers; see `search`.
+Without a connection, the router takes the first member that answers; see `search`. If all addresses
+refuse the client, its calls fail, but only after the refusals have lasted for a while. A load
+balancer may have other nodes, and a node that has restarted may not have joined all its groups yet.
 
 While the client has calls, the router looks for a better member: the leader, or any member that can
-serve commands if the current one cannot. It keeps the current connection until it has a better one,
+serve commands if the current one cannot. A follower carries the client for a few seconds first. A
+short-lived client then needs one handshake, and after a failover the moves do not compete with the
+clients that have no member yet. The router keeps the current connection until it has a better one,
 so a leader that the client cannot reach costs only a few dials. Before it switches, it lets the
 current member answer the commands that it has, which keeps them in order.
 
@@ -20,6 +24,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Sequence
 from contextlib import suppress
@@ -30,7 +35,7 @@ from mosaik._util.pacing import Backoff
 from mosaik.client.connection import Connection, Credentials, connect
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.search import MemberSearch, addresses_of, most_specific
-from mosaik.errors import DialCause, DialError, MosaikError
+from mosaik.errors import DialCause, DialError, GroupMismatch, MosaikError, WrongKey
 from mosaik.groups.clients.wire import ALL_ANSWERED, Replies
 from mosaik.transport.contract import CloseReason, Transport
 
@@ -44,6 +49,11 @@ _MIN_DELAY: Final = 0.05
 _MAX_URGENT_DELAY: Final = 1.0
 _MAX_OVERLOAD_DELAY: Final = 4.0
 _MAX_DELAY: Final = 10.0
+#: The most seconds that a client stays with a healthy follower before it looks for the leader.
+_CARRY: Final = 4.0
+#: Seconds for which refusals must last to be final; and if the key and machine were accepted before.
+_CONFIRM_REFUSAL: Final = 0.5
+_CONFIRM_REVERSAL: Final = 60.0
 
 
 class Router:
@@ -58,13 +68,15 @@ class Router:
     ) -> None:
         self._transport = transport
         self._search = MemberSearch(
-            lambda address: connect(transport, address, credentials), bootstrap, _STAGGER
+            lambda address, met: connect(transport, address, credentials, met), bootstrap, _STAGGER
         )
         self._dispatcher = dispatcher
         #: Set when the connection closes or the member's status changes.
         self._changed = asyncio.Event()
         self._backoff = Backoff(_MIN_DELAY, _MAX_DELAY)
-        self._connected_at = float("-inf")
+        self._connected_at = -math.inf
+        #: Since when every search has ended with refusals alone.
+        self._refused_at = math.inf
         self._task = asyncio.get_running_loop().create_task(self._run(), name="mosaik client")
 
     async def close(self) -> None:
@@ -91,6 +103,7 @@ class Router:
                 if not self._changed.is_set() and self._dispatcher.is_waiting():
                     await self._improve(current)
             else:
+                await self._wait(_CARRY)
                 await self._dispatcher.wait_for_call(self._changed)
                 if not self._changed.is_set():
                     await self._improve(current)
@@ -103,20 +116,36 @@ class Router:
         if found is not None:
             self._use(found)
             return
-        # A node that is unreachable now may yet accept the client.
-        if not any(isinstance(error, DialError) for error in errors):
-            self._dispatcher.on_refused(errors[0])
         causes = {error.cause for error in errors if isinstance(error, DialError)}
+        if not causes:
+            await self._on_refused(errors[0])
+            return
+        self._refused_at = math.inf  # A node that is unreachable now may yet accept the client.
         may_be_overloaded = causes & {DialCause.TIMEOUT, DialCause.TLS}
         await self._back_off(_MAX_OVERLOAD_DELAY if may_be_overloaded else _MAX_URGENT_DELAY)
 
+    async def _on_refused(self, refusal: MosaikError) -> None:
+        now = asyncio.get_running_loop().time()
+        self._refused_at = min(self._refused_at, now)
+        is_reversal = self._connected_at > -math.inf and isinstance(
+            refusal, WrongKey | GroupMismatch
+        )
+        if now < self._refused_at + _CONFIRM_REFUSAL:
+            await self._wait(_MIN_DELAY)
+            return
+        if not is_reversal or now >= self._refused_at + _CONFIRM_REVERSAL:
+            self._dispatcher.on_refused(refusal)
+        await self._back_off(_MAX_URGENT_DELAY)
+
     async def _improve(self, current: Connection) -> None:
-        status = current.status
+        status, search = current.status, self._search
         if status.problem:
             own = addresses_of(m for m in status.members if m.peer == current.link.remote)
-            addresses = [a for a in self._search.addresses() if a not in (*own, current.address)]
+            # Another member may answer at these too, if they are shared.
+            addresses = sorted(search.addresses(), key=own.__contains__)
         else:
-            addresses = addresses_of(m for m in status.members if m.peer == status.leader)
+            leader = addresses_of(m for m in status.members if m.peer == status.leader)
+            addresses = [*leader, *search.shared()]
 
         def is_better(other: Connection) -> bool:
             if current.link.closed or current.status.draining:
@@ -124,8 +153,8 @@ class Router:
             return not other.status.problem and (other.is_leader or bool(current.status.problem))
 
         stop = None if status.draining else self._changed
-        on_error = partial(self._on_dial_error, [])
-        found = await self._search.find(is_better, on_error, among=addresses, stop=stop)
+        on_error, avoid = partial(self._on_dial_error, []), [current.link.remote]
+        found = await search.find(is_better, on_error, among=addresses, avoid=avoid, stop=stop)
         if found is None:
             await self._back_off(_MAX_URGENT_DELAY if status.problem else _MAX_DELAY)
             return
@@ -152,7 +181,7 @@ class Router:
         def on_close(code: int, reason: str) -> None:
             if dispatcher.connection is connection:
                 log.info("the connection to %s closed: %s", connection.address, reason)
-                self._search.failed = connection.address
+                self._search.demote(connection.address)
                 self._changed.set()
                 dispatcher.detach(
                     f"the connection to {connection.address} closed: {reason}",
@@ -162,7 +191,7 @@ class Router:
         log.debug("connected to %s", connection.address)
         self._search.learn(connection.status.members)
         self._backoff.reset()
-        self._connected_at = asyncio.get_running_loop().time()
+        self._connected_at, self._refused_at = asyncio.get_running_loop().time(), math.inf
         connection.start(on_replies, on_close, dispatcher.is_waiting)
         dispatcher.attach(connection)
 

@@ -1,23 +1,32 @@
 """The search for a member, for both `Client` and `Operator`.
 
 A search dials the known addresses, a moment apart, and ends with the first member that the caller
-accepts. The known addresses are the bootstrap addresses and those that members have named, also
-during the search.
+accepts. The bootstrap addresses come first. Those that members have named, also during the search,
+follow, so that stale ones delay nothing. While the search waits for addresses that do not answer, it
+dials the others again.
+
+An address may be a DNS name or a load balancer, and stand for many nodes. If the node that answers
+is of no use, the address is therefore dialled again, without the nodes that were met there.
 """
 
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
-from mosaik.client.connection import MemberUnavailable
+from mosaik._util.pacing import jittered
+from mosaik.client.connection import MemberStarting, MemberUnavailable
 from mosaik.errors import DialCause, DialError, MosaikError
 from mosaik.groups.clients.wire import Member
+from mosaik.primitives.ids import PeerId
 from mosaik.transport.contract import CloseReason, Link
 
 #: The most addresses that are learned from members.
 _MAX_ADDRESSES: Final = 64
+#: Seconds after which a search that is still running dials an address again.
+_REDIAL_DELAY: Final = 1.0
 
 
 class _HasLink(Protocol):
@@ -32,16 +41,18 @@ class MemberSearch(Generic[C]):
     """The addresses of a group's members, and the search among them.
 
     Args:
+        connect: Connects to an address. It skips the peers in the set, and adds the one it meets.
         stagger: Seconds after which the next address is dialled although the last has not answered.
     """
 
     def __init__(
-        self, connect: Callable[[str], Awaitable[C]], bootstrap: Sequence[str], stagger: float
+        self,
+        connect: Callable[[str, set[PeerId]], Awaitable[C]],
+        bootstrap: Sequence[str],
+        stagger: float,
     ) -> None:
-        #: The address of the last member that failed. It is tried last.
-        self.failed = ""
         self._connect = connect
-        self._bootstrap = bootstrap
+        self._bootstrap = list(bootstrap)
         self._stagger = stagger
         self._learned: list[str] = []
 
@@ -50,10 +61,22 @@ class MemberSearch(Generic[C]):
         newest_first = dict.fromkeys((*addresses_of(members), *self._learned))
         self._learned = list(newest_first)[:_MAX_ADDRESSES]
 
+    def demote(self, address: str) -> None:
+        """Dial an address late, because its member has failed.
+
+        The others are shuffled, so that the member's clients do not all queue at the same successor.
+        """
+        random.shuffle(self._bootstrap)
+        for addresses in (self._bootstrap, self._learned):
+            addresses.sort(key=address.__eq__)
+
+    def shared(self) -> list[str]:
+        """Return the bootstrap addresses that are no member's own, and may stand for several."""
+        return [address for address in self._bootstrap if address not in self._learned]
+
     def addresses(self) -> list[str]:
         """Return the known addresses in the order in which they are dialled."""
-        addresses = dict.fromkeys((*self._learned, *self._bootstrap))
-        return sorted(addresses, key=lambda address: address == self.failed)
+        return list(dict.fromkeys((*self._bootstrap, *self._learned)))
 
     async def find(
         self,
@@ -61,32 +84,38 @@ class MemberSearch(Generic[C]):
         on_error: Callable[[MosaikError], None],
         *,
         among: Sequence[str] | None = None,
+        avoid: Sequence[PeerId] = (),
         stop: asyncio.Event | None = None,
     ) -> C | None:
         """Return the first accepted connection, or None. The other connections are closed.
 
         Args:
             among: The addresses to dial instead of the known ones.
+            avoid: The members to skip.
         """
-        found: list[C] = []
+        found: asyncio.Future[C] = asyncio.get_running_loop().create_future()
+        redials: list[asyncio.Task[None]] = []
 
-        async def attempt(address: str) -> None:
-            try:
-                connection = await self._connect(address)
-            except MosaikError as error:
-                if isinstance(error, MemberUnavailable):
-                    self.learn(error.members)
-                on_error(error)
-                return
-            if not found and accepts(connection):
-                found.append(connection)
+        def offer(connection: C) -> bool:
+            if not found.done() and accepts(connection):
+                found.set_result(connection)
             else:
                 connection.link.close(CloseReason.SUCCESS, "the client uses another member")
+            return found.done()
+
+        async def attempt(address: str) -> None:
+            await self._visit(address, set(avoid), offer, on_error)
+            redials.append(asyncio.create_task(redial(address)))
+
+        async def redial(address: str) -> None:
+            while True:
+                await asyncio.sleep(jittered(_REDIAL_DELAY))
+                await self._visit(address, set(avoid), offer, lambda _: None)
 
         stopped = asyncio.create_task((stop or asyncio.Event()).wait())
         attempts: dict[str, asyncio.Task[None]] = {}
         try:
-            while not found and not stopped.done():
+            while not found.done() and not stopped.done():
                 known = self.addresses() if among is None else among
                 remaining = [address for address in known if address not in attempts]
                 if remaining:
@@ -95,19 +124,38 @@ class MemberSearch(Generic[C]):
                 pending = [task for task in attempts.values() if not task.done()]
                 if not pending:
                     break
-                await asyncio.wait(
-                    [*pending, stopped],
-                    timeout=self._stagger if remaining else None,
-                    return_when=asyncio.FIRST_COMPLETED,
-                )
+                events: list[asyncio.Future[Any]] = [*pending, stopped, found]
+                timeout = self._stagger if remaining else None
+                await asyncio.wait(events, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
         except asyncio.CancelledError:
-            for connection in found:
-                connection.link.close(CloseReason.SUCCESS, "the client was closed")
+            if found.done():
+                found.result().link.close(CloseReason.SUCCESS, "the client was closed")
             raise
         finally:
-            for task in (*attempts.values(), stopped):
-                task.cancel()
-        return next(iter(found), None)
+            for each in (*attempts.values(), *redials, stopped, found):
+                each.cancel()
+        return None if found.cancelled() else found.result()
+
+    async def _visit(
+        self,
+        address: str,
+        met: set[PeerId],
+        offer: Callable[[C], bool],
+        on_error: Callable[[MosaikError], None],
+    ) -> None:
+        """Offer the members at an address, until ``offer`` returns True or no new node answers."""
+        for dials in range(_MAX_ADDRESSES):
+            before = len(met)
+            try:
+                if offer(await self._connect(address, met)):
+                    return
+            except MosaikError as error:
+                if isinstance(error, MemberUnavailable):
+                    self.learn(error.members)
+                if len(met) > before or not dials:
+                    on_error(error)
+            if len(met) == before or address in self._learned:
+                return
 
 
 def addresses_of(members: Iterable[Member]) -> list[str]:
@@ -117,6 +165,7 @@ def addresses_of(members: Iterable[Member]) -> list[str]:
 
 def most_specific(errors: Sequence[MosaikError]) -> MosaikError:
     """Return the first refusal, or else one error that lists all failures."""
+    errors = [each.refusal if isinstance(each, MemberStarting) else each for each in errors]
     failures = [error for error in errors if isinstance(error, DialError)]
     if len(failures) < len(errors):
         return next(error for error in errors if not isinstance(error, DialError))

@@ -145,6 +145,7 @@ class Groups:
 
     def _on_ended(self, running: RunningGroup) -> None:
         self._roster.on_ended(running)
+        self._clients.on_ended(running)
         if self._active.get(running.config.group_id) is running:
             del self._active[running.config.group_id]
 

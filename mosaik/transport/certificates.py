@@ -11,12 +11,17 @@ This module therefore defines an authority whose private key is a public constan
 sign a certificate with it, so **the authority's signature proves nothing**, and mosaik does not
 rely on it. Authentication relies only on the key in the leaf certificate, which is compared with
 the expected peer id.
+
+The key exchange is most of a handshake's cost, and P-384 costs five times as much as X25519. The
+accepting side follows its host's OpenSSL configuration. The dialling side offers X25519 if its own
+host allows that, and otherwise, or if the peer refuses, follows its host's configuration too.
 """
 
 from __future__ import annotations
 
 import os
 import ssl
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache
 from tempfile import TemporaryFile
@@ -94,9 +99,35 @@ def server_context(secret: SecretKey) -> ssl.SSLContext:
     return _context(ssl.PROTOCOL_TLS_SERVER, secret)
 
 
-def client_context(secret: SecretKey) -> ssl.SSLContext:
-    """Return the context for dialling: TLS 1.3 only, presenting this node's certificate."""
-    return _context(ssl.PROTOCOL_TLS_CLIENT, secret)
+def client_context(secret: SecretKey, *, x25519: bool = False) -> ssl.SSLContext:
+    """Return the context for dialling: TLS 1.3 only, presenting this node's certificate.
+
+    With ``x25519``, it offers no other key exchange.
+    """
+    context = _context(ssl.PROTOCOL_TLS_CLIENT, secret)
+    if x25519:
+        context.set_ecdh_curve("X25519")
+    return context
+
+
+@cache
+def prefers_x25519() -> bool:
+    """Return True if this host allows X25519, and has nothing better.
+
+    `ssl` does not reveal the allowed key exchanges, so this starts a handshake in memory.
+    """
+    if ssl.OPENSSL_VERSION_INFO >= (3, 5):  # Its default is cheap too, and is post-quantum.
+        return False
+    hello, secret = ssl.MemoryBIO(), SecretKey.from_bytes(bytes(32))
+    try:
+        client = client_context(secret, x25519=True).wrap_bio(ssl.MemoryBIO(), hello)
+        server = server_context(secret).wrap_bio(hello, ssl.MemoryBIO(), server_side=True)
+        for side in (client, server):
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+    except (ssl.SSLError, ValueError):
+        return False
+    return True
 
 
 def _context(role: int, secret: SecretKey) -> ssl.SSLContext:

@@ -22,7 +22,7 @@ from mosaik.transport.address import HostPort
 #: Number of lookup threads. Further lookups wait.
 _MAX_CONCURRENT_LOOKUPS: Final = 16
 #: Maximum addresses of one name that are tried in one dial.
-_MAX_HOSTS: Final = 8
+_MAX_HOSTS: Final = 32
 
 
 class Resolver:

@@ -26,9 +26,10 @@ import logging
 import random
 import socket
 from collections import Counter
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Coroutine, Sequence
+from functools import cached_property, partial
 from ipaddress import ip_address
-from ssl import SSLContext
+from ssl import SSLContext, SSLError
 from typing import Final
 
 from mosaik._util.descriptors import new_socket
@@ -44,7 +45,12 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport.address import HostPort, check_local_address, source_key
 from mosaik.transport.announce import AnnouncedAddresses
-from mosaik.transport.certificates import client_context, read_peer_id, server_context
+from mosaik.transport.certificates import (
+    client_context,
+    prefers_x25519,
+    read_peer_id,
+    server_context,
+)
 from mosaik.transport.connection import Connection
 from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
 from mosaik.transport.dial_errors import (
@@ -69,6 +75,8 @@ MAX_LINKS_PER_PEER: Final = 256
 SHUTDOWN_TIMEOUT: Final = 1.0
 #: Received bytes that may wait for a reader before the link stops reading from the socket.
 MAX_UNREAD: Final = 1024 * 1024
+#: Seconds after which the next host of a name is dialled although the previous has not answered.
+_STAGGER: Final = 0.25
 #: Memory overhead of a queued frame, in bytes. Without it, empty frames could queue without limit.
 _FRAME_COST: Final = 64
 
@@ -190,7 +198,7 @@ class TlsTransport:
         self._secret = secret
         #: Created by `start`, because a client never listens.
         self._server_context: SSLContext | None = None
-        self._client_context = client_context(secret)
+        self._client_context = client_context(secret, x25519=prefers_x25519())
         self._quiet = RateLimitedLog(log)
         self._accept: Callable[[Link], None]  # Set by `start`.
         self._listener: Listener | None = None
@@ -364,18 +372,29 @@ class TlsTransport:
                 ]
         except (ConfigError, OSError, ValueError) as error:  # TimeoutError is an OSError
             failures[address] = lookup_error(error)
-        for tried, host in enumerate(hosts, 1):
-            remaining = deadline - asyncio.get_running_loop().time()
-            if remaining <= 0:
-                break  # the next dial tries the hosts in a new random order
-            # Half of the timeout: a stalled host cannot use all of it, and a distant host has
-            # enough.
-            host_timeout = remaining if tried == len(hosts) else min(remaining, timeout / 2)
+
+        async def attempt(host: HostPort) -> Link | None:
+            dial = partial(self._dial_host, host, protocol, expect, avoid, deadline)
             try:
-                return await self._dial_host(host, protocol, expect, avoid, host_timeout)
+                try:
+                    return await dial(self._client_context)
+                except (SSLError, ConnectionResetError):  # The peer may forbid X25519.
+                    if not prefers_x25519():
+                        raise
+                    return await dial(self._fallback_context)
             except (OSError, ValueError, DialError, LinkClosed, ProtocolViolation) as error:
                 failures[str(host)] = handshake_error(error)
-        raise combine_errors(address, protocol, failures)
+                return None
+
+        # Every host gets at least half of the timeout, however many others are stalled.
+        stagger = min(_STAGGER, timeout / 2 / max(len(hosts), 1))
+        if (link := await _race([partial(attempt, host) for host in hosts], stagger)) is None:
+            raise combine_errors(address, protocol, failures)
+        return link
+
+    @cached_property
+    def _fallback_context(self) -> SSLContext:
+        return client_context(self._secret)
 
     async def _dial_host(
         self,
@@ -383,7 +402,8 @@ class TlsTransport:
         protocol: str,
         expect: PeerId | None,
         avoid: Container[PeerId],
-        timeout: float,
+        deadline: float,
+        context: SSLContext,
     ) -> Link:
         links: list[TlsLink] = []
         ours = Hello.fresh(self._network, protocol)
@@ -393,7 +413,7 @@ class TlsTransport:
             links.append(link)
             return link
 
-        deadline = asyncio.get_running_loop().time() + timeout
+        timeout = deadline - asyncio.get_running_loop().time()
         try:
             async with asyncio.timeout_at(deadline):
                 connected = await _connected_socket(host, self._source)
@@ -405,7 +425,7 @@ class TlsTransport:
                 await asyncio.get_running_loop().create_connection(
                     lambda: connection,
                     sock=connected,
-                    ssl=self._client_context,
+                    ssl=context,
                     server_hostname="",  # no SNI, because peers are identified by key
                     ssl_handshake_timeout=timeout,
                     ssl_shutdown_timeout=SHUTDOWN_TIMEOUT,
@@ -454,6 +474,31 @@ class TlsTransport:
                 del self._links_per_peer[remote]
 
         connection.lost.add_done_callback(forget)
+
+
+async def _race(
+    dials: list[Callable[[], Coroutine[None, None, Link | None]]], stagger: float
+) -> Link | None:
+    """Return the first link. Each dial starts when another fails, or after ``stagger`` seconds."""
+    if len(dials) == 1:
+        return await dials[0]()
+    pending: set[asyncio.Task[Link | None]] = set()
+    try:
+        while dials or pending:
+            if dials:
+                pending.add(asyncio.create_task(dials.pop(0)()))
+            done, _ = await asyncio.wait(
+                pending, timeout=stagger if dials else None, return_when=asyncio.FIRST_COMPLETED
+            )
+            for task in done:
+                pending.remove(task)
+                if (link := task.result()) is not None:
+                    return link
+        return None
+    finally:
+        for task in pending:
+            if not task.cancel() and (extra := task.result()) is not None:
+                extra.close()
 
 
 def _remote(connection: Connection) -> PeerId:

@@ -37,11 +37,10 @@ class ClientProcess:
 
         self.client: AnyClient = Client(
             NETWORK_ID,
-            bootstrap=[address_of(node.peer_id) for node in via],
             key=GROUP_KEY,
             machine=machine(),
             transport=transport,
-            **options,
+            **{"bootstrap": [address_of(node.peer_id) for node in via], **options},
         )
 
     def start(self, work: Callable[[AnyClient], Awaitable[T]]) -> asyncio.Task[T]:

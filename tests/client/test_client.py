@@ -29,6 +29,7 @@ from mosaik.errors import (
     Offline,
     WrongKey,
 )
+from mosaik.groups.clients import acceptor
 from mosaik.groups.clients.wire import Refusal, RefusalCause, answer_codec, hello_codec
 from mosaik.machines import Counter, Map
 from mosaik.primitives.peer import SecretKey
@@ -106,7 +107,10 @@ async def test_close_lets_started_commands_finish() -> None:
         assert pending.result().result == 1
 
 
-async def test_wrong_key_or_machine_is_refused_before_the_timeout() -> None:
+async def test_wrong_key_or_machine_is_refused_before_the_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(acceptor, "_STARTING", 0.2)
     async with member(Counter()) as node, asyncio.timeout(20):
         with pytest.raises(WrongKey, match="has this key"):
             async with node.client(Counter(), key=GroupKey.generate(), timeout=600):

@@ -37,6 +37,7 @@ def settle_on_leader(cluster: Cluster, process: ClientProcess) -> None:
         process.run(lambda client: client.query(VALUE))
         if process.client.member == cluster.leader.peer_id:
             return
+        cluster.run_for(0.1)
     raise AssertionError("the client did not move to the leader")
 
 
@@ -55,6 +56,9 @@ def lose_reply(cluster: Cluster, process: ClientProcess) -> asyncio.Task[Any]:
 def test_pipelined_commands_stay_in_order_while_client_moves_to_leader() -> None:
     with with_clients() as (cluster, clients):
         process = clients.new(cluster.followers[0])
+        process.run(lambda client: client.query(VALUE))
+        cluster.run_for(4)
+        assert process.client.member == cluster.followers[0].peer_id
         assert process.run(lambda client: add_many(client, 1100)) == list(range(1, 1101))
         assert process.client.member == cluster.leader.peer_id
 

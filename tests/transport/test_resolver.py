@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import random
 import socket
 from collections.abc import Callable
-from typing import cast
 
 import pytest
 
-from mosaik.errors import DialError
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import TlsTransport, resolver
 from mosaik.transport.address import HostPort
@@ -32,8 +31,8 @@ async def test_dial_tries_each_address_of_a_name(
     await client.close()
 
 
-def in_order(hosts: list[str], _: int) -> list[str]:
-    return hosts
+def in_order(hosts: list[str], count: int) -> list[str]:
+    return hosts[:count]
 
 
 def answer(*hosts: str) -> Callable[[HostPort], list[str]]:
@@ -64,21 +63,25 @@ async def test_dial_skips_unsuitable_nodes_of_a_name(
     await known.close()
 
 
-async def test_each_host_gets_at_least_half_of_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The share does not shrink with the number of addresses, so a distant host has time to answer."""
-    timeouts: list[float] = []
+async def test_stalled_hosts_of_a_name_do_not_hide_the_last_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    hosts = [f"127.0.0.{number}" for number in range(1, 21)]
+    stalled: list[asyncio.Future[None]] = []
 
-    async def reach(*arguments: object) -> None:
-        timeouts.append(cast("float", arguments[-1]))
-        raise DialError("planted")
+    async def reach(_: TlsTransport, host: HostPort, *__: object) -> object:
+        if host.host != hosts[-1]:
+            stalled.append(asyncio.get_running_loop().create_future())
+            await stalled[-1]
+        return host.host
 
-    hosts = [f"127.0.0.{number}" for number in range(1, 9)]
+    monkeypatch.setattr(random, "sample", in_order)
     monkeypatch.setattr(resolver, "_getaddrinfo", answer(*hosts))
     monkeypatch.setattr(TlsTransport, "_dial_host", reach)
     client = TlsTransport(SecretKey.generate(), NETWORK)
-    with pytest.raises(DialError):
-        await client.dial("nodes.example:1", "echo", timeout=4)
-    assert min(timeouts) >= 2
+    reached: object = await client.dial("nodes.example:1", "echo", timeout=0.4)
+    assert reached == hosts[-1]
+    assert [each.cancelled() for each in stalled] == [True] * 19
     await client.close()
 
 

@@ -1,4 +1,9 @@
-"""The admission of clients and operators: their key, their tickets, and the node's limits."""
+"""The admission of clients and operators: their key, their tickets, and the node's limits.
+
+A node joins its groups one by one, and closes them one by one. A client whose group is not running
+now must not be told that its key or machine is wrong. The node therefore remembers the groups that it
+has run, also in earlier processes if it has a data directory.
+"""
 
 from __future__ import annotations
 
@@ -7,12 +12,14 @@ import hmac
 import logging
 import resource
 import time
+from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik.config import ClientsSection
-from mosaik.errors import CodecError, InvalidTicket, LinkClosed
+from mosaik.errors import CodecError, InvalidTicket, LinkClosed, StorageError
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.admission import NO_TICKET
 from mosaik.groups.clients.operator_protocol import (
@@ -25,15 +32,18 @@ from mosaik.groups.clients.operator_protocol import (
 )
 from mosaik.groups.clients.service import ClientService
 from mosaik.groups.clients.wire import (
+    KEY_NOT_YET_KNOWN,
     Hello,
     Refusal,
     RefusalCause,
     answer_codec,
     hello_codec,
+    key_hint,
     prove,
 )
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.primitives.peer import PeerEntry, SignedPeerEntry
+from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.transport.contract import CloseReason, Link
 
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
@@ -49,6 +59,10 @@ _RESERVED_FILES: Final = 256
 _MAX_OPERATORS: Final = 32
 #: The most of them that take a backup. Each holds a few copies of the largest entry.
 _MAX_BACKUPS: Final = 2
+#: Seconds after the node's start in which it may be about to join a group for the first time.
+_STARTING: Final = 3.0
+#: The most ended groups that are remembered.
+_MAX_ENDED: Final = 4096
 
 
 class ClientAcceptor:
@@ -65,6 +79,14 @@ class ClientAcceptor:
         self._operators: dict[Link, asyncio.Task[None]] = {}
         self._backups = asyncio.Semaphore(_MAX_BACKUPS)
         self._half_open: dict[Link, asyncio.Task[None]] = {}
+        self._started_at = time.monotonic()
+        #: The key fingerprint and the machine of groups in the manifest, and of those that have ended.
+        self._recorded: list[tuple[bytes, str]] | None = None
+        self._ended: deque[tuple[bytes, str]] = deque(maxlen=_MAX_ENDED)
+
+    def on_ended(self, running: RunningGroup) -> None:
+        """Remember a group that has ended."""
+        self._ended.append(_family(running))
 
     def accept(self, link: Link) -> None:
         """Start the handshake of an incoming link."""
@@ -78,7 +100,11 @@ class ClientAcceptor:
 
     async def _handshake(self, link: Link) -> None:
         try:
-            self._route(link, hello_codec.decode(await link.receive(_HELLO_TIMEOUT)))
+            hello = hello_codec.decode(await link.receive(_HELLO_TIMEOUT))
+            if await self._is_absent(link, hello):
+                link.close(CloseReason.GROUP_NOT_FOUND, "the group is not running here now")
+            elif not link.closed:
+                self._route(link, hello)
         except CodecError as error:
             _limited_log.warning("%s sent an invalid handshake: %s", link.remote.short, error)
             link.close(CloseReason.INVALID_HANDSHAKE, "the handshake is invalid")
@@ -88,6 +114,21 @@ class ClientAcceptor:
             pass
         finally:
             self._half_open.pop(link, None)
+
+    async def _is_absent(self, link: Link, hello: Hello) -> bool:
+        """Return True if the client asks for a group that this node has run, and does not run now."""
+
+        def is_among(families: Iterable[tuple[bytes, str]]) -> bool:
+            keys = {key for key, machine in families if hello.machine.hex() in ("", machine)}
+            return any(hmac.compare_digest(hello.hint, key_hint(key, link)) for key in keys)
+
+        if is_among(_family(each) for each in self._groups() if not each.has_ended):
+            return False
+        if self._recorded is None and (data_dir := self._node.data_dir) is not None:
+            with suppress(StorageError):
+                entries = await asyncio.to_thread(Manifest(data_dir).entries)
+                self._recorded = [(bytes.fromhex(e.key), e.machine) for e in entries if not e.reset]
+        return is_among([*map(_family, self._groups()), *self._ended, *(self._recorded or ())])
 
     def _route(self, link: Link, hello: Hello) -> None:
         me, network = self._node.peer, self._node.network_id
@@ -100,7 +141,9 @@ class ClientAcceptor:
                 break
         else:
             _limited_log.warning("the client %s has the key of no group", link.remote.short)
-            link.close(CloseReason.INVALID_PROOF, "no group here has this key")
+            is_starting = time.monotonic() < self._started_at + _STARTING
+            code = KEY_NOT_YET_KNOWN if is_starting else CloseReason.INVALID_PROOF
+            link.close(code, "no group here has this key")
             return
         proof = prove(key, link, me, network, by_client=False)
         groups = [running for running in groups if running.config.key == key]
@@ -192,6 +235,10 @@ class ClientAcceptor:
         await asyncio.gather(
             *self._half_open.values(), *(service.task for service in self._services.values())
         )
+
+
+def _family(running: RunningGroup) -> tuple[bytes, str]:
+    return running.config.key.fingerprint, running.config.components["machine"]
 
 
 def _authorize(entry: PeerEntry, running: RunningGroup) -> float | None:

@@ -22,6 +22,7 @@ from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.state_machine import internals_of
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.validator import watch_validators
 from mosaik.transport.contract import Link
@@ -160,8 +161,6 @@ class ClientService:
     def _read_status(self) -> Status:
         running = self._running
         state, view = running.state, running.view
-        entries = (running.node.entry(), *(bond.peer() for bond in running.bonds))
-        members = tuple(Member(each.entry.peer, each.entry.addresses) for each in entries)
         problem = ""
         if state.draining.value:
             problem = "it is shutting down"
@@ -173,5 +172,12 @@ class ClientService:
             problem = "it knows no leader; check that a majority of the voters is running"
         elif not state.online.value:
             problem = "it is catching up with the leader"
+        entries = [running.node.entry(), *(bond.peer() for bond in running.bonds)]
+        if problem and view is not None:
+            # This member may be cut off, and be the only one that a load balancer shows the client.
+            voters = {PeerId.from_bytes(each.peer) for each in view.configuration.voters}
+            others = sorted(voters - {each.entry.peer for each in entries})
+            entries += filter(None, map(running.node.entry_of, others))
+        members = tuple(Member(each.entry.peer, each.entry.addresses) for each in entries)
         version = state.machine_version.value
         return Status(state.leader.value, members, problem, state.draining.value, version)

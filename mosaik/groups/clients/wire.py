@@ -44,6 +44,8 @@ MAX_PAYLOAD: Final = 16 * 1024 * 1024
 IDLE_TIMEOUT: Final = 30.0
 #: The close code of a member that has answered every request that it read. Others had no effect.
 ALL_ANSWERED: Final = CloseReason.GROUP_NOT_FOUND
+#: The close code for an unknown key on a node that has just started, and may yet join its group.
+KEY_NOT_YET_KNOWN: Final = CloseReason.UNKNOWN_PEER
 
 _SCOPE: Final = Digest.hash(b"mosaik client 1")
 
@@ -65,6 +67,11 @@ def prove(key: GroupKey, link: Link, me: PeerId, network: Digest, *, by_client: 
     )
 
 
+def key_hint(fingerprint: bytes, link: Link) -> bytes:
+    """Name a key to a node that knows only its fingerprint. The result is useless on other links."""
+    return Digest.hash(_SCOPE, fingerprint, link.binding)
+
+
 class Hello(msgspec.Struct, frozen=True, array_like=True):
     """The client's first frame.
 
@@ -73,12 +80,14 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
         machine: The signature of the client's state machine.
         version: The newest machine version that the client implements.
         entry: A signed peer entry with the client's tickets.
+        hint: See `key_hint`. It grants nothing, and only selects the reason for a refusal.
     """
 
     proof: _Short
     machine: _Short
     version: Annotated[int, Meta(ge=1, le=MAX_COUNT)]
     entry: bytes
+    hint: _Short = b""
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
@@ -92,7 +101,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True):
     """A member's view of the group. The member sends it whenever it changes.
 
     Attributes:
-        members: The member itself and the members that it is bonded with.
+        members: The member itself and those that it is bonded with. If it has a problem, also the
+            other voters.
         problem: Why the member cannot serve commands now, or empty if it can.
         draining: The member is shutting down. It still answers the requests that it has.
         version: The machine version in force.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
 from typing import Any, Final
 
 from msgspec import inspect
@@ -20,6 +21,7 @@ from mosaik.primitives.encoding.records import is_default, is_model, since_of
 from mosaik.primitives.encoding.type_info import (
     Record,
     added_fields,
+    cached_by_type,
     children_of,
     class_of,
     is_positional,
@@ -46,8 +48,14 @@ def describe_schema(of: Any, version: int) -> dict[str, str]:
     The result has the shape of each part by its path, sorted. A path consists of tags and field names, such
     as ``reserve.seats[item].row``. A type that cannot be encoded raises `CodecError`.
     """
+    return dict(_schemas(of)(version))
+
+
+@cached_by_type
+def _schemas(of: Any) -> Callable[[int], list[tuple[str, str]]]:
     Codec[Any](of)
-    return dict(sorted(_Describer(_Marks(of), version).describe(type_info(of), "", {})))
+    root, marks = type_info(of), _Marks(of)
+    return lru_cache(lambda version: sorted(_Describer(marks, version).describe(root, "", {})))
 
 
 def required_version_of(of: Any) -> _Measure | None:

@@ -12,7 +12,7 @@ from mosaik.primitives.peer import SecretKey
 from tests.simulation.checks.key_value import HISTORY_EVENTS
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.loop import VirtualLoop
-from tests.simulation.world.network import SimTransport
+from tests.simulation.world.network import BALANCERS, SimTransport
 from tests.simulation.world.node import GROUP_KEY, NETWORK_ID
 from tests.simulation.world.patches import EPOCH_MS
 
@@ -54,9 +54,13 @@ class SimClient:
         )
         loop.wall_offset_ms = EPOCH_MS
         transport = SimTransport(context.network, loop, self._secret.peer)
+        rng = context.rng
+        has_shared_name = rng.random() < 0.5
         client = Client(
             NETWORK_ID,
-            bootstrap=context.rng.sample(context.addresses, 2),
+            bootstrap=[rng.choice(BALANCERS)]
+            if has_shared_name
+            else rng.sample(context.addresses, 2),
             key=GROUP_KEY,
             machine=KeyValue(history_events=HISTORY_EVENTS),
             timeout=_TIMEOUT,

@@ -26,13 +26,15 @@ from tests.simulation.scenario import RELIABLE
 from tests.simulation.world.loop import VirtualLoop
 from tests.simulation.world.scheduler import Scheduler
 
-__all__ = ["SimNetwork", "SimTransport"]
+__all__ = ["BALANCERS", "SimNetwork", "SimTransport"]
 
 #: The tag of a Raft message on a bond. A frame is a MessagePack array whose first element is the
 #: tag.
 _RAFT_TAG: Final = 6
 #: Virtual seconds between retransmissions to a peer that does not respond.
 _RETRY_SECONDS: Final = 0.25
+#: The addresses of load balancers. Each stands for all nodes that listen, whatever their state.
+BALANCERS: Final = ("balancer:random", "balancer:round-robin", "balancer:sticky")
 
 
 def _is_raft_message(frame: bytes) -> bool:
@@ -68,6 +70,16 @@ class SimNetwork:
         self.extra_delay: dict[bytes, float] = {}
         self.links: dict[SimLink, None] = {}
         self.serial = 0
+        self._turn = 0
+
+    def balance(self, address: str, dialler: bytes) -> str:
+        """Return the address that a load balancer chooses. Any other address stands for itself."""
+        if address not in BALANCERS or not self.listening:
+            return address
+        if address == "balancer:sticky":
+            return min(self.listening, key=lambda each: Digest.hash(each.encode(), dialler))
+        self._turn += self.rng.randrange(60) if address == "balancer:random" else 1
+        return sorted(self.listening)[self._turn % len(self.listening)]
 
     def partition(
         self, inside: Iterable[bytes], outside: Iterable[bytes], *, one_way: bool
@@ -267,7 +279,7 @@ class SimTransport:
     ) -> Link:
         try:
             async with asyncio.timeout(timeout):
-                target = await self._connect(address)
+                target = await self._connect(self.network.balance(address, self.peer))
         except TimeoutError:
             raise DialError(f"{address} did not answer within {timeout:g} s") from None
         if expect is not None and target.peer != expect:

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Collection, Coroutine, Iterable
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final, Protocol
 
 from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY
 from mosaik.errors import GroupMismatch, MosaikError
-from mosaik.groups import ConsensusConfig, Group, GroupKey, Groups, SnapshotPolicy
+from mosaik.groups import ConsensusConfig, Group, GroupConfig, GroupKey, Groups, SnapshotPolicy
 from mosaik.groups.bonds.wire import PROTOCOL as BONDS
 from mosaik.groups.config import Observer
-from mosaik.machines import Map, StateMachine
+from mosaik.machines import Map, NoOp, StateMachine
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
@@ -49,6 +51,13 @@ _MANUAL_UPGRADE_RATE: Final = 0.1
 _UPLOAD_RATES: Final = (1_000, 5_000, 64 << 20)
 #: The durations of a call in a worker thread, in virtual seconds. Each process draws one.
 _THREAD_SECONDS: Final = (0.0005, 0.0005, 0.005, 0.02)
+#: With real clients, the virtual seconds between the two joins of a restart. Each restart draws one.
+_JOIN_GAPS: Final = (0.0, 0.0, 0.5, 2.0)
+_FIRST_GROUP: Final = GroupConfig(
+    GroupKey.from_secret("the group that a simulated node joins first"),
+    ConsensusConfig(),
+    NoOp().signature(),
+)
 
 
 class NodeListener(Protocol):
@@ -147,6 +156,7 @@ class SimNode(MonitoredNode):
         observer: Whether the node joins as an observer.
         closing: Whether the application is closing the group in order to exit.
         terminated: Whether the group has terminated in the current process.
+        join_gap: Seconds for which the next process runs only another group. None draws them.
         starts: Number of times that the process was started.
         code_version: The machine version with which the next process starts.
     """
@@ -167,6 +177,7 @@ class SimNode(MonitoredNode):
         self.live_store: SimStore | None = None
         self.worker: SimWorker | None = None
         self.observer = self.closing = self.terminated = False
+        self.join_gap: float | None = None
         self.starts = 0
         self.code_version = 1
         self._context: Final = context
@@ -302,6 +313,7 @@ class SimNode(MonitoredNode):
         await transport.start(host.dispatch)
         await discovery.start()
         groups = self.groups = Groups(host)
+        await self._join_first_group(groups)
         group = self.group = (
             groups.with_key(GROUP_KEY)
             .with_state_machine(self._create_machine())
@@ -313,6 +325,18 @@ class SimNode(MonitoredNode):
         # An application sees a termination on its next call. The simulator must see it immediately.
         group._running.task.add_done_callback(partial(self._on_terminated, loop))  # pyright: ignore[reportPrivateUsage]
         await self._listener.on_joined(self, group)
+
+    async def _join_first_group(self, groups: Groups) -> None:
+        """Show clients another group for a while. It has no replica, because the monitors know only one."""
+        context, gap = self._context, self.join_gap
+        if gap is None and context.scenario.coordination and self.starts > 1:
+            gap = context.rng.choice(_JOIN_GAPS)
+        if gap:
+            context.ledger.counts["restarts with two joins"] += 1
+            acceptor: Any = groups._clients  # pyright: ignore[reportPrivateUsage]
+            running, first = acceptor._groups, SimpleNamespace(config=_FIRST_GROUP, has_ended=False)
+            acceptor._groups = lambda: [first, *running()]
+            await asyncio.sleep(gap)  # virtual time
 
     def _create_machine(self) -> StateMachine[Any, Any, Any]:
         if self._context.scenario.coordination:

@@ -1,0 +1,167 @@
+"""A client finds a working member behind shared and stale addresses, and outlasts passing refusals."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik import Client, Group, GroupKey, Network, Operator
+from mosaik.client import router
+from mosaik.client.search import MemberSearch
+from mosaik.config import Config
+from mosaik.errors import DialError, WrongKey
+from mosaik.groups.clients import acceptor
+from mosaik.groups.clients.wire import Member
+from mosaik.machines import Counter, NoOp, StateMachine
+from mosaik.primitives.ids import PeerId
+from mosaik.transport import MemoryHub
+from tests.client.member import ALONE, KEY
+from tests.client.processes import AnyClient, ClientProcess, Clients, with_clients
+from tests.coordination.cluster import Cluster
+from tests.simulation.world.network import BALANCERS, address_of
+from tests.simulation.world.node import GROUP_KEY, NETWORK_ID, SimNode
+
+OTHER_KEY = GroupKey.from_secret("the key of another group")
+
+
+async def add(client: AnyClient) -> Any:
+    return (await client.execute(Counter.Increment(1))).result
+
+
+def land_on(node: SimNode, clients: Clients, balancer: str) -> ClientProcess:
+    for _ in range(50):
+        process = clients.new(bootstrap=[balancer])
+        process.run(lambda client: client.connect())
+        if process.client.member == node.peer_id:
+            return process
+    raise AssertionError("no client was sent to the node")
+
+
+def restart(cluster: Cluster, node: SimNode, join_gap: float) -> None:
+    node.crash()
+    node.join_gap = join_gap
+    node.start()
+    cluster.run_for(0.1)
+
+
+@pytest.mark.parametrize("balancer", BALANCERS)
+def test_client_of_a_balancer_leaves_a_member_that_is_cut_off(balancer: str) -> None:
+    with with_clients() as (cluster, clients):
+        alone = cluster.followers[0]
+        cluster.isolate(alone)
+        cluster.run_for(10)
+        assert land_on(alone, clients, balancer).run(add) == 1
+
+
+@pytest.mark.parametrize("balancer", BALANCERS[:2])
+def test_client_leaves_a_cut_off_member_although_only_the_balancer_is_reachable(
+    balancer: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(MemberSearch, "learn", lambda *_: None)
+    monkeypatch.setattr(router, "addresses_of", lambda _: [])
+    test_client_of_a_balancer_leaves_a_member_that_is_cut_off(balancer)
+
+
+@pytest.mark.parametrize("balancer", BALANCERS[:2])
+def test_refusal_by_one_node_of_a_balancer_is_not_final(balancer: str) -> None:
+    with with_clients() as (cluster, clients):
+        restart(cluster, cluster.followers[0], join_gap=1000)
+        cluster.run_for(5)
+        assert [clients.new(bootstrap=[balancer]).run(add) for _ in range(9)] == [*range(1, 10)]
+
+
+def test_operator_of_a_balancer_reaches_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MemberSearch, "learn", lambda *_: None)
+    with with_clients() as (_, clients):
+
+        async def ask(client: AnyClient) -> list[str]:
+            options: Any = {"key": GROUP_KEY, "transport": client._make_transport}
+            async with Operator(NETWORK_ID, bootstrap=[BALANCERS[1]], **options) as operator:
+                return [(await operator.status()).role for _ in range(3)]
+
+        assert clients.new().run(ask) == ["leader"] * 3
+
+
+def test_stale_addresses_do_not_delay_a_bootstrap_address_that_comes_back() -> None:
+    with with_clients() as (cluster, clients):
+        node = cluster.followers[0]
+        process = clients.new(node, timeout=60)
+        process.run(add)
+        others = [each for each in cluster.nodes if each is not node]
+        process.cut_off(*others)
+        listening = cluster.world.network.listening
+        stale = {f"stale:{n}": listening[address_of(others[0].peer_id)] for n in range(64)}
+        listening |= stale
+        assert process.client._running is not None
+        process.client._running[2]._search.learn([Member(PeerId.random(), tuple(stale))])
+        node.crash()
+        task = process.start(add)
+        cluster.run_for(2)
+        node.start()
+        started = cluster.now
+        assert cluster.finish(task) == 2
+        assert cluster.now - started < 4  # Dialling all stale addresses takes 19 s.
+
+
+@pytest.mark.parametrize(("was_connected", "join_gap"), [(True, 20), (False, 2)])
+def test_call_waits_between_the_joins_of_nodes_without_data_directory(
+    was_connected: bool, join_gap: float
+) -> None:
+    with with_clients() as (cluster, clients):
+        process = clients.new(timeout=40)
+        if was_connected:
+            process.run(lambda client: client.connect())
+        for node in cluster.nodes:
+            restart(cluster, node, join_gap)
+        assert process.run(add) == 1
+
+
+def test_key_that_was_accepted_is_wrong_once_it_has_been_refused_for_long(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(router, "_CONFIRM_REVERSAL", 5)
+    with with_clients() as (cluster, clients):
+        process = clients.new(timeout=30)
+        process.run(add)
+        for node in cluster.nodes:
+            restart(cluster, node, join_gap=1000)
+        with pytest.raises(WrongKey):
+            process.run(add)
+
+
+def join(
+    network: Network, key: GroupKey, machine: StateMachine[Any, Any, Any]
+) -> Group[Any, Any, Any]:
+    builder = network.groups().with_key(key).with_consensus_config(ALONE)
+    return builder.with_state_machine(machine).with_log_storage("sqlite").join()
+
+
+@pytest.mark.parametrize("first_key", [OTHER_KEY, KEY], ids=["other key", "same key"])
+async def test_node_does_not_refuse_a_new_client_of_a_group_that_it_has_run(
+    first_key: GroupKey, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(acceptor, "_STARTING", 0)
+    monkeypatch.setattr(router, "_CONFIRM_REFUSAL", 0)
+    hub = MemoryHub()
+
+    async def connect(network: Network, key: GroupKey, timeout: float) -> None:
+        options: Any = {"bootstrap": network.addresses, "transport": hub.bind, "timeout": timeout}
+        async with Client("app", key=key, machine=Counter(), **options):
+            pass
+
+    for is_restart in (False, True):
+        options: Any = {"data_dir": tmp_path, "transport": hub.bind, "config": Config()}
+        async with Network("app", **options) as network, join(network, first_key, NoOp()):
+            if not is_restart:
+                with pytest.raises(WrongKey):
+                    await connect(network, GroupKey.generate(), 60)
+                async with join(network, KEY, Counter()) as group:
+                    await group.when().online()
+            with pytest.raises(DialError, match="not running here"):
+                await connect(network, KEY, 0.3)
+            async with asyncio.timeout(30):
+                with pytest.raises(WrongKey):
+                    await connect(network, GroupKey.generate(), 60)
