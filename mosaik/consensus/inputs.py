@@ -32,6 +32,7 @@ class RecoveredState(msgspec.Struct, frozen=True, kw_only=True):
         suspect: The last index of a suspect tail, which is a run of unreadable entries after
             `last_id`; 0 if there is none.
         suspect_term: An upper bound on the terms of the acknowledged entries in that tail.
+        sync_failure: If the store is untrusted after a failed sync, the remedy; otherwise empty.
         snapshot: The recorded snapshot. It must cover all pruned entries.
         applied: The last entry that this process applied before it reopened the store, if any.
         applied_metadata: The summary of the entries up to that one.
@@ -46,6 +47,7 @@ class RecoveredState(msgspec.Struct, frozen=True, kw_only=True):
     recent_entries: Sequence[Entry[Any]] = ()
     suspect: int = 0
     suspect_term: int = 0
+    sync_failure: str = ""
     snapshot: SnapshotRef | None = None
     applied: LogId = LogId()
     applied_metadata: SnapshotMetadata = SnapshotMetadata()

@@ -68,6 +68,7 @@ class Status(Body, frozen=True, tag=1):
         quarantined: Its store was rolled back and no longer takes part.
         first_corrupt: The first index of its suspect tail; 0 if there is none.
         departed: The members that said goodbye and have not reconnected.
+        untrusted: Its store is untrusted after a failed sync.
     """
 
     phase: Phase
@@ -88,6 +89,7 @@ class Status(Body, frozen=True, tag=1):
     first_corrupt: Count = 0
     bootstrap_expect: Count = 1
     departed: tuple[Replica, ...] = ()
+    untrusted: bool = False
 
 
 class BootstrapRequest(Body, frozen=True, tag=2):
@@ -179,6 +181,7 @@ class AppendEntriesReply(Body, frozen=True, tag=7):
         counted: False while the follower has a suspect tail. Its copy must not count towards a
             quorum.
         wall_ms: The follower's wall clock; 0 in a rejection.
+        untrusted: The follower's store is untrusted after a failed sync; see `faults.sync_failure`.
     """
 
     term: Count
@@ -188,6 +191,7 @@ class AppendEntriesReply(Body, frozen=True, tag=7):
     hint: Cursor = Cursor()
     counted: bool = True
     wall_ms: Count = 0
+    untrusted: bool = False
 
 
 class InstallSnapshot(Body, frozen=True, tag=8):

@@ -30,7 +30,7 @@ from msgspec.structs import replace
 
 from mosaik.consensus import messages, quiescence, steady
 from mosaik.consensus.effects import Effects, EventKind, View
-from mosaik.consensus.faults import applied, corrupt_tail, rollback, volatile
+from mosaik.consensus.faults import applied, corrupt_tail, rollback, sync_failure, volatile
 from mosaik.consensus.inputs import (
     Bonded,
     BootstrapGate,
@@ -166,12 +166,13 @@ class Consensus:
         """Process inputs, in order, and expired timers.
 
         `now` is in monotonic seconds. `wall_ms`, in Unix milliseconds, is used only to timestamp entries.
-        After `InternalError` (a broken invariant) or `ClusterLost` (see `faults.applied`), never step the
-        replica again.
+        After `InternalError` (a broken invariant), `ClusterLost` (see `faults.applied`) or `StoragePoisoned`
+        (see `faults.sync_failure`), never step the replica again.
         """
         core = self._core
         core.begin_step(now, wall_ms)
         applied.require_holder(core)
+        sync_failure.require_trusted_voter(core)
         for item in inputs:
             _handle(core, item)
         applied.require_unchanged(core)
@@ -389,6 +390,7 @@ def _on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) -
         core.send_to_peer(sender.peer, core.status(echo=status.nonce))
     rollback.on_status(core, sender, cluster_id, status)
     applied.on_status(core, sender, cluster_id, status)
+    sync_failure.on_status(core, sender, status)
     merge.notify_if_abandoned(core, sender.peer, cluster_id)
     for abandoned, successor in status.abandoned:
         merge.on_abandoned_notice(core, sender, messages.AbandonedNotice(abandoned, successor))

@@ -210,6 +210,16 @@ class Adapter(Protocol):
     #: For each log, the function with which `Batch.commands` decodes. The framework fills it.
     decoders: dict[bytes, Callable[[bytes], Any]]
 
+    @property
+    def name(self) -> str:
+        """A random name that the store keeps from its first commit on."""
+        ...
+
+    @property
+    def revision(self) -> int:
+        """The number of batches that the store is known to have applied."""
+        ...
+
 
 @runtime_checkable
 class SavesCopy(Protocol):

@@ -42,6 +42,7 @@ PART_OWNERS = {
     "durability": "membership/durability.py",
     "recovery": "faults/corrupt_tail.py",
     "applied": "faults/applied.py",
+    "sync_failure": "faults/sync_failure.py",
     "state_loss": "faults/volatile.py",
 }
 #: The parts that are stored in a `Progress` or a `PeerState`, because they share its lifetime.

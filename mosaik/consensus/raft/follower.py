@@ -289,6 +289,12 @@ def _send_ack(core: Core, leader: Replica, round_: int) -> None:
     if round_ > state.acked_round:
         state.acked_round = round_
     reply = AppendEntriesReply(
-        core.term, True, index, round_, counted=not core.suspect, wall_ms=core.wall_ms
+        core.term,
+        True,
+        index,
+        round_,
+        counted=not core.suspect,
+        wall_ms=core.wall_ms,
+        untrusted=bool(core.sync_failure.remedy),
     )
     core.send(leader, reply)

@@ -37,7 +37,7 @@ from mosaik.consensus.messages import AppendEntries, AppendEntriesReply, Install
 from mosaik.consensus.raft import follower
 from mosaik.consensus.state.core import ANY_STATUS, Core
 from mosaik.consensus.state.peers import Progress
-from mosaik.consensus.state.quorum import committed_index, has_majority
+from mosaik.consensus.state.quorum import committed_index, durable_voters, has_majority
 from mosaik.consensus.state.roles import RaftRole
 from mosaik.errors import CodecError
 from mosaik.primitives.entry import EntryKind
@@ -365,6 +365,9 @@ def on_append_entries_reply(core: Core, sender: Replica, reply: AppendEntriesRep
         progress.needs_new_term = not reply.counted and core.log.term_at(match_index) == core.term
         if reply.counted:
             core.record_position(sender, Cursor(reply.term, reply.match_index))
+        if match_index >= progress.match_index and reply.untrusted != progress.untrusted:
+            progress.untrusted = reply.untrusted
+            core.leader.has_new_copies = True
         advanced = progress.acknowledge(match_index, counted=reply.counted)
         if match_index >= core.log.last_pruned.index:
             progress.offered_index = 0
@@ -459,7 +462,19 @@ def _quorum_index(core: Core) -> int:
         # the new configuration. It uses the old one to decide whether its tail can have been committed
         # (`faults.corrupt_tail`), so entries before the change need the old majority as well.
         index = committed_index(voters, indices, core.summary.previous_configuration.voters)
+    if (trusted := _trusted_voters(core)) is not None:
+        index = min(index, max([indices.get(voter, 0) for voter in trusted], default=0))
     return index
+
+
+def _trusted_voters(core: Core) -> list[Replica] | None:
+    """Return the voters of which a quorum needs one (`faults.sync_failure`); None if all are trusted."""
+    untrusted = [replica.peer for replica, each in core.leader.progress.items() if each.untrusted]
+    if core.sync_failure.remedy:
+        untrusted.append(core.me.peer)
+    if not untrusted or all(voter.peer not in untrusted for voter in core.configuration.voters):
+        return None
+    return durable_voters(core.configuration, untrusted)
 
 
 def _is_of_current_term(core: Core, index: int) -> bool:
@@ -478,7 +493,10 @@ def has_quorum(core: Core) -> bool:
     """Return True if a majority has replied within an election timeout (check-quorum, thesis §6.2)."""
     since = core.now - core.parameters.election_timeout
     active = {replica for replica, each in core.leader.progress.items() if each.last_heard >= since}
-    return has_majority(core.configuration.voters, active | {core.me})
+    active.add(core.me)
+    if (trusted := _trusted_voters(core)) is not None and active.isdisjoint(trusted):
+        return False
+    return has_majority(core.configuration.voters, active)
 
 
 def on_timeouts_changed(core: Core, previous_election_timeout: float) -> None:

@@ -48,7 +48,12 @@ from mosaik.consensus.effects import (
 from mosaik.consensus.inputs import RecoveredState
 from mosaik.consensus.messages import AnyBody, CommandStatus, Envelope, Phase, Status, Target
 from mosaik.consensus.parameters import Parameters
-from mosaik.consensus.state.faults import AppliedState, RecoveryState, StateLossState
+from mosaik.consensus.state.faults import (
+    AppliedState,
+    RecoveryState,
+    StateLossState,
+    SyncFailureState,
+)
 from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.consensus.state.log_time import LogClock
@@ -199,6 +204,7 @@ class Core:
         self.recovery = RecoveryState(Cursor(recovered.suspect_term, recovered.suspect), hard.term)
         self.applied = AppliedState()
         self.state_loss = StateLossState()
+        self.sync_failure = SyncFailureState(recovered.sync_failure)
 
     # -- queries ------------------------------------------------------------------------------------
 
@@ -300,6 +306,7 @@ class Core:
             first_corrupt=self.log.last_index + 1 if self.suspect else 0,
             bootstrap_expect=self.parameters.bootstrap_expect,
             departed=tuple(sorted(self.departures.departed)),
+            untrusted=bool(self.sync_failure.remedy),
         )
 
     def _phase(self) -> Phase:

@@ -40,6 +40,18 @@ class AppliedState:
 
 
 @dataclass(slots=True)
+class SyncFailureState:
+    """Which stores are untrusted after a failed sync. Owned by `faults.sync_failure`.
+
+    `remedy` is empty if this replica's store is trusted. `peers` are those whose latest status says that
+    theirs is not.
+    """
+
+    remedy: str = ""
+    peers: set[bytes] = field(default_factory=set[bytes])
+
+
+@dataclass(slots=True)
 class LossCheck:
     """An ongoing check of whether a majority of the voters has lost its state.
 

@@ -47,6 +47,7 @@ class Progress:
         sent_commit: The commit index that the member can derive from the last message.
         positions_sent_at: When it was last sent the acknowledged positions of all members.
         needs_new_term: The member has a suspect tail that only an entry of a later term can clear.
+        untrusted: The member's store was untrusted when it acknowledged ``match_index``.
         needs_snapshot: The member lacks the last pruned entry, so it is sent offers instead of entries.
         offered_index: The last index of the first snapshot offered to it; 0 once it has caught up with the
             pruned entries.
@@ -67,6 +68,7 @@ class Progress:
     sent_commit: int = 0
     positions_sent_at: float = -inf
     needs_new_term: bool = False
+    untrusted: bool = False
     needs_snapshot: bool = False
     offered_index: int = 0
     offered_at: float = -inf

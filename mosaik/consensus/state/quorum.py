@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from enum import Enum
 
-from mosaik.primitives.membership import Replica
+from mosaik.primitives.membership import Configuration, Replica
 
 
 class VoteResult(Enum):
@@ -35,6 +35,12 @@ def committed_index(
     indices = sorted([match.get(voter, 0) for voter in voters])
     index = indices[(len(indices) - 1) // 2]
     return min(index, committed_index(previous_voters, match)) if previous_voters else index
+
+
+def durable_voters(configuration: Configuration, excluded: Collection[bytes]) -> list[Replica]:
+    """Return the voters that have a durable store, except those of the ``excluded`` peers."""
+    volatile = {member.replica for member in configuration.members if member.volatile}
+    return [v for v in configuration.voters if v not in volatile and v.peer not in excluded]
 
 
 def vote_result(voters: Collection[Replica], votes: Mapping[Replica, bool]) -> VoteResult:

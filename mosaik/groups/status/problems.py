@@ -83,6 +83,12 @@ CATALOG: Final = {
         "The end of this node's log is unreadable, so the node does not count towards the quorum.",
         "A leader sends the entries again. If that recurs, check the disk.",
     ),
+    "untrusted_store": (
+        "warning",
+        "A write to this node's store failed, and the store may not survive a failed sync. Commands "
+        "are committed only when a voter with a trusted store has them too.",
+        "Move the log to a new store with `mosaik log copy`. The node's log has the details.",
+    ),
     "snapshot_failed": (
         "warning",
         "The last attempt to take a snapshot failed with {error}, so the log keeps growing.",
@@ -167,6 +173,8 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("cluster_lost")
     if view.suspect_index:
         yield problem("suspect_tail")
+    if running.opened is not None and running.opened.recovered.sync_failure:
+        yield problem("untrusted_store")
     if not running.guard.expects_joins and (logs := running.guard.unserved_logs()):
         yield problem("unserved_logs", groups=format_some([short(each.group) for each in logs]))
     if running.snapshots.last_error:

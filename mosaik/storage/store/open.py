@@ -29,6 +29,8 @@ from mosaik.errors import MosaikError, StorageFull, StorageLocked, StorageUnavai
 from mosaik.storage.engine import INTERRUPTS, Engine, Fenced, Layout, Probe, SavesCopy
 from mosaik.storage.store.crash_recovery import is_complete
 from mosaik.storage.store.fork_safety import close_engine, register_engine
+from mosaik.storage.store.format.metadata import STORE_KEY
+from mosaik.storage.store.format.sync_failure import SyncFailure
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.ownership import claim
 from mosaik.storage.store.rollback import claim_remote_store
@@ -215,7 +217,8 @@ def open_engine_store(
             held.callback(StoreLock(sidecars.lock).release)
         engine = register_engine(connect())
         undo.callback(close_engine, engine)
-        engine.sync()
+        sync_failure = _sync(engine, mark, url)
+        is_new = sync_failure.is_untrusted and engine.meta(STORE_KEY) is None
         watermark: Watermark | None
         if remote_watermark is not None and isinstance(engine, Fenced):
             record, watermark = claim_remote_store(engine, engine, peer, url, remote_watermark)
@@ -224,8 +227,16 @@ def open_engine_store(
             record, watermark = claim(engine, peer, url, path)
         if watermark is not None:
             held.callback(watermark.close)
+        if is_new:  # The record is that of an earlier store in this place.
+            sync_failure.remove()
         store = EngineStore(
-            engine, key=key, url=url, record=record, watermark=watermark, released=held.close
+            engine,
+            key=key,
+            url=url,
+            record=record,
+            watermark=watermark,
+            released=held.close,
+            sync_failure=sync_failure,
         )
         if (
             isinstance(engine, SavesCopy)
@@ -235,6 +246,18 @@ def open_engine_store(
             engine.discard_saved_copy()
         undo.pop_all()
     return store
+
+
+def _sync(engine: Engine, watermark: Path | None, url: str) -> SyncFailure:
+    """Call `Engine.sync`, which may fail like any other write."""
+    sync_failure = SyncFailure(engine, watermark, url)
+    sync_failure.load()
+    try:
+        engine.sync()
+    except BaseException as error:
+        sync_failure.record(error)
+        raise
+    return sync_failure
 
 
 @contextmanager

@@ -54,6 +54,7 @@ from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
 from mosaik.storage.store.fork_safety import ForkSafeLock, close_engine
 from mosaik.storage.store.format.metadata import LogRecord, StoreRecord, log_record
 from mosaik.storage.store.format.segments import ReadSegments, all_segments
+from mosaik.storage.store.format.sync_failure import SyncFailure
 from mosaik.storage.store.format.watermark import Header, Mark, Watermark
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.ownership import (
@@ -86,7 +87,9 @@ class EngineStore:
         record: StoreRecord,
         watermark: Watermark | None,
         released: Callable[[], None],
+        sync_failure: SyncFailure | None = None,
     ) -> None:
+        self.sync_failure: Final = sync_failure or SyncFailure(engine, None, url)
         self.url: Final = url
         self.record = record
         self.catalog: Final = LogCatalog(engine, watermark, url)
@@ -129,6 +132,8 @@ class EngineStore:
                 self._slots[identity.group] = slot
             check_components(identity, slot.identity, self.url)
             slot.released = False
+            if self.sync_failure.is_untrusted:
+                self._record_outside([slot])
             return GroupLog(self, slot, decode)
 
     def logs(self) -> list[LogIdentity]:
@@ -426,6 +431,11 @@ class EngineStore:
 
     def _open(self, engine: Engine, identity: LogIdentity) -> LogSlot:
         record = self.catalog.find(identity.group) or self._create_log(engine, identity)
+        if self.sync_failure.is_untrusted:
+            if known := self.sync_failure.acknowledged(record, self.catalog.mark(identity.group)):
+                self.resume_log(known)
+            if resumed := self._slots.get(identity.group):
+                return resumed
         state = self.catalog.state(record)
         if state.ends_before_snapshot and self._discard_covered(engine, identity.group):
             # The suspect tail began among the entries that the snapshot replaces.
@@ -541,6 +551,19 @@ class EngineStore:
         for slot, plan in plans:
             slot.state = plan.new_state
             self.acknowledge(slot.identity.group, plan.new_state.mark)
+        if self.sync_failure.is_untrusted:
+            self._record_outside([slot for slot, _ in plans])
+
+    def _record_outside(self, slots: Sequence[LogSlot]) -> None:
+        """Record what an untrusted store is about to acknowledge, so that no loss of it goes unnoticed."""
+        try:
+            for slot in slots:
+                self.sync_failure.save(slot, self.record.store)
+            if self._watermark is not None:
+                self._watermark.flush()
+        except OSError as error:  # Not `StorageFull`, even for a full disk: the batch is written.
+            self._mark_poisoned(error)
+            raise self._poisoned_error() from error
 
     @contextmanager
     def _restore_mark_if_full(self, group: bytes, mark: Mark) -> Generator[None]:
@@ -586,6 +609,8 @@ class EngineStore:
         except StorageFull:
             raise
         except BaseException as error:  # The outcome of an interrupted commit is unknown, too.
+            if not isinstance(error, StorageLocked):
+                self.sync_failure.record(error)
             self._mark_poisoned(error)
             if isinstance(error, StorageLocked):
                 raise  # Nothing was written: another process owns the store now.

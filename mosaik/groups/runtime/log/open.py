@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
+
+from msgspec.structs import replace
 
 from mosaik.consensus import RecoveredState
 from mosaik.errors import (
@@ -41,6 +44,7 @@ from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import is_memory_url
 
 T = TypeVar("T")
+_logger = logging.getLogger("mosaik.groups")
 
 
 #: Limits on the most recent entries that the core starts with in memory.
@@ -364,7 +368,11 @@ async def open_log(
             check.accept(log)
         if previous is not None:
             _require_continuation(previous, log)
-        return OpenedLog(writer, log, identity, recover(log, node.peer), check)
+        remedy = writer.store.shared.sync_failure.remedy
+        if remedy:
+            _logger.warning("%s: the store is untrusted since a write failed. %s", config, remedy)
+        recovered = replace(recover(log, node.peer), sync_failure=remedy)
+        return OpenedLog(writer, log, identity, recovered, check)
 
     def work() -> OpenedLog:
         _require_durability(choice, node, writer.store)

@@ -145,8 +145,11 @@ class StorageEngine:
 
     @property
     def name(self) -> str:
-        """A random name that the store keeps from its first commit on."""
         return self._state.name
+
+    @property
+    def revision(self) -> int:
+        return self._state.revision
 
     def sync(self) -> None:
         """Write one batch, whose sync also covers a commit that a killed process left unsynced."""

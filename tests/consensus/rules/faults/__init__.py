@@ -1,5 +1,11 @@
 """Rules of `mosaik.consensus.faults`."""
 
-from tests.consensus.rules.faults import corrupt_tail, restarts, rollback, two_volatile_voters
+from tests.consensus.rules.faults import (
+    corrupt_tail,
+    restarts,
+    rollback,
+    sync_failure,
+    two_volatile_voters,
+)
 
-__all__ = ["corrupt_tail", "restarts", "rollback", "two_volatile_voters"]
+__all__ = ["corrupt_tail", "restarts", "rollback", "sync_failure", "two_volatile_voters"]

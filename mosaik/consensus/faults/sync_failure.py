@@ -1,0 +1,40 @@
+"""Replicas whose store is untrusted: a sync has failed, and a power loss may drop any later write.
+
+Theory of operation
+-------------------
+Such a replica votes, leads and counts towards a majority like any other. That is safe for elections, because
+its term, its vote and the length of its log are recorded outside the store. Entries that it loses become a
+suspect tail (`corrupt_tail`). But a leader can send them again only if another replica has them.
+
+So an entry is committed only when a *trusted* voter is among those that store it (`raft.leader`): one that is
+durable and whose store has not failed. Every acknowledgement says whether the store is trusted. If no voter
+is, nothing can ever be committed, and the replica stops.
+"""
+
+from __future__ import annotations
+
+from mosaik.consensus.messages import Status
+from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.quorum import durable_voters
+from mosaik.errors import StoragePoisoned
+from mosaik.primitives.membership import Replica
+
+
+def on_status(core: Core, sender: Replica, status: Status) -> None:
+    """Record whether a peer's store is trusted. That outlasts its bond, because it may stop first."""
+    core.sync_failure.peers.discard(sender.peer)
+    if status.untrusted:
+        core.sync_failure.peers.add(sender.peer)
+
+
+def require_trusted_voter(core: Core) -> None:
+    """Raise `StoragePoisoned` if this replica's store is untrusted, and no voter has a trusted one."""
+    state = core.sync_failure
+    # With a suspect tail, the replica may not know the current voters.
+    if not state.remedy or core.suspect or not core.configuration.voters:
+        return
+    if not durable_voters(core.configuration, state.peers | {core.me.peer}):
+        raise StoragePoisoned(
+            "a write to this node's store failed, and the store does not declare that it survives a failed "
+            f"sync. No voter has a trusted store, so a power loss could undo new commands. {state.remedy}"
+        )

@@ -1,0 +1,173 @@
+"""The record of a failed sync in a store that does not declare `Capability.SYNC_FAILURE_SAFE`.
+
+Theory of operation
+-------------------
+After a failed sync the kernel may keep pages that it never writes. The reopened store looks complete, and
+later syncs succeed. Yet a power loss drops those pages, and with them everything that follows them in a
+write-ahead log. Writing the entries again does not help, because the copies follow that hole too. So the
+store stays *untrusted* for as long as it is used, and a directory beside its watermark says so.
+
+An untrusted store keeps its log, term and vote, and goes on working. Two rules make that safe:
+
+- No entry is committed unless a trusted store has it (`mosaik.consensus.faults.sync_failure`).
+- The replica knows exactly what its store loses. Before a batch is acknowledged, the log's record is saved
+  in the directory and the watermark is flushed. After a loss, `EngineStore.resume_log` restores the term
+  and vote from there, and makes the missing entries a suspect tail, which a leader sends again.
+
+A write also fails for other reasons, such as a lost connection. So the record of a `Storage` is provisional
+unless the error speaks of I/O. It is removed if the reopened store shows that the batch was not applied,
+because the store then serves only what it has synced.
+
+A sync that fails just as the process is killed goes unrecorded. A remote store of a node without a data
+directory has no watermark, and its record ends with the process.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from shlex import quote
+from typing import Final
+
+from mosaik._util.fs import make_directory, sync_directory
+from mosaik.primitives.position import IndexRange
+from mosaik.storage.contract import Capability
+from mosaik.storage.engine import Adapter, Engine
+from mosaik.storage.store.format.metadata import LogRecord, log_record
+from mosaik.storage.store.format.watermark import Mark
+from mosaik.storage.store.state import LogSlot, LogState
+
+#: Drivers have no common type for EIO. A false match errs on the safe side.
+_IO_ERROR: Final = re.compile(r"i[/_]?o[ _]?err|\beio\b|input/output|(?<!a)sync", re.IGNORECASE)
+#: The file that makes a record provisional. It holds the store's revision before the failed batch.
+_PROVISIONAL: Final = "revision"
+
+#: The contents of that file, or nothing, for each store that failed in this process. The disk that has just
+#: failed may refuse the directory, too.
+_failed: Final[dict[object, str]] = {}
+
+
+class SyncFailure:
+    """Whether one open store is untrusted. The methods raise `OSError`, except for `record`."""
+
+    def __init__(self, engine: Engine, watermark: Path | None, url: str) -> None:
+        self._engine: Final = engine
+        self._url: Final = url
+        self._capabilities: Final = engine.describe().capabilities
+        self.directory: Final = watermark.with_suffix(".sync-failure") if watermark else None
+        self._key: Final = self.directory or (engine.name if isinstance(engine, Adapter) else url)
+        self._saved: dict[bytes, tuple[bytes, int]] = {}
+        self.is_untrusted = False
+
+    def record(self, error: BaseException) -> None:
+        """Record that a write has raised an error. Call this before the store's lock is released."""
+        # A store that is not power-safe has promised nothing that the failure could break.
+        at_stake = {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE} & self._capabilities
+        if at_stake != {Capability.POWER_SAFE}:
+            return
+        _failed[self._key] = "" if self.is_untrusted or _is_io_error(error) else self._revision()
+        with suppress(OSError):  # `load` tries again.
+            self._write_record()
+
+    def load(self) -> None:
+        """Find out whether the store is untrusted. Call this before its first write."""
+        if (revision := _failed.get(self._key)) is None:
+            if self.directory is None or not self.directory.exists():
+                return
+            path = self.directory / _PROVISIONAL
+            revision = path.read_text(errors="replace") if path.exists() else ""
+        is_safe = Capability.SYNC_FAILURE_SAFE in self._capabilities
+        if is_safe or (revision and revision == self._revision()):
+            self.remove()
+            return
+        self.is_untrusted, _failed[self._key] = True, ""
+        self._write_record()
+
+    def remove(self) -> None:
+        """Trust the store again."""
+        if self.directory is not None and self.directory.exists():
+            shutil.rmtree(self.directory)
+            sync_directory(self.directory.parent)
+        _failed.pop(self._key, None)
+        self.is_untrusted = False
+
+    def _revision(self) -> str:
+        return str(self._engine.revision) if isinstance(self._engine, Adapter) else ""
+
+    def _write_record(self) -> None:
+        if self.directory is None:
+            return
+        make_directory(self.directory)
+        path = self.directory / _PROVISIONAL
+        if revision := _failed[self._key]:
+            _replace_file(path, revision.encode())
+        else:
+            path.unlink(missing_ok=True)
+            sync_directory(self.directory)
+        del _failed[self._key]
+
+    def save(self, slot: LogSlot, store: bytes) -> None:
+        """Save a log's record durably, if it has changed."""
+        group, state = slot.identity.group, slot.state
+        version = state.hard_state.store, state.revision
+        if self.directory is not None and self._saved.get(group) != version:
+            record = state.record(store, slot.identity)
+            _replace_file(self.directory / group.hex(), log_record.encode(record))
+            self._saved[group] = version
+
+    def acknowledged(self, stored: LogRecord, mark: Mark) -> LogSlot | None:
+        """Return a log as it was last acknowledged; None if that was not saved or a tool has replaced it."""
+        path = self.directory / stored.identity.group.hex() if self.directory else None
+        if path is None or not path.exists():
+            return None
+        saved = log_record.decode(path.read_bytes(), url=self._url)
+        if saved.hard_state.store != stored.hard_state.store:
+            return None
+        last = max(mark.last_id, saved.last_pruned, key=lambda each: each.index)
+        state = LogState(
+            hard_state=saved.hard_state,
+            last_pruned=saved.last_pruned,
+            last_id=last,
+            term_starts=saved.term_starts,
+            snapshot=saved.snapshot,
+            suspect=IndexRange(last.index + 1, saved.suspect)
+            if saved.suspect > last.index
+            else None,
+            suspect_term=saved.suspect_term,
+            revision=saved.revision,
+            faulty_index=saved.faulty_index,
+        )
+        return LogSlot(saved.identity, state)
+
+    @property
+    def remedy(self) -> str:
+        """How an operator makes the store trusted again; empty if it is trusted."""
+        if not self.is_untrusted:
+            return ""
+        clear = f"delete {self.directory}" if self.directory else "restart the process"
+        return (
+            "Check the disk. Stop the node, but not its machine, move the log to a new store with "
+            f"`mosaik log copy {quote(self._url)} NEW_URL --data-dir DIR`, and start the node on that. "
+            f"Only if the logged error was not a failure of the disk, {clear} instead"
+        )
+
+
+def _is_io_error(error: BaseException) -> bool:
+    # Not the adapter's own message, which has the names of the application's class and file.
+    while error.__cause__ is not None:
+        error = error.__cause__
+    return getattr(error, "errno", None) == errno.EIO or bool(_IO_ERROR.search(repr(error)))
+
+
+def _replace_file(path: Path, content: bytes) -> None:
+    draft = path.with_suffix(".new")
+    with draft.open("wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+    draft.replace(path)
+    sync_directory(path.parent)
