@@ -3,13 +3,14 @@
 import sqlite3
 from collections.abc import Iterable
 
-from mosaik.storage import Batch
+from mosaik.storage import Batch, Capability
 
 
 class Journal:
     """A log store in one SQLite file."""
 
     durable = True  # write() returns after the data is synced
+    capabilities = frozenset(Capability)  # only if `mosaik storage check` verifies them all
 
     def __init__(self, path: str) -> None:
         self.path = path  # mosaik keeps its lock and watermark beside it

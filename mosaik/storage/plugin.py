@@ -83,6 +83,11 @@ class Plugin(ABC, Generic[O]):
         self.scheme: Final = scheme
         self.options: Final = options
 
+    def options_of(self, url: StorageURL) -> type[msgspec.Struct]:
+        """Return the struct of a URL's options. Override this if they depend on the URL."""
+        del url
+        return self.options
+
     @abstractmethod
     def open(self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes) -> Store:
         """Open the store, and create it if it does not exist. See `mosaik.storage.open_storage`."""

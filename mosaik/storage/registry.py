@@ -203,10 +203,10 @@ def _resolve(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.
             raise ConfigError(
                 f"{plugin.scheme} storage wraps no other backend, so no plus sign may follow it"
             )
-    check_option_names(url, [plugin.options for plugin in plugins])
+    check_option_names(url, [plugin.options_of(url) for plugin in plugins])
     plugin = plugins[0]
     if not plugin.wraps:
-        return plugin, url, read_options(url, plugin.options)
+        return plugin, url, read_options(url, plugin.options_of(url))
     own = option_names(plugin.options)
     own_query = {name: value for name, value in url.query.items() if name in own}
     inner_query = {name: value for name, value in url.query.items() if name not in own}

@@ -16,6 +16,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, closing, contextmanager
+from functools import lru_cache
 from glob import escape
 from pathlib import Path
 from pkgutil import resolve_name
@@ -48,7 +49,7 @@ class _NoOptions(msgspec.Struct, frozen=True):
 class _PythonOptions(msgspec.Struct, frozen=True):
     """Options of a ``python://`` URL: the `Storage` class, as ``module:Class``."""
 
-    name: str = msgspec.field(name="class")
+    class_: str = msgspec.field(name="class")
 
 
 def class_url(name: str, path: str) -> str:
@@ -129,6 +130,11 @@ class ClassPlugin(Plugin[Any]):
         self._cls = cls
         self.delegates = cls is None
 
+    def options_of(self, url: StorageURL) -> type[msgspec.Struct]:
+        if self._cls is not None or "class" not in url.query or len(url.query) == 1:
+            return self.options
+        return _options_of(_import_class(url.query["class"]), _PythonOptions)
+
     def open(
         self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None, peer: bytes
     ) -> Store:
@@ -173,7 +179,7 @@ class ClassPlugin(Plugin[Any]):
         self, url: StorageURL, options: msgspec.Struct, data_dir: Path | None
     ) -> Storage[Any]:
         keywords = msgspec.structs.asdict(options)
-        cls = self._cls or _import_class(keywords.pop("name"))
+        cls = self._cls or _import_class(keywords.pop("class_"))
         arguments: list[str] = []
         if url.host:
             arguments = [msgspec.structs.replace(url, query={}).text(password=True)]
@@ -218,7 +224,8 @@ def _location_of(cls: type) -> inspect.Parameter | None:
     return first if first is not None and first.kind <= first.POSITIONAL_OR_KEYWORD else None
 
 
-def _options_of(cls: type) -> type[msgspec.Struct]:
+@lru_cache  # Only instances of one struct type can be equal.
+def _options_of(cls: type, base: type[msgspec.Struct] = _NoOptions) -> type[msgspec.Struct]:
     """Return a struct of the constructor's other parameters. One without a type or default is a string."""
     try:
         signature = inspect.signature(cls, eval_str=True)
@@ -235,7 +242,7 @@ def _options_of(cls: type) -> type[msgspec.Struct]:
             default: object = each.default
             of = Any if required or default is None else type(default)
         fields.append((each.name, of) if required else (each.name, of, each.default))
-    return msgspec.defstruct("Options", fields, frozen=True, kw_only=True)
+    return msgspec.defstruct("Options", fields, bases=(base,), frozen=True, kw_only=True)
 
 
 def _sidecars_of(store: Storage[Any]) -> SidecarFiles | None:

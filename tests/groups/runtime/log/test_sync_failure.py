@@ -197,6 +197,8 @@ async def test_untrusted_majority_recovers_from_its_peer_after_a_power_loss(
         groups = [join(node, store, 3) for node, store in zip(nodes, stores, strict=True)]
         for number, group in enumerate(groups, 1):
             assert await increment(group) >= acknowledged + number
+        for group in groups:
+            await group.close()
     assert caplog.text.count("was rolled back: the log of group") == 2
 
 

@@ -443,6 +443,7 @@ class Configured(Journal):
         self.made.append((where, timeout, token))
         super().__init__(where if where.startswith("/") else ":memory:")
         self.durable = where.startswith("/")
+        self.capabilities = frozenset(Capability if self.durable else ())
 
 
 @pytest.fixture
@@ -480,10 +481,18 @@ def test_url_options_are_constructor_arguments(tmp_path: Path) -> None:
         opened(f"configured://{tmp_path}/j?timout=2")
 
 
+def test_python_url_options_are_constructor_arguments(tmp_path: Path) -> None:
+    url = f"python://{tmp_path}/j?class={__name__}:Configured&timeout=2.5"
+    with opened(url), opened(url):
+        assert Configured.made[-1] == (f"{tmp_path}/j", 2.5, "")
+    with pytest.raises(ConfigError, match="did you mean timeout"):
+        opened(url.replace("timeout=", "timout="))
+
+
 @pytest.mark.usefixtures("entry_points")
 def test_list_shows_the_declaration_of_a_class_or_its_problem() -> None:
     backends = {each.scheme: each for each in list_backends()}
-    assert set(backends["journal"].declares) == set(Capability) - {Capability.SYNC_FAILURE_SAFE}
+    assert set(backends["journal"].declares) == set(Capability)
     assert "lacks the methods state(), close()" in backends["incomplete"].problem
 
 
