@@ -170,7 +170,7 @@ async def _snapshot_row(attribute: str, label: str, keys: int) -> str:
         builder = network.groups().with_key(GroupKey.generate()).with_consensus_config(config)
         async with builder.with_state_machine(_Large()).join() as group:
             for start in range(0, keys, 10_000):
-                await group.execute_once(_Large.write(attribute, start, min(keys, start + 10_000)))
+                await group.execute(_Large.write(attribute, start, min(keys, start + 10_000)))
             for _ in range(3):
                 gc.collect()  # Filling the state has made a full collection due.
                 stalls, started = [0.0], time.perf_counter()

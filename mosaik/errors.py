@@ -29,8 +29,6 @@ MosaikError
 │   ├── OutcomeUnknown            the request may have been applied
 │   ├── CommandFailed             the command raised an exception; it had no effect
 │   ├── BatchRejected             a batch was applied, and the machine rejected some of it
-│   ├── SequenceConflict          the sequence number was used for another command
-│   ├── SessionExpired            the group no longer knows the session
 │   ├── ResultUnavailable         the command was applied, but its result is no longer known
 │   ├── QueryOffline              the query timed out; retrying is safe
 │   ├── Compacted                 the events after a revision are no longer kept
@@ -45,6 +43,8 @@ MosaikError
 │   ├── ClusterLost               a volatile majority lost its log, or the store was rolled back
 │   └── GroupTerminated           the group has stopped on this node
 ├── Rejected                      the state machine refused a command or query; the group continues
+│   ├── IdempotencyConflict       the idempotency key was used for a different command
+│   ├── IdempotencyKeysFull       the group cannot remember another idempotency key yet
 │   └── OutOfRange                a collection has no such index, or nothing to pop
 └── InternalError                 an invariant is broken: a bug in mosaik
 ```
@@ -75,6 +75,8 @@ __all__ = [
     "GroupError",
     "GroupMismatch",
     "GroupTerminated",
+    "IdempotencyConflict",
+    "IdempotencyKeysFull",
     "InternalError",
     "InvalidBatch",
     "InvalidSnapshot",
@@ -91,8 +93,6 @@ __all__ = [
     "QueryOffline",
     "Rejected",
     "ResultUnavailable",
-    "SequenceConflict",
-    "SessionExpired",
     "SnapshotUnavailable",
     "StorageClosed",
     "StorageError",
@@ -324,8 +324,8 @@ class Offline(GroupError):
 class OutcomeUnknown(GroupError):
     """The commands may or may not have been applied.
 
-    The leader changed or stopped responding while they were in flight. A retry can apply them
-    twice, unless they are sent in a session.
+    They timed out or their session expired while they were in flight, or the leader failed during a
+    ``feed``. A retry can apply them twice, unless it repeats an ``idempotency_key``.
 
     Attributes:
         commands: The commands as the caller submitted them.
@@ -359,27 +359,11 @@ class BatchRejected(GroupError):
         self.results = list(results)
 
 
-class SequenceConflict(GroupError):
-    """The session already used this sequence number for another command. This command was not applied."""
-
-
-class SessionExpired(GroupError):
-    """The group no longer knows the session. It applies no further commands of that session.
-
-    Attributes:
-        may_have_applied: False if the command that raised this error was certainly not applied.
-    """
-
-    def __init__(self, message: str, *, may_have_applied: bool = True) -> None:
-        super().__init__(message)
-        self.may_have_applied = may_have_applied
-
-
 class ResultUnavailable(GroupError):
-    """A session's command was applied, but its cached result could not be restored from a snapshot.
+    """The command was applied, but its result was not kept for the retry, or cannot be sent.
 
     Attributes:
-        index: The log index at which the command was applied.
+        index: The log index at or before which the command was applied.
     """
 
     def __init__(self, message: str, *, index: int) -> None:
@@ -498,6 +482,14 @@ class Rejected(MosaikError):
     same class, arguments and attributes. A client in another process must have imported the subclass;
     otherwise it receives the nearest base class that it knows.
     """
+
+
+class IdempotencyConflict(Rejected):
+    """The idempotency key was used for a different command. This command was not applied."""
+
+
+class IdempotencyKeysFull(Rejected):
+    """The group remembers as many idempotency keys as it can. The command was not applied."""
 
 
 class OutOfRange(Rejected, IndexError):

@@ -43,8 +43,8 @@ app = create_app(Seats())
 
 @app.post("/reservations", status_code=201)
 async def reserve(order: Order, group: Replica) -> Reservation:
-    """Reserve a seat. `execute_once` retries through a change of leader, and applies the order once."""
-    return (await group.execute_once(Seats.reserve(order))).result
+    """Reserve a seat. `execute` retries through a change of leader, and applies the order once."""
+    return (await group.execute(Seats.reserve(order))).result
 
 
 @app.get("/reservations")

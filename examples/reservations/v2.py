@@ -66,14 +66,14 @@ app = create_app(Seats())
 
 @app.post("/reservations", status_code=201)
 async def reserve(order: Order, group: Replica) -> Reservation:
-    """Reserve a seat. `execute_once` retries through a change of leader, and applies the order once."""
-    return (await group.execute_once(Seats.reserve(order))).result
+    """Reserve a seat. `execute` retries through a change of leader, and applies the order once."""
+    return (await group.execute(Seats.reserve(order))).result
 
 
 @app.delete("/reservations/{seat}")
 async def cancel(seat: str, group: Replica) -> Reservation:
     """Cancel a reservation, and return it."""
-    return (await group.execute_once(Seats.release(seat))).result
+    return (await group.execute(Seats.release(seat))).result
 
 
 @app.get("/reservations")

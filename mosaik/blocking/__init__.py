@@ -30,7 +30,7 @@ from mosaik.blocking.collections import (
     VecReader,
 )
 from mosaik.blocking.coordination import KV, Election, Lease, Lock, LockLease, Watch, watch
-from mosaik.blocking.group import Group, Session, When
+from mosaik.blocking.group import Group, When
 from mosaik.blocking.network import Network
 
 __all__ = [
@@ -52,7 +52,6 @@ __all__ = [
     "OnceReader",
     "PriorityQueue",
     "PriorityQueueReader",
-    "Session",
     "Set",
     "SetReader",
     "Vec",

@@ -12,7 +12,7 @@ from mosaik.blocking.handle import Attribute, Closing, call, waits
 from mosaik.blocking.loop import current
 from mosaik.config import DEFAULT_GROUP
 from mosaik.groups.key import GroupKey
-from mosaik.groups.results import AppliedRange, Consistency
+from mosaik.groups.results import AppliedRange, Consistency, QueryResultAt
 from mosaik.machines.calls import Returning
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest, PeerId
@@ -49,7 +49,6 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
         key: GroupKey,
         machine: StateMachine[C, Q, R],
         timeout: Seconds = 10.0,
-        exactly_once: bool = True,
         identity: SecretKey | str | os.PathLike[str] | None = None,
         tickets: Sequence[Ticket] | Callable[[], Sequence[Ticket]] = (),
         validators: Sequence[TicketValidator] = (),
@@ -62,7 +61,6 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
                 key=key,
                 machine=machine,
                 timeout=timeout,
-                exactly_once=exactly_once,
                 identity=identity,
                 tickets=tickets,
                 validators=validators,
@@ -113,12 +111,27 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
     read_events = waits(aio.Client[C, Q, R].read_events)
 
     @overload
-    def execute(self, command: Returning[C, T], *, timeout: Seconds | None = ...) -> Applied[T]: ...
+    def execute(
+        self,
+        command: Returning[C, T],
+        *,
+        timeout: Seconds | None = ...,
+        idempotency_key: str | None = ...,
+    ) -> Applied[T]: ...
     @overload
-    def execute(self, command: C, *, timeout: Seconds | None = ...) -> Applied[R]: ...
-    def execute(self, command: Any, *, timeout: Seconds | None = None) -> Applied[Any]:
+    def execute(
+        self, command: C, *, timeout: Seconds | None = ..., idempotency_key: str | None = ...
+    ) -> Applied[R]: ...
+    def execute(
+        self, command: Any, *, timeout: Seconds | None = None, idempotency_key: str | None = None
+    ) -> Applied[Any]:
         """Replicate a command exactly once; see `mosaik.Client.execute`."""
-        return call(self, lambda client: client.execute(command, timeout=timeout))
+        return call(
+            self,
+            lambda client: client.execute(
+                command, timeout=timeout, idempotency_key=idempotency_key
+            ),
+        )
 
     @overload
     def execute_many(
@@ -158,6 +171,28 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
     ) -> Any:
         """Run a read-only query on a member; see `mosaik.Client.query`."""
         return call(self, lambda client: client.query(query, consistency, timeout=timeout))
+
+    @overload
+    def query_at(
+        self,
+        query: Returning[Q, T],
+        consistency: Consistency = ...,
+        *,
+        timeout: Seconds | None = ...,
+    ) -> QueryResultAt[T]: ...
+    @overload
+    def query_at(
+        self, query: Q, consistency: Consistency = ..., *, timeout: Seconds | None = ...
+    ) -> QueryResultAt[R]: ...
+    def query_at(
+        self,
+        query: Any,
+        consistency: Consistency = Consistency.STRONG,
+        *,
+        timeout: Seconds | None = None,
+    ) -> QueryResultAt[Any]:
+        """Run a `query`, and return its ``.result`` with the index of the state, ``.state_position``."""
+        return call(self, lambda client: client.query_at(query, consistency, timeout=timeout))
 
     def __enter__(self) -> Self:
         try:

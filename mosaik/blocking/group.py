@@ -1,17 +1,17 @@
-"""The blocking forms of `mosaik.Group`, its sessions and its conditions."""
+"""The blocking forms of `mosaik.Group` and its conditions."""
 
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 from typing import Any, Generic, TypeVar, overload
 
-from mosaik.blocking.handle import Attribute, Closing, Handle, call, iterate, read, reads, waits
+from mosaik._util.validation import Seconds
+from mosaik.blocking.handle import Attribute, Closing, Handle, call, iterate, read, waits
 from mosaik.groups import group as aio
-from mosaik.groups import session as aio_session
 from mosaik.groups import when as aio_when
 from mosaik.groups.config import ConsensusConfig, GroupConfig
-from mosaik.groups.results import AppliedRange, Consistency
-from mosaik.machines.calls import Command, Returning
+from mosaik.groups.results import AppliedRange, Consistency, QueryResultAt
+from mosaik.machines.calls import Returning
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index
 
@@ -63,28 +63,6 @@ class When(Handle[aio_when.When]):
         return LogWatcher(read(self, aio_when.When.log), timeout=self._timeout)
 
 
-class Session(Closing[aio_session.Session[C, Q, R]], Generic[C, Q, R]):
-    """A session for exactly-once commands; see `mosaik.groups.Session`. `Group.session` opens one."""
-
-    id = Attribute[int]()
-    next_sequence = Attribute[int]()
-    reserve = reads(aio_session.Session[C, Q, R].reserve)
-
-    @overload
-    def execute(
-        self, command: Returning[C, T], *, sequence: int | None = ..., timeout: float | None = ...
-    ) -> Applied[T]: ...
-    @overload
-    def execute(
-        self, command: C, *, sequence: int | None = ..., timeout: float | None = ...
-    ) -> Applied[R]: ...
-    def execute(
-        self, command: Any, *, sequence: int | None = None, timeout: float | None = None
-    ) -> Applied[Any]:
-        """Replicate a command exactly once, retrying until its result is known."""
-        return call(self, lambda each: each.execute(command, sequence=sequence, timeout=timeout))
-
-
 class Group(Closing[aio.Group[C, Q, R]], Generic[C, Q, R]):
     """A group that runs in this process. It has the methods and errors of `mosaik.Group`.
 
@@ -125,29 +103,42 @@ class Group(Closing[aio.Group[C, Q, R]], Generic[C, Q, R]):
         return When(read(self, lambda group: group.when()), timeout=timeout)
 
     @overload
-    def execute(self, command: Returning[C, T]) -> Applied[T]: ...
+    def execute(
+        self,
+        command: Returning[C, T],
+        *,
+        timeout: Seconds | None = ...,
+        idempotency_key: str | None = ...,
+    ) -> Applied[T]: ...
     @overload
-    def execute(self, command: C) -> Applied[R]: ...
-    def execute(self, command: Any) -> Applied[Any]:
-        """Replicate a command and wait until this node has applied it."""
-        return call(self, lambda group: group.execute(command))
+    def execute(
+        self, command: C, *, timeout: Seconds | None = ..., idempotency_key: str | None = ...
+    ) -> Applied[R]: ...
+    def execute(
+        self, command: Any, *, timeout: Seconds | None = None, idempotency_key: str | None = None
+    ) -> Applied[Any]:
+        """Replicate a command exactly once, and wait until this node has applied it."""
+        return call(
+            self,
+            lambda group: group.execute(command, timeout=timeout, idempotency_key=idempotency_key),
+        )
 
     @overload
-    def execute_many(self, commands: Sequence[Returning[C, T]]) -> AppliedRange[T]: ...
+    def execute_many(
+        self, commands: Sequence[Returning[C, T]], *, timeout: Seconds | None = ...
+    ) -> AppliedRange[T]: ...
     @overload
-    def execute_many(self, commands: Sequence[C]) -> AppliedRange[R]: ...
-    def execute_many(self, commands: Sequence[Any]) -> AppliedRange[Any]:
-        """Replicate commands in order and wait until this node has applied all of them."""
-        applied: AppliedRange[Any] = call(self, lambda group: group.execute_many(commands))
+    def execute_many(
+        self, commands: Sequence[C], *, timeout: Seconds | None = ...
+    ) -> AppliedRange[R]: ...
+    def execute_many(
+        self, commands: Sequence[Any], *, timeout: Seconds | None = None
+    ) -> AppliedRange[Any]:
+        """Replicate commands in order, each exactly once, and wait until this node has applied all."""
+        applied: AppliedRange[Any] = call(
+            self, lambda group: group.execute_many(commands, timeout=timeout)
+        )
         return applied
-
-    @overload
-    def execute_once(self, command: Command[T], *, timeout: float = ...) -> Applied[T]: ...
-    @overload
-    def execute_once(self, command: C, *, timeout: float = ...) -> Applied[R]: ...
-    def execute_once(self, command: Any, *, timeout: float = 30.0) -> Applied[Any]:
-        """Replicate a command exactly once, retrying it through leader changes."""
-        return call(self, lambda group: group.execute_once(command, timeout=timeout))
 
     @overload
     def query(self, query: Returning[Q, T], consistency: Consistency = ...) -> T: ...
@@ -157,11 +148,17 @@ class Group(Closing[aio.Group[C, Q, R]], Generic[C, Q, R]):
         """Run a read-only query on this node's state machine."""
         return call(self, lambda group: group.query(query, consistency))
 
-    def session(
-        self, id: int | None = None, *, next_sequence: int | None = None
-    ) -> Session[C, Q, R]:
-        """Open a session for exactly-once commands, or resume one after a restart."""
-        return Session(call(self, lambda group: group.session(id, next_sequence=next_sequence)))
+    @overload
+    def query_at(
+        self, query: Returning[Q, T], consistency: Consistency = ...
+    ) -> QueryResultAt[T]: ...
+    @overload
+    def query_at(self, query: Q, consistency: Consistency = ...) -> QueryResultAt[R]: ...
+    def query_at(
+        self, query: Any, consistency: Consistency = Consistency.STRONG
+    ) -> QueryResultAt[Any]:
+        """Run a `query`, and return its ``.result`` with the index of the state, ``.state_position``."""
+        return call(self, lambda group: group.query_at(query, consistency))
 
     def stream_backup(self) -> Generator[bytes]:
         """Return the bytes of a backup as a stream of chunks."""

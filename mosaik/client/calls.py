@@ -11,7 +11,6 @@ heap. The heap yields the calls that have expired, and the next time for the tim
 from __future__ import annotations
 
 import asyncio
-import os
 from collections import deque
 from collections.abc import Callable, Container
 from heapq import heapify, heappop, heappush
@@ -22,8 +21,7 @@ import msgspec
 
 from mosaik.groups.clients.wire import Kind
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.machine.session_table import MAX_RESULTS
-from mosaik.primitives.session_header import SessionHeader, SessionOp, command_header, wrap
+from mosaik.primitives.session_header import SessionHeader, SessionId, SessionOp, wrap
 
 
 class Call(msgspec.Struct, eq=False):
@@ -35,6 +33,8 @@ class Call(msgspec.Struct, eq=False):
         version: The oldest machine version that understands it.
         started: The event loop's time at the start of the call.
         timeout: Seconds after which the call fails.
+        key: The `SessionHeader.key` of a command, or empty.
+        with_index: The result of a query is a `QueryResultAt`.
         is_in_doubt: True if an earlier attempt of this command may have been applied.
         session: The session in which the command has a sequence number, if any.
         sequence: That number.
@@ -48,6 +48,8 @@ class Call(msgspec.Struct, eq=False):
     pending: Pending[Any]
     started: float
     timeout: float
+    key: bytes = b""
+    with_index: bool = False
     is_in_doubt: bool = False
     session: ClientSession | None = None
     sequence: int = 0
@@ -56,16 +58,17 @@ class Call(msgspec.Struct, eq=False):
 class ClientSession:
     """The sequence numbers of one session (thesis §6.3). The replicas keep its `SessionTable`."""
 
-    def __init__(self) -> None:
-        self._id = int.from_bytes(os.urandom(8)) >> 1
-        self._header = command_header(self._id)
+    def __init__(self, epoch: int) -> None:
+        self._id = SessionId.generate(epoch, is_member=False)
         self._first_unanswered = 1
         #: The id of the call with each sequence number, from `_first_unanswered` on.
         self._calls: deque[int] = deque()
 
-    def entry(self, op: SessionOp) -> bytes:
-        """Return the payload of the entry that opens or closes the session."""
-        return wrap(SessionHeader(op, self._id))
+    def close(self) -> bytes:
+        """Return the payload of the entry that lets the replicas discard all results."""
+        return wrap(
+            SessionHeader(SessionOp.CLOSE, *self._id, self._first_unanswered + len(self._calls))
+        )
 
     def acknowledge(self, unfinished: Container[int]) -> None:
         """Let the replicas discard the results below the first command whose id is in ``unfinished``."""
@@ -75,18 +78,11 @@ class ClientSession:
         self._first_unanswered += before - len(calls)
 
     def wrap(self, call: Call) -> bytes:
-        """Return a command's payload with its header. The first attempt takes the next sequence number.
-
-        Returns:
-            No bytes if a new command could push a result that is still needed out of the replicas'
-            cache.
-        """
-        if call.session is None:
-            if len(self._calls) >= MAX_RESULTS:
-                return b""
+        """Return a command's payload with its header. The first attempt takes the next sequence number."""
+        if call.session is not self:
             call.session, call.sequence = self, self._first_unanswered + len(self._calls)
             self._calls.append(call.id)
-        return self._header(call.sequence, self._first_unanswered) + call.payload
+        return self._id.header(self._first_unanswered, call.sequence, call.key) + call.payload
 
 
 class Deadlines:

@@ -33,7 +33,14 @@ from mosaik.errors import (
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import MAX_PAYLOAD, Kind, event_request_codec
 from mosaik.groups.key import GroupKey
-from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch, resolve_batch
+from mosaik.groups.results import (
+    AppliedRange,
+    Consistency,
+    Pending,
+    QueryResultAt,
+    Watch,
+    resolve_batch,
+)
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.calls import Query, Returning, describe_misuse
 from mosaik.machines.events import EventPage, EventRequest
@@ -80,8 +87,6 @@ class Client(Generic[C, Q, R]):
         machine: An instance of the members' state machine. It supplies the signature and the types,
             and holds no state here.
         timeout: The default time for connecting and for each call, in seconds or as a ``timedelta``.
-        exactly_once: Retry commands in a session. With False, a command whose member fails raises
-            `OutcomeUnknown` at once, and members keep no results for the client.
         identity: The client's key, or the path of a key file. Tickets are issued for its peer id. By
             default, the client has a new random key.
         tickets: The tickets to present, or a function that returns them. The function is called for
@@ -102,7 +107,6 @@ class Client(Generic[C, Q, R]):
         key: GroupKey,
         machine: StateMachine[C, Q, R],
         timeout: Seconds = 10.0,
-        exactly_once: bool = True,
         identity: SecretKey | str | os.PathLike[str] | None = None,
         tickets: Sequence[Ticket] | Callable[[], Sequence[Ticket]] = (),
         validators: Sequence[TicketValidator] = (),
@@ -112,7 +116,6 @@ class Client(Generic[C, Q, R]):
         self._name = str(name)
         self._bootstrap = check_addresses(bootstrap, is_tcp=transport is None)
         self._timeout = seconds("timeout", timeout, least=0.001)
-        self._exactly_once = exactly_once
         self._has_random_identity = identity is None
         self._credentials = make_credentials(name, key, machine, identity, tickets, validators)
         self._make_transport = transport or TlsTransport
@@ -223,38 +226,53 @@ class Client(Generic[C, Q, R]):
 
     @overload
     def execute(
-        self, command: Returning[C, T], *, timeout: Seconds | None = ...
+        self,
+        command: Returning[C, T],
+        *,
+        timeout: Seconds | None = ...,
+        idempotency_key: str | None = ...,
     ) -> Pending[Applied[T]]: ...
     @overload
-    def execute(self, command: C, *, timeout: Seconds | None = ...) -> Pending[Applied[R]]: ...
-    def execute(self, command: Any, *, timeout: Seconds | None = None) -> Pending[Applied[Any]]:
+    def execute(
+        self, command: C, *, timeout: Seconds | None = ..., idempotency_key: str | None = ...
+    ) -> Pending[Applied[R]]: ...
+    def execute(
+        self, command: Any, *, timeout: Seconds | None = None, idempotency_key: str | None = None
+    ) -> Pending[Applied[Any]]:
         """Replicate a command exactly once, retrying until its result is known or the timeout expires.
 
-        Commands are applied in the order of the calls, unless a member or the leader fails or is
-        overloaded while they are in flight. Cancelling the wait does not withdraw the command.
+        A command is never applied after a later one of this client. Cancelling the wait does not
+        withdraw the command.
 
         Args:
             command: A value of the state machine's command type.
             timeout: The time after which to give up. Defaults to the client's timeout.
+            idempotency_key: Makes the call safe to repeat, also from another process. For 24 hours,
+                a repeat is not applied, and gets the first index and result, or its rejection.
 
         Returns:
             The command's log index, with the state machine's result as ``.result``.
 
         Raises:
             Rejected: The state machine refused the command.
+            IdempotencyConflict: The key was used for a different command.
+            IdempotencyKeysFull: The key is new, and the group already remembers 500,000.
             VersionNotInForce: The command needs a newer machine version. It was not applied.
             CodecError: The command is not of the machine's command type, or is too large.
             Offline: The command was not applied. Retrying is safe. The call itself raises it if
                 262,144 calls or 256 MiB are already waiting.
             OutcomeUnknown: The command may have been applied.
-            ResultUnavailable: The command was applied, but its result cannot be sent to a client.
+            ResultUnavailable: The command was applied, but its result was not kept or cannot be sent.
             GroupError, InvalidTicket: A refusal; see `connect`. The command was not applied.
             GroupTerminated: The client is closed.
         """
         payload = self._commands.encode_checked(command)
         version = self._required_version(command) if self._has_versions else 1
         limit = self._timeout if timeout is None else seconds("timeout", timeout)
-        return self._dispatcher().submit(_COMMAND, command, payload, version, limit)
+        key = (
+            b"" if idempotency_key is None else self._commands.encode_key(idempotency_key, command)
+        )
+        return self._dispatcher().submit(_COMMAND, command, payload, version, limit, key=key)
 
     @overload
     def execute_many(
@@ -269,8 +287,8 @@ class Client(Generic[C, Q, R]):
     ) -> Pending[AppliedRange[Any]]:
         """Start an `execute` for each command, in order, and wait for all of them.
 
-        A batch is not a transaction. Other entries may lie between its commands, and after a failure
-        any subset of them may have been applied. If one command is invalid, none is sent.
+        A batch is not a transaction. Other entries may lie between its commands, and after a timeout
+        a prefix of them may have been applied. If one command is invalid, none is sent.
 
         Args:
             commands: One or more values of the state machine's command type.
@@ -341,6 +359,33 @@ class Client(Generic[C, Q, R]):
             GroupError, InvalidTicket: A refusal; see `connect`.
             GroupTerminated: The client is closed.
         """
+        return self._query(query, consistency, timeout, with_index=False)
+
+    @overload
+    def query_at(
+        self,
+        query: Returning[Q, T],
+        consistency: Consistency = ...,
+        *,
+        timeout: Seconds | None = ...,
+    ) -> Pending[QueryResultAt[T]]: ...
+    @overload
+    def query_at(
+        self, query: Q, consistency: Consistency = ..., *, timeout: Seconds | None = ...
+    ) -> Pending[QueryResultAt[R]]: ...
+    def query_at(
+        self,
+        query: Any,
+        consistency: Consistency = Consistency.STRONG,
+        *,
+        timeout: Seconds | None = None,
+    ) -> Pending[QueryResultAt[Any]]:
+        """Run a `query`, and return its ``.result`` with the index of the state, ``.state_position``."""
+        return self._query(query, consistency, timeout, with_index=True)
+
+    def _query(
+        self, query: Any, consistency: Consistency, timeout: Seconds | None, *, with_index: bool
+    ) -> Pending[Any]:
         kind = _QUERY_KINDS.get(consistency)
         if kind is None:
             raise ConfigError(
@@ -358,7 +403,9 @@ class Client(Generic[C, Q, R]):
             ) from error
         version = self._required_version(query) if self._has_versions else 1
         limit = self._timeout if timeout is None else seconds("timeout", timeout)
-        return self._dispatcher().submit(kind, query, payload, version, limit)
+        return self._dispatcher().submit(
+            kind, query, payload, version, limit, with_index=with_index
+        )
 
     async def read_events(self, request: EventRequest) -> EventPage:
         """Return the next events of the state machine, waiting for one; see `Group.read_events`.
@@ -383,7 +430,7 @@ class Client(Generic[C, Q, R]):
         if self._running is None:
             loop = asyncio.get_running_loop()
             credentials = self._credentials
-            dispatcher = Dispatcher(self._outcomes, exactly_once=self._exactly_once)
+            dispatcher = Dispatcher(self._outcomes)
             transport = self._make_transport(credentials.secret, credentials.network)
             router = Router(transport, credentials, self._bootstrap, dispatcher)
             self._running, self._pid = (loop, dispatcher, router), os.getpid()

@@ -4,8 +4,8 @@ Theory of operation
 -------------------
 A call is *queued* or *sent* until it has an outcome or its timeout expires. Queued calls are sent in
 the order in which they were made, in one frame per turn of the event loop, within the member's
-limits. Commands and reads have separate queues, because commands also wait for a leader and for the
-session. When a member fails or does not serve a call, the call returns to its place in the queue.
+limits. Commands and reads have separate queues, because commands also wait for a leader.
+When a member fails or does not serve a call, the call returns to its place in the queue.
 
 A call has no timer or task of its own, and whatever can be done once per frame is done so.
 
@@ -14,10 +14,10 @@ it at most once. It is *in doubt* once an attempt has ended without a definite a
 a command that is sent or in doubt fails with `OutcomeUnknown`, and any other with `Offline`. If the
 group has discarded the session, a command that is not in doubt moves to a new session.
 
-The first command opens the session, so a client that only reads writes nothing to the log. Every
-attempt to open a session uses a new id, and no command is sent until one has succeeded. Otherwise a
-paused member could deliver an old attempt after the session was closed. That would open the session
-again, without its results, and an old copy of a command would be applied a second time.
+The first command begins the session, so a client that only reads writes nothing to the log.
+
+**Order.** The replicas refuse a command while an earlier one is missing. So after a command has returned
+to the queue, no command is sent until all the others have been answered, and are back in their places.
 
 **Monotonic reads.** Every frame carries the highest index of any reply. A member that is behind that
 index catches up before it runs a query.
@@ -66,10 +66,9 @@ from mosaik.groups.clients.wire import (
     event_request_codec,
     requests_codec,
 )
-from mosaik.groups.results import Pending, Watch
+from mosaik.groups.results import Pending, QueryResultAt, Watch, result_unavailable
 from mosaik.machines.events import INTERNAL
-from mosaik.primitives.position import Applied
-from mosaik.primitives.session_header import SessionOp
+from mosaik.primitives.position import Applied, Index
 
 #: Limits on a client's unfinished calls. Further calls are refused.
 MAX_CALLS: Final = 256 * 1024
@@ -88,20 +87,16 @@ _RESULT: Final = Outcome.RESULT
 class Dispatcher:
     """The unfinished calls of one client.
 
-    Args:
-        exactly_once: Send commands in a session, and retry those that are in doubt.
-
     Attributes:
         cluster: The id of the cluster that served the last call, or empty.
         dial_error: Why no member could be connected, since the last connection.
     """
 
-    def __init__(self, outcomes: OutcomeCodec, *, exactly_once: bool) -> None:
+    def __init__(self, outcomes: OutcomeCodec) -> None:
         self.connection: Connection | None = None
         self.cluster: Final = Watch(b"")
         self.dial_error: MosaikError | None = None
         self._outcomes = outcomes
-        self._exactly_once = exactly_once
         self._loop = asyncio.get_running_loop()
         self._ids = count(1)
         self._calls: dict[int, Call] = {}
@@ -121,8 +116,8 @@ class Dispatcher:
         #: The cancellations that are yet to be sent.
         self._cancels: list[Request] = []
         self._session: ClientSession | None = None
-        #: The request that is opening a session, and that session.
-        self._opening: tuple[int, ClientSession] | None = None
+        #: True if a command has returned to the queue, and later ones may still be with the member.
+        self._is_rewinding = False
         self._seen = 0
         #: Why the last attempt failed.
         self._reason = ""
@@ -136,7 +131,15 @@ class Dispatcher:
     # -- calls --------------------------------------------------------------------------------------
 
     def submit(
-        self, kind: Kind, value: object, payload: bytes, version: int, timeout: float
+        self,
+        kind: Kind,
+        value: object,
+        payload: bytes,
+        version: int,
+        timeout: float,
+        *,
+        key: bytes = b"",
+        with_index: bool = False,
     ) -> Pending[Any]:
         """Queue a call, and return the future for its outcome. See `Call` for the arguments.
 
@@ -145,7 +148,7 @@ class Dispatcher:
         """
         id_, now = next(self._ids), self._loop.time()
         pending: Pending[Any] = Pending(loop=self._loop)
-        call = Call(id_, kind, value, payload, version, pending, now, timeout)
+        call = Call(id_, kind, value, payload, version, pending, now, timeout, key, with_index)
         if len(self._calls) >= MAX_CALLS or self._call_bytes >= MAX_CALL_BYTES:
             raise self._failure(
                 call,
@@ -292,26 +295,29 @@ class Dispatcher:
 
     def _take_commands(self, connection: Connection) -> Iterator[Request]:
         """Remove the queued commands that can be sent now one by one, and yield their requests."""
-        queue, calls, session = self._commands, self._calls, self._session
-        if not queue or connection.status.problem:
+        queue, calls = self._commands, self._calls
+        if (
+            not queue
+            or connection.status.problem
+            or (self._is_rewinding and self._has_sent_command())
+        ):
             return
-        if session is not None:
-            session.acknowledge(calls)
+        self._is_rewinding = False
+        session = self._session = self._session or ClientSession(connection.welcome.session_epoch)
+        session.acknowledge(calls)
         while queue:
-            call = calls.get(queue[0])
+            call = calls.get(queue.popleft())
             if call is None:
-                queue.popleft()
                 continue
-            if not self._exactly_once or call.value is _CLOSE_SESSION:
-                payload = call.payload
-            elif (own := call.session or session) is None:
-                if self._opening is None:
-                    id_, opened = self._opening = next(self._ids), ClientSession()
-                    yield Request(id_, _COMMAND, opened.entry(SessionOp.OPEN))
-                return
-            elif not (payload := own.wrap(call)):
-                return
-            yield Request(queue.popleft(), _COMMAND, payload, call.version)
+            if call.value is _CLOSE_SESSION:
+                yield Request(call.id, _COMMAND, call.payload)
+            elif call.is_in_doubt and call.session is not session:
+                self._finish(call, self._failure(call, "the client's session has expired"))
+            else:
+                yield Request(call.id, _COMMAND, session.wrap(call), call.version)
+
+    def _has_sent_command(self) -> bool:
+        return any(each.kind is _COMMAND for each in self._sent.values())
 
     # -- receiving ----------------------------------------------------------------------------------
 
@@ -356,6 +362,8 @@ class Dispatcher:
             return
         if kind is _COMMAND and not isinstance(result, Rejected):
             result = Applied(reply.index, result)
+        elif call.with_index and not isinstance(result, Rejected):
+            result = QueryResultAt(result, Index(reply.index))
         self._finish(call, result)
 
     def _on_other_reply(self, call: Call | None, reply: Reply) -> None:
@@ -364,9 +372,9 @@ class Dispatcher:
             self._reason = reply.data.decode(errors="replace")
             self._pause()
         if call is None:
-            if self._opening is not None and self._opening[0] == reply.id:
-                self._session = self._opening[1] if outcome is Outcome.RESULT else None
-                self._opening = None
+            return
+        if outcome is Outcome.NO_RESULT:
+            self._finish(call, result_unavailable(reply.index))
         elif outcome is Outcome.ERROR:
             self._reason = ""
             try:
@@ -374,9 +382,9 @@ class Dispatcher:
             except CodecError as invalid:
                 error = invalid
             self._on_error(call, reply, error)
-        elif outcome is Outcome.NO_SESSION:
-            self._replace_session(call)
         else:
+            if outcome is Outcome.NO_SESSION and call.session is self._session:
+                self._session = ClientSession(int.from_bytes(reply.data[:8]))
             self._retry(call, is_unknown=outcome is Outcome.UNKNOWN)
 
     def _on_error(self, call: Call, reply: Reply, error: MosaikError) -> None:
@@ -390,21 +398,14 @@ class Dispatcher:
             error = self._failure(call, str(error))
         self._finish(call, error)
 
-    def _replace_session(self, call: Call) -> None:
-        if call.session is self._session:
-            self._session = None
-        if call.is_in_doubt:
-            self._finish(call, self._failure(call, "the group has discarded the client's session"))
-            return
-        call.session = None
-        self._enqueue(call)
-
     def _retry(self, call: Call, *, is_unknown: bool) -> None:
-        call.is_in_doubt |= is_unknown and call.kind is Kind.COMMAND
-        if call.is_in_doubt and call.session is None:
-            self._finish(call, self._failure(call, self._reason))
-        else:
-            self._enqueue(call)
+        if call.value is _CLOSE_SESSION:  # It is not worth a retry, because the session expires.
+            self._finish(call, None)
+            return
+        if call.kind is _COMMAND:
+            call.is_in_doubt |= is_unknown
+            self._is_rewinding = True
+        self._enqueue(call)
 
     def _pause(self) -> None:
         if self._flusher is not None:
@@ -422,7 +423,7 @@ class Dispatcher:
     def detach(self, reason: str, *, is_unknown: bool) -> None:
         """Stop using the member, and queue its unanswered calls. ``is_unknown`` puts them in doubt."""
         sent, self._sent, self._sent_bytes = self._sent, {}, 0
-        self.connection = self._opening = None
+        self.connection = None
         self._polls.clear()
         self._lock_waits.clear()
         self._cancels, self._is_draining, self._reason = [], False, reason
@@ -456,9 +457,7 @@ class Dispatcher:
     async def drain(self, timeout: float) -> None:
         """Send nothing more to the member, and wait until it has answered all commands."""
         self._is_draining = self.connection is not None
-        await self._until(
-            lambda: all(each.kind is not Kind.COMMAND for each in self._sent.values()), timeout
-        )
+        await self._until(lambda: not self._has_sent_command(), timeout)
 
     async def wait_for_call(self, interrupt: asyncio.Event) -> None:
         """Wait until `is_waiting` is true or ``interrupt`` is set, which is checked after each frame."""
@@ -493,7 +492,7 @@ class Dispatcher:
                 self._finish(call, self._failure(call, "the client was closed"))
             self._deadlines.stop()
         if self._session is not None and self.connection is not None:
-            payload = self._session.entry(SessionOp.CLOSE)
+            payload = self._session.close()
             pending = self.submit(Kind.COMMAND, _CLOSE_SESSION, payload, 1, _CLOSE_SESSION_TIMEOUT)
             with suppress(MosaikError):  # The session then expires.
                 await pending

@@ -175,7 +175,7 @@ class Collection(Generic[S]):
 
     async def _write(self, command: Write[R]) -> R:
         """Apply a command exactly once and return its result."""
-        applied = await self.group.execute_once(command, timeout=self._timeout)
+        applied = await self.group.execute(command, timeout=self._timeout)
         return cast("R", applied.result)
 
     async def close(self) -> None:

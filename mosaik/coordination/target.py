@@ -36,7 +36,7 @@ class Target(Protocol):
     def _cluster(self) -> _Cluster: ...
 
     def execute(self, command: Any, /) -> Awaitable[Applied[Any]]:
-        """Replicate a command exactly once. If there is an ``execute_once``, handles use that."""
+        """Replicate a command exactly once."""
         ...
 
     def query(self, query: Any, /) -> Awaitable[Any]:
@@ -49,9 +49,9 @@ class Target(Protocol):
 
 
 class _Member(Target, Protocol):
-    """A `Group`. Unlike a client's, its ``execute`` and ``query`` do not outlast an election."""
+    """A `Group`. Unlike a client's, its ``query`` does not outlast an election."""
 
-    def execute_once(self, command: Any, /, *, timeout: float) -> Awaitable[Applied[Any]]: ...
+    def execute(self, command: Any, /, *, timeout: float = ...) -> Awaitable[Applied[Any]]: ...
 
 
 def check_target(target: Target) -> Target:
@@ -85,14 +85,14 @@ def require_cluster(target: Target, expected: bytes) -> bytes:
 
 
 def _is_member(target: object) -> TypeGuard[_Member]:
-    return hasattr(target, "execute_once")
+    return hasattr(target, "feed")
 
 
 async def execute(target: Target, command: Command[R]) -> R:
     """Replicate a command exactly once and return its result."""
     try:
         if _is_member(target):
-            return cast("R", (await target.execute_once(command, timeout=_MEMBER_TIMEOUT)).result)
+            return cast("R", (await target.execute(command, timeout=_MEMBER_TIMEOUT)).result)
         return cast("R", (await target.execute(command)).result)
     except CodecError as error:
         error.add_note(_NEEDS_KEY_VALUE)

@@ -11,7 +11,7 @@ async with network.groups().with_key(key).with_state_machine(Counter()).join() a
 ```
 
 `Groups` and the builder stages join a group. `Group` is the handle for commands, queries and
-membership changes. `Session` adds exactly-once commands, and `When` waits for changes of state.
+membership changes. `When` waits for changes of state.
 
 Internal packages lie below this API: `runtime` drives the consensus core, `bonds` holds the
 connections between members, and `clients` serves clients.
@@ -36,9 +36,8 @@ if TYPE_CHECKING:
     from mosaik.groups.group import Group
     from mosaik.groups.key import GroupKey
     from mosaik.groups.manager import Groups
-    from mosaik.groups.results import AppliedRange, Consistency, Pending
+    from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt
     from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-    from mosaik.groups.session import Session
     from mosaik.groups.status import (
         ActivityReport,
         Counters,
@@ -81,7 +80,7 @@ __all__ = [
     "Observer",
     "Pending",
     "Reluctant",
-    "Session",
+    "QueryResultAt",
     "SnapshotPolicy",
     "SnapshotReport",
     "StorageStage",
@@ -118,7 +117,7 @@ _HOMES = {
     "Pending": "mosaik.groups.results",
     "Problem": "mosaik.groups.status",
     "Reluctant": "mosaik.groups.config",
-    "Session": "mosaik.groups.session",
+    "QueryResultAt": "mosaik.groups.results",
     "SnapshotPolicy": "mosaik.groups.runtime.snapshots.policy",
     "SnapshotReport": "mosaik.groups.status",
     "StorageStage": "mosaik.groups.builder",

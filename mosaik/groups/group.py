@@ -11,17 +11,17 @@ from pathlib import Path
 from typing import Any, Final, Generic, Self, TypeVar, Unpack, overload
 
 from mosaik._util.loops import require_loop
+from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated
 from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.config import Changes, ConsensusConfig, GroupConfig
-from mosaik.groups.results import AppliedRange, Consistency, Pending, Watch
+from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt, Watch
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.session import Proposer, Session, SharedSession, open_session, skip_ahead
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.when import When
-from mosaik.machines.calls import Command, Returning
+from mosaik.machines.calls import Returning
 from mosaik.machines.events import EventPage, EventRequest
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
@@ -39,15 +39,15 @@ _STRONG: Final = Consistency.STRONG
 class Group(Generic[C, Q, R]):
     """A handle to a Raft group that runs on this node. The builder's ``join()`` returns it.
 
-    A command or query starts when its method is called, not when the result is awaited. Commands
-    submitted through one handle are applied in the order of the calls. Commands and queries work on
+    A command or query starts when its method is called, not when the result is awaited. A command is
+    never applied after a later one of its handle. Commands and queries work on
     every member: a follower forwards commands to the leader.
 
     A command has one of three outcomes:
 
     * The call returns or raises `Rejected`: the state machine has processed the command.
     * `Offline`: the command was not applied and never will be. Retrying is safe.
-    * `OutcomeUnknown`: the command may have been applied. Use a `session` to retry safely.
+    * `OutcomeUnknown`: the command may have been applied. An ``idempotency_key`` makes a retry safe.
 
     Both errors carry the commands in ``error.commands``. After the group has ended on this node,
     operations raise `GroupTerminated`, whose ``__cause__`` is the error that ended it, if any.
@@ -62,10 +62,8 @@ class Group(Generic[C, Q, R]):
         self._running = running
         self._requests = running.requests
         self._loop = asyncio.get_running_loop()
-        self._codec = running.requests.codec
         self._pid = os.getpid()
         self._open = True
-        self._shared_session = SharedSession()
         running.handles += 1
 
     # -- state --------------------------------------------------------------------------------------
@@ -148,50 +146,71 @@ class Group(Generic[C, Q, R]):
     # -- commands and queries -----------------------------------------------------------------------
 
     @overload
-    def execute(self, command: Returning[C, T]) -> Pending[Applied[T]]: ...
+    def execute(
+        self,
+        command: Returning[C, T],
+        *,
+        timeout: Seconds | None = ...,
+        idempotency_key: str | None = ...,
+    ) -> Pending[Applied[T]]: ...
     @overload
-    def execute(self, command: C) -> Pending[Applied[R]]: ...
-    def execute(self, command: Any) -> Pending[Applied[Any]]:
-        """Replicate a command and wait until this node's state machine has applied it.
+    def execute(
+        self, command: C, *, timeout: Seconds | None = ..., idempotency_key: str | None = ...
+    ) -> Pending[Applied[R]]: ...
+    def execute(
+        self, command: Any, *, timeout: Seconds | None = None, idempotency_key: str | None = None
+    ) -> Pending[Applied[Any]]:
+        """Replicate a command exactly once, and wait until this node's state machine has applied it.
 
-        While no leader accepts the command, for example during a leadership transfer, this node
-        holds it for up to ``forward_timeout`` and retries. Cancelling the wait does not withdraw
-        the command.
+        This node retries the command through leader changes until its result is known or the timeout
+        expires. Cancelling the wait does not withdraw the command.
 
         Args:
             command: A value of the state machine's command type.
+            timeout: The time after which to give up. Defaults to five times ``forward_timeout``.
+            idempotency_key: Makes the call safe to repeat, also from another process. For 24 hours,
+                a repeat is not applied, and gets the first index and result, or its rejection.
 
         Returns:
             The command's log index, with the state machine's result as ``.result``.
 
         Raises:
             Rejected: The state machine refused the command.
+            IdempotencyConflict: The key was used for a different command.
+            IdempotencyKeysFull: The key is new, and the group already remembers 500,000.
             VersionNotInForce: The command needs a newer machine version. It was not applied.
             CodecError: The command is not of the machine's command type, is too large, or is nested
                 too deeply.
             Offline: The command was not applied. Retrying is safe. The call itself raises it if
                 262,144 commands or 256 MiB are already waiting on this node.
-            OutcomeUnknown: The command may have been applied.
+            OutcomeUnknown: The command timed out or its session expired. It may have been applied.
+            ResultUnavailable: The command was applied, but its result was not kept for the retry.
             ClusterLost: A majority of a volatile group lost the log, or this node's store was
                 rolled back.
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         self._require_writable()
-        return self._requests.execute(command)
+        limit = None if timeout is None else seconds("timeout", timeout)
+        return self._requests.execute_in_session(command, idempotency_key, limit)
 
     @overload
-    def execute_many(self, commands: Sequence[Returning[C, T]]) -> Pending[AppliedRange[T]]: ...
+    def execute_many(
+        self, commands: Sequence[Returning[C, T]], *, timeout: Seconds | None = ...
+    ) -> Pending[AppliedRange[T]]: ...
     @overload
-    def execute_many(self, commands: Sequence[C]) -> Pending[AppliedRange[R]]: ...
-    def execute_many(self, commands: Sequence[Any]) -> Pending[AppliedRange[Any]]:
-        """Replicate commands in order and wait until this node has applied all of them.
+    def execute_many(
+        self, commands: Sequence[C], *, timeout: Seconds | None = ...
+    ) -> Pending[AppliedRange[R]]: ...
+    def execute_many(
+        self, commands: Sequence[Any], *, timeout: Seconds | None = None
+    ) -> Pending[AppliedRange[Any]]:
+        """Replicate commands in order, each exactly once, and wait until this node has applied all.
 
-        A batch of up to 512 commands and 512 KiB occupies consecutive indices. A batch is not a
-        transaction: a leader change can cut it short, so that only a prefix is applied. The call
-        then raises `OutcomeUnknown`.
+        A batch is not a transaction. After `OutcomeUnknown`, a prefix of it may have been applied.
 
         Args:
             commands: One or more values of the state machine's command type.
+            timeout: The time after which to give up, as for `execute`.
 
         Returns:
             The range of the commands' log indices, with the state machine's results as
@@ -201,13 +220,14 @@ class Group(Generic[C, Q, R]):
             BatchRejected: The state machine refused some commands. The others took effect.
             ConfigError: ``commands`` is empty. The other errors are those of `execute`.
         """
-        return self._propose(commands, many=True, feed=False)
+        limit = None if timeout is None else seconds("timeout", timeout)
+        return self._propose(commands, limit, many=True, feed=False)
 
     def feed(self, command: C) -> Pending[Index]:
         """Submit a command and wait only until the leader has appended it to its log.
 
-        The command is not committed at that point and can be lost if the leader fails first. Use
-        `execute` when you need to know that it was applied, or that the machine rejected it.
+        The command is not committed at that point and can be lost if the leader fails first. It is
+        not retried. Use `execute` when you need to know that it was applied, or that the machine rejected it.
 
         Args:
             command: A value of the state machine's command type.
@@ -234,12 +254,14 @@ class Group(Generic[C, Q, R]):
         """
         return self._propose(commands, many=True, feed=True)
 
-    def _propose(self, commands: Sequence[C], *, many: bool, feed: bool) -> Pending[Any]:
+    def _propose(
+        self, commands: Sequence[C], timeout: float | None = None, *, many: bool, feed: bool
+    ) -> Pending[Any]:
         self._require_writable()
         commands = list(commands)
         if not commands:
             raise ConfigError("the batch is empty; pass at least one command")
-        return self._requests.submit_whole(commands, many=many, feed=feed)
+        return self._requests.submit_whole(commands, timeout, many=many, feed=feed)
 
     def _require_writable(self) -> None:
         self._require_open()
@@ -268,80 +290,6 @@ class Group(Generic[C, Q, R]):
                 "is still open, or join again"
             )
 
-    async def session(
-        self, id: int | None = None, *, next_sequence: int | None = None
-    ) -> Session[C, Q, R]:
-        """Open a session for exactly-once commands, or resume one after a restart.
-
-        Opening a session writes an entry to the log and retries until that succeeds. Resuming
-        returns at once.
-
-        Args:
-            id: The saved `Session.id` of the session to resume.
-            next_sequence: Its saved `Session.next_sequence`. Pass both arguments or neither.
-
-        Returns:
-            The session. Close it with `Session.close`, or use it in ``async with``.
-
-        Raises:
-            ConfigError: Only one of the two arguments was passed.
-            ClusterLost: A majority of a volatile group lost the log, or this node's store was
-                rolled back.
-            GroupTerminated: The group has ended on this node, or this handle is closed.
-        """
-        if (id is None) != (next_sequence is None):
-            raise ConfigError(
-                "resuming a session needs both id and next_sequence; save both and pass both"
-            )
-        proposer = Proposer(self._encode_canonical, self._propose_payload, self.when)
-        if id is None or next_sequence is None:
-            return await open_session(proposer)
-        return Session[C, Q, R](proposer, id, next_sequence=skip_ahead(next_sequence))
-
-    @overload
-    async def execute_once(self, command: Command[T], *, timeout: float = ...) -> Applied[T]: ...
-    @overload
-    async def execute_once(self, command: C, *, timeout: float = ...) -> Applied[R]: ...
-    async def execute_once(self, command: Any, *, timeout: float = 30.0) -> Applied[Any]:
-        """Replicate a command exactly once, retrying it through leader changes.
-
-        All calls on this handle share one `session`, which the first call opens. Unlike with
-        `execute`, concurrent commands may be applied in any order.
-
-        Args:
-            command: A value of the state machine's command type.
-            timeout: Seconds after which to give up.
-
-        Returns:
-            The command's log index, with the state machine's result as ``.result``.
-
-        Raises:
-            Offline: No leader was reached in time. The command was not applied.
-            OutcomeUnknown: The command was not confirmed in time, and may have been applied. The
-                other errors are those of `execute`.
-        """
-        require_loop(self._loop, self)
-        return await self._shared_session.execute(command, timeout, self._open_shared_session)
-
-    async def _open_shared_session(self) -> Session[C, Q, R]:
-        # No other process retries its commands, so their dicts can keep their order.
-        encode = self._codec.encode_checked
-        return await open_session(Proposer(encode, self._propose_payload, self.when))
-
-    def _propose_payload(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
-        """Replicate an encoded payload unchanged, with the outcomes of `execute`."""
-        self._require_writable()
-        return self._requests.execute(command, payload)
-
-    def _encode_canonical(self, command: C) -> bytes:
-        """Validate a command and return an encoding that is equal in every process.
-
-        A session recognizes a retry by its bytes, and the retry may come from a restarted process.
-        """
-        require_loop(self._loop, self)
-        _ = self._codec.encode_checked(command)
-        return self._codec.encode_canonical(command)
-
     @overload
     def query(self, query: Returning[Q, T], consistency: Consistency = ...) -> Pending[T]: ...
     @overload
@@ -368,6 +316,21 @@ class Group(Generic[C, Q, R]):
             ConfigError: ``consistency`` is not a `Consistency` value.
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
+        return self._query(query, consistency, with_index=False)
+
+    @overload
+    def query_at(
+        self, query: Returning[Q, T], consistency: Consistency = ...
+    ) -> Pending[QueryResultAt[T]]: ...
+    @overload
+    def query_at(self, query: Q, consistency: Consistency = ...) -> Pending[QueryResultAt[R]]: ...
+    def query_at(
+        self, query: Any, consistency: Consistency = Consistency.STRONG
+    ) -> Pending[QueryResultAt[Any]]:
+        """Run a `query`, and return its ``.result`` with the index of the state, ``.state_position``."""
+        return self._query(query, consistency, with_index=True)
+
+    def _query(self, query: Any, consistency: Consistency, *, with_index: bool) -> Pending[Any]:
         try:
             is_strong = consistency is _STRONG or Consistency(consistency) is _STRONG
         except ValueError as error:
@@ -375,7 +338,7 @@ class Group(Generic[C, Q, R]):
                 f"unknown consistency {consistency!r}; use Consistency.STRONG or Consistency.WEAK"
             ) from error
         self._require_open()
-        return self._requests.query(query, is_strong=is_strong)
+        return self._requests.query(query, is_strong=is_strong, with_index=with_index)
 
     async def read_events(self, request: EventRequest) -> EventPage:
         """Return the next events of the state machine, waiting for one if necessary.

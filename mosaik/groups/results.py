@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Generator
+from dataclasses import dataclass
 from enum import StrEnum
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
-from mosaik.errors import BatchRejected, GroupTerminated, Rejected
-from mosaik.primitives.position import IndexRange
+from mosaik.errors import BatchRejected, GroupTerminated, Rejected, ResultUnavailable
+from mosaik.primitives.position import Index, IndexRange
 
 R = TypeVar("R")
 T = TypeVar("T")
+
+_NOT_RESULTS: Final = (Rejected, ResultUnavailable)
 
 
 class Consistency(StrEnum):
@@ -34,7 +37,7 @@ class AppliedRange(IndexRange, Generic[R]):
 
     A `Group`'s batch of up to 512 commands and 512 KiB occupies consecutive indices. A larger batch is
     appended in slices, in order. Other entries, such as a membership change, may lie between two slices,
-    and between any two commands of a `Client`'s batch.
+    where a leader change has interrupted the batch, and between any two commands of a `Client`'s batch.
 
     Attributes:
         results: The state machine's result for each command, in order.
@@ -49,6 +52,19 @@ class AppliedRange(IndexRange, Generic[R]):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self.start, self.end, self.results)
+
+
+@dataclass(frozen=True)
+class QueryResultAt(Generic[R]):
+    """The result of ``query_at``.
+
+    Attributes:
+        result: The state machine's result.
+        state_position: The index of the last entry that was applied when the query ran.
+    """
+
+    result: R
+    state_position: Index
 
 
 class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
@@ -100,12 +116,25 @@ class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
         """Do nothing. The coroutine protocol requires this method."""
 
 
+def result_unavailable(index: int) -> ResultUnavailable:
+    """Return the error for a duplicate whose cached result was dropped, or could not be encoded."""
+    return ResultUnavailable(
+        f"the command was applied at or before index {index}; do not repeat it. Its result was not "
+        "kept: it made room for newer results, or its class is not in the machine's result_type",
+        index=index,
+    )
+
+
 def resolve_batch(pending: Pending[Any], first: int, last: int, results: list[Any]) -> None:
     """Resolve the future of applied commands with their range, or fail it with `BatchRejected`."""
-    rejections = [each for each in results if isinstance(each, Rejected)]
+    rejections = [each for each in results if isinstance(each, _NOT_RESULTS)]
     if not rejections:
         pending.set_result(AppliedRange(first, last, results))
         return
+    for each in rejections:
+        if isinstance(each, ResultUnavailable):
+            pending.set_exception(each)
+            return
     error = BatchRejected(
         f"{len(rejections)} of {len(results)} commands were rejected, and the others took "
         f"effect; see `results`. The first rejection: {rejections[0]!r}",

@@ -1,4 +1,4 @@
-"""The header that marks a command as part of a client session (thesis §6.3).
+"""The header that marks a command as part of a session (thesis §6.3).
 
 The payload of a `COMMAND` entry is MessagePack, which never uses the byte 0xC1. A session's payload
 starts with that byte:
@@ -6,84 +6,107 @@ starts with that byte:
 ```text
 offset  size  field
 0       1     0xC1
-1       1     version (1)
-2       1     operation (SessionOp)
-3       8     session id, chosen at random by the client
-11      8     sequence number of the command, from 1
-19      8     lowest sequence number for which the client has no result yet
-27            the command, encoded as it is outside a session
+1       1     operation: 2 is a command, 3 closes the session, 4 is a command with an idempotency key
+2       8     session id
+10      8     the session table's epoch when the sender chose that id
+18      8     lowest sequence number for which the sender still waits
+26      8     sequence number of the command, from 1
+34      24    only with operation 4: a hash of the key (16) and a hash of the command (8)
+              the command, encoded as it is outside a session
 ```
 
-All integers are big-endian. A node without session support cannot mistake such an entry for a plain
-command: it stops with an `ApplyError`.
+All integers are big-endian. The headers of commands that are sent together differ only in their last
+byte, so replicas handle them as one group and parse only the first.
 """
 
 from __future__ import annotations
 
+import os
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from enum import IntEnum
-from functools import partial
 from itertools import groupby
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from mosaik.errors import CodecError
 
 #: The first byte of a session's payload.
 SESSION_MARK: Final = 0xC1
-_VERSION: Final = 1
-_HEAD: Final = struct.Struct(">BBBQQQ")
-#: The number of bytes that a session adds to a command.
-SESSION_OVERHEAD: Final = _HEAD.size
-#: The size of the header up to the session id, and the two numbers after that.
-_PREFIX_SIZE: Final = 11
-_NUMBERS: Final = struct.Struct(f">{_PREFIX_SIZE}xQQ")
+#: The sizes of the two hashes that follow the header of a command with an idempotency key.
+KEY_SIZE: Final = 16
+FINGERPRINT_SIZE: Final = 8
+_HEAD: Final = struct.Struct(">BBQQQQ")
+_SIZE: Final = _HEAD.size
+#: The most bytes that a session adds to a command.
+SESSION_OVERHEAD: Final = _SIZE + KEY_SIZE + FINGERPRINT_SIZE
+_ALL_BYTES: Final = bytes(range(256))
+_SINGLE_BYTES: Final = [bytes((each,)) for each in _ALL_BYTES]
 
 
 class SessionOp(IntEnum):
     """The operation that a session entry performs."""
 
-    OPEN = 0
-    COMMAND = 1
-    CLOSE = 2
+    COMMAND = 2
+    CLOSE = 3
 
 
 _COMMAND: Final = int(SessionOp.COMMAND)
-_COMMAND_PREFIX: Final = bytes((SESSION_MARK, _VERSION, _COMMAND))
-_OPS: Final = {int(op): op for op in SessionOp}
+_KEYED: Final = 4
+_COMMAND_PREFIX: Final = bytes((SESSION_MARK, _COMMAND))
+_OPS: Final = {**{int(op): op for op in SessionOp}, _KEYED: SessionOp.COMMAND}
 
 
 class SessionHeader(NamedTuple):
-    """The header that precedes a session's command.
-
-    The client chooses the `session` id, because a log index would not be unique across clusters. It has the
-    results of all sequence numbers below `first_unanswered` and will not retry them.
-    """
+    """The header that precedes a session's command. ``key`` is empty, or holds both hashes."""
 
     op: SessionOp
     session: int
-    sequence: int = 0
+    epoch: int = 0
     first_unanswered: int = 0
+    sequence: int = 0
+    key: bytes = b""
 
     def __str__(self) -> str:
-        if self.op is SessionOp.OPEN:
-            return f"opens session {self.session}"
         if self.op is SessionOp.CLOSE:
             return f"closes session {self.session}"
         return f"session {self.session}, number {self.sequence}"
 
 
+class SessionId(NamedTuple):
+    """What identifies a session in its headers. Members choose odd numbers, and clients even ones."""
+
+    number: int
+    epoch: int
+
+    @classmethod
+    def generate(cls, epoch: int, *, is_member: bool) -> SessionId:
+        # 62 random bits do not collide in practice, and fit a signed 64-bit database column.
+        return cls(int.from_bytes(os.urandom(8)) >> 2 << 1 | is_member, epoch)
+
+    def header(self, first_unanswered: int, sequence: int, key: bytes = b"") -> bytes:
+        """Return the bytes that precede one command."""
+        op = _KEYED if key else _COMMAND
+        return _HEAD.pack(SESSION_MARK, op, *self, first_unanswered, sequence) + key
+
+    def wrap(self, first_unanswered: int, sequence: int, commands: Sequence[bytes]) -> list[bytes]:
+        """Return the payloads of commands without keys, numbered from ``sequence`` on."""
+        payloads: list[bytes] = []
+        while (done := len(payloads)) < len(commands):
+            header = self.header(first_unanswered, sequence + done)
+            prefix, low = header[:-1], header[-1]
+            part = commands[done : done + 256 - low]
+            parts = zip(
+                [prefix] * len(part), _SINGLE_BYTES[low : low + len(part)], part, strict=True
+            )
+            payloads += map(b"".join, parts)
+        return payloads
+
+
 def wrap(header: SessionHeader, command: bytes = b"") -> bytes:
     """Prefix an encoded command with a session header."""
-    return _HEAD.pack(SESSION_MARK, _VERSION, *header) + command
-
-
-def command_header(session: int) -> Callable[[int, int], bytes]:
-    """Return a function that encodes a command's header from ``sequence`` and ``first_unanswered``.
-
-    It is much faster than `wrap`.
-    """
-    return partial(_HEAD.pack, SESSION_MARK, _VERSION, _COMMAND, session)
+    op, *numbers, key = header
+    return _HEAD.pack(SESSION_MARK, _KEYED if key else op, *numbers) + key + command
 
 
 def has_session(payload: bytes) -> bool:
@@ -95,62 +118,66 @@ def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:
     """Split a payload into its session header, or None if it has none, and the encoded command."""
     if not payload or payload[0] != SESSION_MARK:
         return None, payload
-    if len(payload) < _HEAD.size:
-        raise CodecError(
-            f"a session's payload of {len(payload)} bytes; its header has {_HEAD.size}"
-        )
-    _, version, number, *rest = _HEAD.unpack_from(payload)
+    size = SESSION_OVERHEAD if payload[1:2] == _SINGLE_BYTES[_KEYED] else _SIZE
+    if len(payload) < size:
+        raise CodecError(f"a session's payload of {len(payload)} bytes; its header has {size}")
+    _, number, session, epoch, first_unanswered, sequence = _HEAD.unpack_from(payload)
     op = _OPS.get(number)
-    if version != _VERSION or op is None:
-        raise CodecError(
-            f"a session's payload of version {version}, kind {number}: a newer mosaik wrote it"
-        )
-    return SessionHeader(op, *rest), payload[_HEAD.size :]
+    if op is None:
+        raise CodecError(f"a session's payload of kind {number}: a newer mosaik wrote it")
+    header = SessionHeader(op, session, epoch, first_unanswered, sequence, payload[_SIZE:size])
+    return header, payload[size:]
 
 
 def command_of(payload: bytes) -> bytes | None:
-    """Return the encoded command in a payload, or None if the payload opens or closes a session."""
-    if payload[:3] == _COMMAND_PREFIX and len(payload) >= SESSION_OVERHEAD:
-        return payload[SESSION_OVERHEAD:]
+    """Return the encoded command in a payload, or None if the payload closes a session."""
+    if payload[:2] == _COMMAND_PREFIX and len(payload) >= _SIZE:
+        return payload[_SIZE:]
     header, command = unwrap(payload)
-    return command if header is None else None
+    return command if header is None or header.op is SessionOp.COMMAND else None
+
+
+_operation = itemgetter(slice(2))
+_last_byte, _command = itemgetter(_SIZE - 1), itemgetter(slice(_SIZE, None))
 
 
 def commands_of(payloads: Sequence[bytes]) -> list[bytes]:
     """Return the encoded commands in payloads. The errors are those of `command_of`."""
+    if {*map(_operation, payloads)} == {_COMMAND_PREFIX}:
+        return list(map(_command, payloads))  # One that is too short becomes an invalid command.
     commands = [command_of(each) if each and each[0] == SESSION_MARK else each for each in payloads]
     return [each for each in commands if each is not None]
 
 
 def group_by_session(payloads: Sequence[bytes]) -> list[tuple[bool, int]]:
-    """Divide payloads into consecutive groups that have one session and operation, or no header.
+    """Divide payloads into groups, and return whether each has a session header, and its length.
 
-    Return, for each group, whether it has a session header and its number of payloads.
+    With a header, a group is one payload, or commands of one session that have consecutive sequence
+    numbers, equal headers otherwise, and no keys.
     """
-    prefixes = [
-        payload[:_PREFIX_SIZE] if payload and payload[0] == SESSION_MARK else b""
-        for payload in payloads
-    ]
-    return [(bool(prefix), len(list(group))) for prefix, group in groupby(prefixes)]
+    if len(payloads) == 1:
+        return [(has_session(payloads[0]), 1)]
+    prefixes = [each[: _SIZE - 1] if each and each[0] == SESSION_MARK else b"" for each in payloads]
+    groups: list[tuple[bool, int]] = []
+    start = 0
+    for prefix, group in groupby(prefixes):
+        count = len(list(group))
+        if not prefix or _are_consecutive(payloads[start : start + count]):
+            groups.append((bool(prefix), count))
+        else:
+            groups += [(True, 1)] * count
+        start += count
+    return groups
 
 
-class SessionCommands(NamedTuple):
-    """Commands of one session, with one item per command in each column. See `SessionHeader`."""
-
-    session: int
-    sequences: tuple[int, ...]
-    first_unanswered: tuple[int, ...]
-    commands: list[bytes]
-
-
-def unwrap_commands(payloads: Sequence[bytes]) -> SessionCommands | None:
-    """Unwrap a group of `group_by_session`. Return None unless all are commands with valid headers."""
+def _are_consecutive(payloads: Sequence[bytes]) -> bool:
     try:
-        header, _ = unwrap(payloads[0])
-        sequences, first_unanswered = zip(*map(_NUMBERS.unpack_from, payloads), strict=True)
-    except (CodecError, struct.error):
-        return None
-    if header is None or header.op is not SessionOp.COMMAND:
-        return None
-    commands = [payload[SESSION_OVERHEAD:] for payload in payloads]
-    return SessionCommands(header.session, sequences, first_unanswered, commands)
+        numbers = bytes(map(_last_byte, payloads))
+    except IndexError:  # `unwrap` reports the short header.
+        return False
+    return payloads[0].startswith(_COMMAND_PREFIX) and numbers in _ALL_BYTES
+
+
+def commands_in_group(payloads: Sequence[bytes]) -> list[bytes]:
+    """Return the encoded commands of a group of `group_by_session` that has no key."""
+    return list(map(_command, payloads))

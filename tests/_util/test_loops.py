@@ -32,7 +32,6 @@ async def test_calls_from_another_thread_are_refused_and_leave_the_handles_usabl
         builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
         async with (
             builder.with_state_machine(Counter()).join() as group,
-            await group.session() as session,
             Cell.writer(network, "cell", int, key=KEY, consensus=ALONE) as cell,
         ):
             at_once: list[Callable[[], Awaitable[object]]] = [
@@ -43,10 +42,8 @@ async def test_calls_from_another_thread_are_refused_and_leave_the_handles_usabl
                 lambda: cell.when().updated(),
             ]
             when_awaited: list[Callable[[], Awaitable[object]]] = [
-                *(group.inspect, group.session, group.close, session.close),
+                *(group.inspect, group.close),
                 *(cell.sync, cell.wait, cell.close),
-                lambda: group.execute_once(ADD),
-                lambda: session.execute(ADD),
                 lambda: cell.set(5),
             ]
             calls: list[Callable[[], object]] = [*at_once]
@@ -55,8 +52,7 @@ async def test_calls_from_another_thread_are_refused_and_leave_the_handles_usabl
                 with pytest.raises(WrongContext, match="run_coroutine_threadsafe"):
                     await asyncio.to_thread(call)
 
-            assert session.next_sequence == 1
-            assert (await session.execute(ADD)).result == 1
+            assert (await group.execute(ADD)).result == 1
             loop = asyncio.get_running_loop()
             bridged = await asyncio.to_thread(
                 lambda: asyncio.run_coroutine_threadsafe(cell.set(1), loop).result(20)

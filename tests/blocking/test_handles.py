@@ -79,18 +79,18 @@ def interrupted(when: Callable[[], object] | None = None) -> Generator[None]:
         signal.signal(signal.SIGINT, previous)
 
 
-def test_group_session_and_client_return_typed_results(network: Network, tmp_path: Path) -> None:
+def test_group_and_client_return_typed_results(network: Network, tmp_path: Path) -> None:
     key = GroupKey.generate()
     with (
         join(network, key, Tally()) as group,
-        group.session() as session,
         Client("test", bootstrap=network.addresses, key=key, machine=Tally()) as client,
     ):
         assert assert_type(group.execute(Tally.add(1)), Applied[int]).result == 1
         assert assert_type(client.execute(Tally.add(1)).result, int) == 2
-        sequence = assert_type(session.reserve(), int)
-        for _ in range(2):
-            assert assert_type(session.execute(Tally.add(1), sequence=sequence).result, int) == 3
+        assert assert_type(group.execute(Tally.add(1), idempotency_key="a").result, int) == 3
+        assert assert_type(client.execute(Tally.add(1), idempotency_key="a").result, int) == 3
+        for answer in (group.query_at(Tally.text()), client.query_at(Tally.text())):
+            assert (assert_type(answer.result, str), answer.state_position) == ("3", group.applied)
         assert group.when().committed().reaches(group.feed(Tally.add(1))) == group.applied
         assert assert_type(client.query(Tally.text()), str) == group.query(Tally.text()) == "4"
         assert assert_type(group.leader, PeerId | None) == client.leader == network.peer

@@ -12,9 +12,9 @@ import pytest
 import mosaik
 from mosaik import blocking, collections, coordination
 from mosaik.blocking.handle import Attribute, Handle
-from mosaik.groups import builder, manager, session, when
+from mosaik.groups import builder, manager, when
 
-ASYNC_MODULES: Final = (coordination, collections, builder, manager, session, when, mosaik)
+ASYNC_MODULES: Final = (coordination, collections, builder, manager, when, mosaik)
 #: Members that hand out objects of the event loop, or that only the library calls.
 ONLY_ASYNC: Final = {
     "Group": {"bonds"},

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from mosaik import Client, Digest
+from mosaik.groups.runtime.machine.session_table import Session
 from mosaik.machines import Counter, StateMachine
 from mosaik.primitives.peer import SecretKey
 from tests.coordination.cluster import Cluster, simulated
@@ -81,8 +82,9 @@ class Clients:
         )
         return self.processes[-1]
 
-    def sessions(self, node: SimNode) -> int:
-        return len(self.cluster.group(node)._running.host.applier.sessions)
+    def cached_results(self, node: SimNode) -> int:
+        rows = self.cluster.group(node)._running.host.applier.sessions.export()
+        return sum(len(row.results) for row in rows if isinstance(row, Session))
 
 
 @contextmanager

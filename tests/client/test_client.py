@@ -68,9 +68,8 @@ class Shop(Machine, name="shop"):
         raise KeyError(name)
 
 
-@pytest.mark.parametrize("exactly_once", [True, False])
-async def test_results_and_rejections_keep_their_types(exactly_once: bool) -> None:
-    async with member(Shop()) as node, node.client(Shop(), exactly_once=exactly_once) as client:
+async def test_results_and_rejections_keep_their_types() -> None:
+    async with member(Shop()) as node, node.client(Shop()) as client:
         applied = await client.execute(Shop.buy(1))
         assert_type(applied.result, tuple[int, Line])
         assert applied.result == (1, Line(Decimal("1.50"), frozenset("a")))

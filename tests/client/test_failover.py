@@ -70,15 +70,6 @@ def test_command_whose_reply_is_lost_is_applied_once() -> None:
         assert process.run(lambda client: client.query(VALUE)) == 2
 
 
-def test_lost_reply_without_session_raises_outcome_unknown() -> None:
-    with with_clients() as (cluster, clients):
-        process = clients.new(exactly_once=False)
-        with pytest.raises(OutcomeUnknown, match="stopped responding"):
-            cluster.finish(lose_reply(cluster, process))
-        assert process.run(lambda client: client.query(VALUE)) == 2
-        assert clients.sessions(cluster.leader) == 0
-
-
 def test_command_in_doubt_is_not_repeated_after_its_session_is_evicted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -87,7 +78,7 @@ def test_command_in_doubt_is_not_repeated_after_its_session_is_evicted(
         process = clients.new()
         task = lose_reply(cluster, process)
         assert clients.new().run(add) == 3
-        with pytest.raises(OutcomeUnknown, match="discarded the client's session"):
+        with pytest.raises(OutcomeUnknown, match="session has expired"):
             cluster.finish(task)
         assert process.run(add) == 4
 
@@ -101,7 +92,7 @@ def test_evicted_idle_session_is_replaced_in_order(monkeypatch: pytest.MonkeyPat
         assert process.run(lambda client: add_many(client, 5)) == [3, 4, 5, 6, 7]
 
 
-def test_reader_writes_nothing_and_closed_writer_leaves_no_session() -> None:
+def test_reader_writes_nothing_and_closed_writer_leaves_no_results() -> None:
     with with_clients() as (cluster, clients):
         leader, reader, writer = cluster.leader, clients.new(), clients.new()
         before = cluster.group(leader).log_position
@@ -109,9 +100,9 @@ def test_reader_writes_nothing_and_closed_writer_leaves_no_session() -> None:
         reader.run(lambda client: client.close())
         assert cluster.group(leader).log_position == before
         writer.run(add)
-        assert clients.sessions(leader) == 1
+        assert clients.cached_results(leader) == 1
         writer.run(lambda client: client.close())
-        assert clients.sessions(leader) == 0
+        assert clients.cached_results(leader) == 0
 
 
 @pytest.mark.parametrize("fault", ["crash", "pause", "isolate"])
@@ -140,10 +131,10 @@ def test_client_that_cannot_reach_the_leader_uses_a_follower() -> None:
         assert cluster.now - started < 1.0
 
 
-def test_draining_leader_fails_no_command_even_without_session() -> None:
+def test_draining_leader_fails_no_command() -> None:
     with with_clients() as (cluster, clients):
         leader = cluster.leader
-        process = clients.new(leader, exactly_once=False)
+        process = clients.new(leader)
 
         async def count(client: AnyClient) -> list[int]:
             return [await add(client) for _ in range(60)]

@@ -109,7 +109,7 @@ async def test_undecodable_command_never_enters_the_log() -> None:
 async def test_commands_of_one_frame_have_their_own_outcomes() -> None:
     async with member(Counter()) as node:
         link, add = await raw_link(node), Codec[object](Counter().command_type).encode(ADD)
-        lost = wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1), add)
+        lost = wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1, 1), add)
         payloads = [add, b"\xa3bad", lost, lost[:10], add]
         requests = [Request(n, Kind.COMMAND, payload) for n, payload in enumerate(payloads)]
         link.send(frame(*requests, Request(5, Kind.COMMAND, add, version=2)))

@@ -32,19 +32,16 @@ from mosaik.errors import (
     ConfigError,
     GroupTerminated,
     Offline,
-    OutcomeUnknown,
     OutOfRange,
     Rejected,
     StorageMismatch,
 )
-from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.machines import ApplyContext
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 from mosaik.tickets import Hs256, Jwt
 from mosaik.transport import MemoryHub
 from tests.groups.fakes import KEY, fast
-from tests.groups.test_session import ResultLoss
 from tests.waiting import turns, until
 
 ALONE: OpenOptions = {"key": KEY, "consensus": fast(bootstrap_expect=1, bootstrap_delay=0.01)}
@@ -271,16 +268,6 @@ async def test_invalid_type_or_option_raises_config_error(
         PriorityQueue.writer(node, *arguments, **(ALONE | options))
 
 
-async def test_write_whose_result_is_lost_is_applied_once(
-    node: Network, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    jobs = Vec.writer(node, "jobs", str, **ALONE)
-    await jobs.extend("abc")
-    loss = ResultLoss(monkeypatch, 2)
-    assert await jobs.pop_front() == "a"
-    assert (list(jobs), loss.lost) == (["b", "c"], 2)
-
-
 async def test_pushes_through_a_leader_crash_are_each_applied_once(nodes: Nodes) -> None:
     options: OpenOptions = {"key": KEY, "consensus": fast(bootstrap_expect=3, forward_timeout=0.2)}
     vecs = [Vec.writer(await nodes.start(), "v", int, **options) for _ in range(3)]
@@ -293,27 +280,6 @@ async def test_pushes_through_a_leader_crash_are_each_applied_once(nodes: Nodes)
     nodes.hub.crash(leader)
     assert [vec[index] for index in await pushes] == list(range(1, 50))
     assert len(vec) == 50
-
-
-@pytest.mark.parametrize("is_first_attempt", [True, False])
-async def test_expired_session_is_replaced_unless_the_write_may_be_applied(
-    node: Network, monkeypatch: pytest.MonkeyPatch, is_first_attempt: bool
-) -> None:
-    vec, store = Vec.writer(node, "v", int, **ALONE), SessionTable.store
-
-    def store_and_expire(table: SessionTable, header: Any, cached: Any) -> None:
-        store(table, header, cached)
-        table.close(header.session)
-
-    monkeypatch.setattr(SessionTable, "store", store_and_expire)
-    if is_first_attempt:
-        await vec.push_back(1)
-    else:
-        ResultLoss(monkeypatch, 1)
-        with pytest.raises(OutcomeUnknown):
-            await vec.push_back(1)
-    await vec.push_back(2)
-    assert list(vec) == [1, 2]
 
 
 async def test_write_without_a_leader_raises_offline_at_the_timeout(node: Network) -> None:

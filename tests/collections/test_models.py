@@ -69,7 +69,7 @@ class DirectGroup:
         result = self.machine.apply(command, ApplyContext(Cursor(1, index), 0, b""))
         return self.results.decode(self.results.encode(result))
 
-    async def execute_once(self, command: Any, timeout: float) -> Applied[Any]:
+    async def execute(self, command: Any, timeout: float) -> Applied[Any]:
         self.log.append(self.commands.encode(command))
         return Applied(len(self.log), self.apply(len(self.log)))
 

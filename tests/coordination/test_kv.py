@@ -85,20 +85,20 @@ def test_puts_are_applied_exactly_once_through_leader_crashes() -> None:
     assert revisions == list(range(1, len(revisions) + 1))
 
 
-def test_execute_once_without_quorum_says_whether_the_command_may_be_applied() -> None:
+def test_execute_without_quorum_says_whether_the_command_may_be_applied() -> None:
     command: Any = Transaction((), ())
     with simulated() as cluster:
         used, unused = cluster.followers
-        cluster.run(used, cluster.group(used).execute_once(command))
+        cluster.run(used, cluster.group(used).execute(command))
         cluster.isolate(used)
         cluster.isolate(unused)
         with pytest.raises(OutcomeUnknown):
-            cluster.run(used, cluster.group(used).execute_once(command, timeout=1))
+            cluster.run(used, cluster.group(used).execute(command, timeout=1))
         with pytest.raises(Offline):
-            cluster.run(unused, cluster.group(unused).execute_once(command, timeout=1))
+            cluster.run(unused, cluster.group(unused).execute(command, timeout=1))
 
 
-def test_execute_once_replaces_an_evicted_session(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_execute_replaces_an_evicted_session(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session_table, "MAX_SESSIONS", 1)
     with simulated() as cluster:
         nodes = cluster.followers * 2

@@ -27,7 +27,7 @@ Bug = Callable[[pytest.MonkeyPatch], None]
 
 
 def execute(cluster: Cluster, node: SimNode, command: Any) -> Any:
-    return cluster.run(node, cluster.group(node).execute_once(command)).result
+    return cluster.run(node, cluster.group(node).execute(command)).result
 
 
 def exists(cluster: Cluster, node: SimNode, key: str) -> bool:
@@ -45,7 +45,7 @@ def renewal_races_with_expiry(cluster: Cluster) -> None:
     execute(cluster, leader, Put("a", b"", lease=lease))
     cluster.run_for(granted + 0.9 - cluster.now)
     heal = cluster.isolate(leader)
-    renewal = cluster.start(leader, cluster.group(leader).execute_once(Renew(lease)))
+    renewal = cluster.start(leader, cluster.group(leader).execute(Renew(lease)))
     last = cluster.group(leader).log_position.index
     cluster.run_until(lambda: cluster.group(leader).log_position.index == last + 2)
     heal()
@@ -245,7 +245,7 @@ def deadline_has_no_margin(patch: pytest.MonkeyPatch) -> None:
 
 def deadline_counts_from_the_reply(patch: pytest.MonkeyPatch) -> None:
     async def renew(self: Any) -> None:
-        await self._target.execute_once(Renew(self.id))
+        await self._target.execute(Renew(self.id))
         self._sent_at = self._loop.time()
 
     patch.setattr(Lease, "_renew", renew)

@@ -15,7 +15,7 @@ from mosaik import Client, Group, Machine, Network, command
 from mosaik.cli import main
 from mosaik.collections import Cell
 from mosaik.coordination import KV, Election, LeaseIsAlive, Lock, Put, watch
-from mosaik.errors import ClusterLost, Compacted, LeaseLost, Rejected, SessionExpired
+from mosaik.errors import ClusterLost, Compacted, LeaseLost, Rejected
 from mosaik.machines import KeyValue, StateMachine
 from mosaik.machines.key_value import GetClaim, Grant, Renew, Revoke
 from mosaik.machines.state_machine import internals_of
@@ -192,13 +192,12 @@ async def test_reads_of_a_client_do_not_continue_in_next_cluster(site: Site) -> 
 
 
 @pytest.mark.parametrize("way", CONTINUED)
-async def test_session_of_earlier_cluster_is_expired(site: Site) -> None:
-    session = await (await site.start()).session()
-    await session.execute(Put("k", b"old"))
+async def test_idempotency_key_outlasts_its_cluster(site: Site) -> None:
+    first = await (await site.start()).execute(Put("k", b""), idempotency_key="a")
     group = await site.replace()
-    resumed = await group.session(session.id, next_sequence=session.next_sequence)
-    with pytest.raises(SessionExpired, match="earlier cluster"):
-        await resumed.execute(Put("k", b"new"))
+    assert not group._running.host.applier.sessions
+    repeat = await group.execute(Put("k", b""), idempotency_key="a")
+    assert (repeat, repeat.result) == (first, first.result)
 
 
 @pytest.mark.parametrize("way", CONTINUED)

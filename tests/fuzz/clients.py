@@ -49,7 +49,7 @@ def requests() -> Iterator[bytes]:
     query = Codec[Any](Counter().query_type).encode(Counter.Value())
     items = [
         wire.Request(1, wire.Kind.COMMAND, command),
-        wire.Request(2, wire.Kind.COMMAND, wrap(SessionHeader(SessionOp.OPEN, 7))),
+        wire.Request(2, wire.Kind.COMMAND, wrap(SessionHeader(SessionOp.CLOSE, 7))),
         wire.Request(3, wire.Kind.COMMAND, wrap(SessionHeader(SessionOp.COMMAND, 7, 1), command)),
         wire.Request(4, wire.Kind.STRONG_QUERY, query),
         wire.Request(5, wire.Kind.WEAK_QUERY, query),

@@ -60,11 +60,10 @@ def test_class_access_builds_a_call_and_instance_access_runs_the_method() -> Non
 
 async def check_machine(network: Network, key: GroupKey) -> None:
     group = network.groups().with_key(key).with_state_machine(Seats()).join()
-    session = await group.session()
     assert_type((await group.execute(Seats.reserve("A1", "ann"))).result, int)
     assert_type((await group.execute(Seats.release(seat="A1"))).result, None)
     assert_type((await group.execute_many([Seats.reserve("A1")])).results, list[int])
-    assert_type((await session.execute(Seats.reserve("A1"))).result, int)
+    assert_type((await group.execute(Seats.reserve("A1"), idempotency_key="a")).result, int)
     assert_type(await group.query(Seats.owner("A1")), str | None)
 
     Seats.reserve(1)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
@@ -77,13 +76,12 @@ async def check_machine(network: Network, key: GroupKey) -> None:
 
 async def check_map(network: Network, key: GroupKey) -> None:
     group = network.groups().with_key(key).with_state_machine(Map(str, int)).join()
-    session = await group.session()
     assert_type((await group.execute(Map.Insert("a", 1))).result, int | None)
     assert_type((await group.execute(Map.Remove("a"))).result, int | None)
     assert_type((await group.execute(Map.Exchange("a", None, 1))).result, bool)
     assert_type((await group.execute(Map.Clear())).result, int)
-    assert_type((await session.execute(Map.Insert("a", 1))).result, int | None)
-    assert_type((await session.execute(Map.Exchange("a", 1, None))).result, bool)
+    assert_type((await group.execute(Map.Insert("a", 1))).result, int | None)
+    assert_type((await group.execute(Map.Exchange("a", 1, None))).result, bool)
     assert_type(await group.query(Map.Get("a")), int | None)
     assert_type(await group.query(Map.Size()), int)
     assert_type(await group.query(Map.Items()), dict[Any, Any])

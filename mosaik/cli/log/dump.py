@@ -96,7 +96,11 @@ def entry_fields(item: Entry[Any] | Finding | PrunedRange) -> dict[str, Any]:
         if (record := machine_record_of(item)) is not None:
             return {**fields, "payload": {"version": record.version, "schema": dict(record.schema)}}
         if (header := item.session) is not None:
-            fields["session"] = {**header._asdict(), "op": header.op.name.lower()}
+            fields["session"] = {
+                **header._asdict(),
+                "op": header.op.name.lower(),
+                "key": header.key.hex(),
+            }
         return {**fields, "payload": decode_payload(item.payload)}
     except ValueError:
         return {**fields, "hex": item.payload.hex()}

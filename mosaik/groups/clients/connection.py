@@ -65,14 +65,10 @@ from mosaik.groups.clients.wire import (
 )
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.machine.session_table import (
-    CachedResult,
-    ResultDiscarded,
-    SequenceReused,
-    UnknownSession,
-)
+from mosaik.groups.runtime.machine.session_table import CachedResult, Skipped
 from mosaik.groups.runtime.requests.request import Outcomes
 from mosaik.machines.events import EventPage
+from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.peer import PeerEntry
 from mosaik.transport.contract import CloseReason, Link
@@ -92,7 +88,6 @@ _RESULT: Final = Outcome.RESULT
 _PONG: Final = replies_codec.encode(Replies(b"", []))
 
 _id, _kind, _payload, _version = map(attrgetter, ("id", "kind", "payload", "version"))
-_result, _applied_at = attrgetter("result"), attrgetter("applied_at")
 
 
 class ServedGroup(NamedTuple):
@@ -268,23 +263,21 @@ class ClientConnection:
 
     def _finish_commands(self, ids: list[int], results: Sequence[Any], first: int) -> None:
         """Reply to all commands in this step if their results are small, and otherwise one by one."""
-        values: Sequence[Any] = results
-        indices: Iterable[int] = count(first)
-        if {*map(type, results)} == {CachedResult}:
-            values, indices = list(map(_result, results)), map(_applied_at, results)
-        if (encoded := self._group.outcomes.encode_small(values)) is None:
+        if (encoded := self._group.outcomes.encode_small(results)) is None:
             self._queue(self._finish_command, ids, results, count(first))
             return
         self._unanswered_bytes -= sum(map(self._unanswered.pop, ids))
-        self._replies += map(Reply, ids, repeat(_RESULT), encoded, indices)
+        self._replies += map(Reply, ids, repeat(_RESULT), encoded, count(first))
 
     def _finish_command(self, id_: int, result: Any, index: int) -> None:
         if isinstance(result, CachedResult):
-            self._succeed(id_, result.result, result.applied_at)
-        elif isinstance(result, UnknownSession):
-            self._reply(id_, Outcome.NO_SESSION)
-        elif isinstance(result, (ResultDiscarded, SequenceReused)):
-            self._reply(id_, Outcome.UNKNOWN, b"the session has no result for the command")
+            result, index = result.result, result.applied_at
+        if isinstance(result, UnavailableResult):
+            self._reply(id_, Outcome.NO_RESULT, b"", index)
+        elif result is Skipped.NO_SESSION:
+            self._reply(id_, Outcome.NO_SESSION, self._host.applier.sessions.epoch.to_bytes(8))
+        elif result is Skipped.OUT_OF_ORDER:
+            self._reply(id_, Outcome.NOT_SERVED)
         elif isinstance(result, VersionNotInForce):
             self._fail(id_, result)
         else:

@@ -71,6 +71,7 @@ class ClientService:
             election_timeout=running.settings.election_timeout,
             max_requests=limits.max_requests,
             max_bytes=limits.max_bytes,
+            session_epoch=running.host.applier.sessions.epoch,
         )
         link.send(answer_codec.encode(welcome))
         connection = ClientConnection(self._group, link, entry, expires)

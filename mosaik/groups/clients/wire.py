@@ -125,6 +125,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=0):
         schema: The member's `Internals.schema` for the newest version that both sides implement.
         max_requests: The most unanswered requests that the client may have.
         max_bytes: The client may send a request only while its unanswered ones hold fewer bytes.
+        session_epoch: The epoch for a new session; see `SessionTable`.
     """
 
     proof: _Short
@@ -136,6 +137,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=0):
     election_timeout: _Seconds
     max_requests: Annotated[int, Meta(ge=1)]
     max_bytes: Annotated[int, Meta(ge=1)]
+    session_epoch: _Count = 0
 
 
 class RefusalCause(IntEnum):
@@ -209,8 +211,10 @@ class Outcome(IntEnum):
     NOT_SERVED = 2
     #: The command may have been applied. The data is the reason, as text.
     UNKNOWN = 3
-    #: The group does not know the session, so this attempt had no effect.
+    #: The group has ended the session, so this attempt had no effect. The data is the epoch for a new one.
     NO_SESSION = 4
+    #: The command was applied, but its result was not kept.
+    NO_RESULT = 5
 
 
 class Reply(msgspec.Struct, array_like=True, gc=False):

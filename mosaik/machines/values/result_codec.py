@@ -1,9 +1,9 @@
-"""The encoding of results and rejections, for the session table in snapshots and for clients.
+"""The encoding of results and rejections, for the session table and for clients.
 
 Theory of operation
 -------------------
-A retried command must return the same result on every replica, including one that restored a
-snapshot. The machine's ``result_type`` cannot ensure that. It is often ``Any``, and plain MessagePack
+A retried command must return the same result on every replica, so the session table caches it in
+encoded form. The machine's ``result_type`` cannot ensure that. It is often ``Any``, and plain MessagePack
 would then return a struct as a dict and a tuple as a list.
 
 So a result is saved as state is, by `mosaik.machines.values`. An atom is encoded by itself, and any
@@ -14,13 +14,13 @@ A `Rejected` is encoded as a map with the names of its classes, its arguments an
 classes in the annotations of its own class may occur in those. A value that cannot be encoded is
 replaced by its `repr`, so that a rejection always arrives as one.
 
-Any other result is *unavailable* after a restore. The command is still deduplicated, but its retry
+Any other result is *unavailable* to a retry. The command is still deduplicated, but its retry
 raises an error instead of returning the result.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
@@ -34,17 +34,14 @@ from mosaik.machines.values.shapes import ATOMS, UnsupportedValue
 from mosaik.machines.values.stream import Reader, Writer, pack, unpack
 from mosaik.primitives.encoding.records import fields_of
 
-#: A larger result is unavailable after a restore. It could exceed the size limit of a chunk.
+#: A larger result is unavailable. It could exceed the size limit of a chunk.
 _MAX_RESULT: Final = 64 * 1024 * 1024
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class UnavailableResult(NamedTuple):
-    """The stand-in for a cached result that could not be restored from a snapshot.
-
-    It keeps the snapshot's bytes, because another replica may be able to decode them.
-    """
+    """The stand-in for a cached result that was dropped, or cannot be decoded from ``encoded``."""
 
     encoded: bytes
 
@@ -85,6 +82,17 @@ class ResultCodec:
         except Exception:  # noqa: BLE001 - an unknown class, or application code that raises
             return b""
         return encoded if len(encoded) <= _MAX_RESULT else b""
+
+    def encode_all(self, results: Sequence[Any], known: Mapping[int, bytes]) -> list[bytes]:
+        """Do `encode` for each result. ``known`` has the encodings of all but the atoms, by position."""
+        if not known:
+            try:
+                encoded = list(map(_encode, results))
+                if max(map(len, encoded)) <= _MAX_RESULT:
+                    return encoded
+            except (OverflowError, UnicodeError):
+                pass
+        return [known[at] if at in known else self.encode(each) for at, each in enumerate(results)]
 
     def describe_problem(self, result: Any) -> str:
         """Say why `encode` returned no bytes for a result."""

@@ -23,8 +23,10 @@ def entry(payload: bytes) -> Entry[Any]:
     ("payload", "text"),
     [
         (COMMAND, TEXT),
-        (wrap(SessionHeader(SessionOp.COMMAND, 7, 3, 2), COMMAND), f"session 7, number 3: {TEXT}"),
-        (wrap(SessionHeader(SessionOp.OPEN, 7)), "opens session 7"),
+        (
+            wrap(SessionHeader(SessionOp.COMMAND, 7, 5, 2, 3), COMMAND),
+            f"session 7, number 3: {TEXT}",
+        ),
         (wrap(SessionHeader(SessionOp.CLOSE, 7)), "closes session 7"),
         (b"\xc1\x02", "c102"),
     ],
@@ -34,10 +36,12 @@ def test_format_payload_describes_commands_and_sessions(payload: bytes, text: st
 
 
 def test_entry_fields_separate_session_from_command() -> None:
-    fields = entry_fields(entry(wrap(SessionHeader(SessionOp.COMMAND, 7, 3, 2), COMMAND)))
+    fields = entry_fields(entry(wrap(SessionHeader(SessionOp.COMMAND, 7, 5, 2, 3), COMMAND)))
     assert fields["session"] == {
         "op": "command",
         "session": 7,
+        "epoch": 5,
+        "key": "",
         "sequence": 3,
         "first_unanswered": 2,
     }

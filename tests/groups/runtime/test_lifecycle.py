@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -343,20 +343,17 @@ async def test_leave_that_timed_out_ends_group_when_removal_commits(world: World
     nodes, stores, groups = await formed(world)
     leaving = next(i for i, group in enumerate(groups) if not group.is_leader)
     group = groups[leaving]
-    session = await group.session()
     world.hub.isolate(nodes[leaving].peer)
     with pytest.raises(OutcomeUnknown, match="leave: no reply"):
         await group.leave()
     world.hub.heal()
 
-    async def repeat(call: Callable[[], Awaitable[object]]) -> None:
+    async def repeat() -> None:
         while True:  # A held command may be applied before the removal.
-            await call()
+            await group.execute(Counter.Increment(1), timeout=10)
 
-    for call in (lambda: session.execute(Counter.Increment(1)), group.session):
-        with pytest.raises(GroupTerminated, match="the node left it"):
-            async with asyncio.timeout(10):
-                await repeat(call)
+    with pytest.raises(GroupTerminated, match="the node left it"):
+        await asyncio.wait_for(repeat(), 10)
     await group.close()
     assert stores[leaving].deletions == 1
     await close_all(groups)
@@ -378,3 +375,19 @@ async def test_driver_stops_before_log_is_deleted(
     await group.when().online()
     await group.leave(end_cluster=True)
     assert running == [False]
+
+
+async def test_pending_remove_and_leave_fail_when_group_closes(world: World) -> None:
+    nodes, _, groups = await formed(world)
+    world.hub.isolate(nodes[0].peer)
+    requests = groups[0]._requests
+    removal = asyncio.ensure_future(groups[0].remove(nodes[1].peer))
+    await until(lambda: bool(requests._reads._batches))
+    leaving = asyncio.ensure_future(groups[0].leave())
+    await until(lambda: bool(requests._changes))
+    await groups[0].close()
+    for asked in (removal, leaving):
+        with pytest.raises(GroupTerminated):
+            await asked
+    world.hub.heal()
+    await close_all(groups[1:])

@@ -38,7 +38,7 @@ async def cluster(world: World, *, durable: bool = True) -> list[CounterGroup]:
 
 async def submit_until(stop: asyncio.Event, group: CounterGroup) -> int:
     """Submit every kind of call, one per turn of the event loop. Return the number of commands."""
-    session, count = await group.session(), 0
+    count = 0
     kinds: list[tuple[int, Callable[[], Any]]] = [
         (1, lambda: group.execute(ONE)),
         (3, lambda: group.execute_many([ONE] * 3)),
@@ -51,8 +51,7 @@ async def submit_until(stop: asyncio.Event, group: CounterGroup) -> int:
             ordered.append(call())
             count += commands
             await turns()
-        others += [group.query(Counter.Value()), asyncio.ensure_future(session.execute(ONE))]
-        count += 1
+        others.append(group.query(Counter.Value()))
     indices = [getattr(each, "start", each) for each in await asyncio.gather(*ordered)]
     await asyncio.gather(*others)
     assert indices == sorted(set(indices))

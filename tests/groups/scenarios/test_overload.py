@@ -49,7 +49,7 @@ async def test_command_beyond_the_limit_raises_at_the_call_and_is_not_applied(
     start: Start, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
     (group,) = await start("memory")
-    size = len(group._codec.encode_checked(ONE)) if limit == "MAX_QUEUED_BYTES" else 1
+    size = len(group._requests.codec.encode_checked(ONE)) if limit == "MAX_QUEUED_BYTES" else 1
     monkeypatch.setattr(queue, limit, 3 * size)
     for before in (0, 3):
         calls = [group.execute(ONE) for _ in range(3)]
@@ -72,16 +72,6 @@ async def test_returned_commands_count_against_the_limit_until_they_fail(
     harness.in_flight.reject_all("over")
     assert isinstance(held.exception(), Offline)
     assert not harness.submit("more").done()
-
-
-async def test_session_retries_commands_beyond_the_limit(
-    start: Start, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    (group,) = await start("memory")
-    monkeypatch.setattr(queue, "MAX_QUEUED_COMMANDS", 2)
-    async with await group.session() as session:
-        await asyncio.gather(*(session.execute(ONE) for _ in range(5)))
-    assert await group.query(VALUE) == 5
 
 
 @pytest.mark.parametrize("time_slice", [0.0, 60.0], ids=["one per turn", "all at once"])

@@ -20,20 +20,19 @@ def do_nothing(*_: object) -> None:
 async def test_new_requests_are_refused_whichever_version_leads(nodes: Nodes) -> None:
     new, old = await nodes.form(V2(), V1())
     for _ in range(2):
-        session = await new.group.session()
         last = new.group.log_position
         for call in (
             new.group.execute(Clear()),
             new.group.feed(AddV2(1, times=2)),
             new.group.execute_many([AddV2(1), Clear()]),
-            session.execute(Clear()),
+            new.group.execute(Clear(), idempotency_key="a"),
             new.group.query(Cents()),
             new.group.query(Cents(), Consistency.WEAK),
         ):
             with pytest.raises(VersionNotInForce, match="needs version 2"):
                 await call
         assert new.group.log_position == last
-        await session.execute(AddV2(1))
+        await new.group.execute(AddV2(1))
         await (await nodes.by_role())[0].group.transfer_leadership()
     assert await old.group.query(Total()) == 2
 
@@ -93,11 +92,10 @@ async def test_new_command_in_the_log_is_skipped_also_by_a_replay_after_the_upgr
 ) -> None:
     (node,) = await nodes.form(V1(), auto_upgrade=False)
     group = await node.restart(V2())
-    session = await group.session()
     monkeypatch.setattr(VersionGate, "refusal", do_nothing)
     outcomes = await asyncio.gather(
         *map(group.execute, (AddV2(1), Clear(), AddV2(2))),
-        session.execute(Clear()),
+        group._requests.execute(Clear()),
         return_exceptions=True,
     )
     assert [isinstance(each, VersionNotInForce) for each in outcomes] == [False, True, False, True]

@@ -61,14 +61,12 @@ async def test_model_keeps_its_unset_fields_in_a_session(nodes: Nodes) -> None:
     (node,) = await nodes.form(Shop())
     patch = Shop.patch(Patch(price=3))
     assert (await node.group.execute(patch)).result == ["price"]
-    assert (await node.group.execute_once(patch)).result == ["price"]
-    async with await node.group.session() as session:
-        assert (await session.execute(patch)).result == ["price"]
+    assert (await node.group.execute(patch, idempotency_key="a")).result == ["price"]
 
 
-async def test_execute_once_keeps_the_order_of_a_dict(nodes: Nodes) -> None:
+async def test_execute_keeps_the_order_of_a_dict(nodes: Nodes) -> None:
     (node,) = await nodes.form(Shop())
-    assert (await node.group.execute_once(Shop.first({"b": 1, "a": 2}))).result == "b"
+    assert (await node.group.execute(Shop.first({"b": 1, "a": 2}))).result == "b"
 
 
 async def test_new_argument_that_only_decodes_to_its_default_is_refused(nodes: Nodes) -> None:
@@ -76,9 +74,9 @@ async def test_new_argument_that_only_decodes_to_its_default_is_refused(nodes: N
     group = await node.restart(ShopV2())
     order: Any = ShopV2.order
     for call in (order(1, size="small"), order(1, extras=[])):
-        for execute in (group.execute, group.execute_once):
+        for key in (None, "a"):
             with pytest.raises(VersionNotInForce, match=r"size|extras"):
-                await execute(call)
+                await group.execute(call, idempotency_key=key)
     await group.execute(order(1, size=Size.SMALL))
     assert (await (await node.restart(Shop())).execute(Shop.order(2))).result == 20
 

@@ -22,8 +22,8 @@ import pytest
 
 from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError, ConfigError
-from mosaik.groups.runtime.machine.session_table import copy_result
 from mosaik.machines.state_machine import internals_of
+from mosaik.machines.values.copying import copy_value, detach
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.testing import MachineHarness
 from tests.machines.test_declared_state import digest
@@ -299,10 +299,10 @@ def test_result_has_the_ordinary_classes_of_its_containers() -> None:
     assert [*map(type, Machine.query(shop, Shop.everything()))] == [frozenset, dict]
 
 
-def test_retry_in_a_session_gets_the_result_unchanged() -> None:
+def test_copy_of_a_result_or_rejection_is_unchanged() -> None:
     ticket = Ticket("a")
     ticket.used = 5
-    assert copy_result(ticket).used == copy_result(Late(ticket)).ticket.used == 5
+    assert copy_value(ticket).used == vars(detach(Late(ticket)))["ticket"].used == 5
 
 
 class Color(Enum):

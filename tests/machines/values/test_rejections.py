@@ -64,25 +64,24 @@ async def test_rejection_reaches_the_caller_and_the_group_continues(machine: typ
         assert await group.query(Seats.booking("A3")) == Booking("guest")
 
 
-async def test_session_repeats_a_rejection_after_a_restart_from_a_snapshot(tmp_path: Path) -> None:
+async def test_idempotency_key_repeats_a_rejection_after_a_restart_from_a_snapshot(
+    tmp_path: Path,
+) -> None:
     async with (
         Network("test", data_dir=tmp_path) as network,
         join(network, Seats(), "sqlite") as group,
     ):
-        session = await group.session()
-        await session.execute(Seats.reserve("A1", "ann"))
-        sequence = session.reserve()
+        await group.execute(Seats.reserve("A1", "ann"))
         with pytest.raises(Taken):
-            await session.execute(Seats.reserve("A1", "bob"), sequence=sequence)
+            await group.execute(Seats.reserve("A1", "bob"), idempotency_key="a")
         await group.execute(Seats.add("A1", extra="after the rejection"))
         await group.snapshot()
     async with (
         Network("test", data_dir=tmp_path) as network,
         join(network, Seats(), "sqlite") as group,
     ):
-        session = await group.session(session.id, next_sequence=session.next_sequence)
         with pytest.raises(Taken, match="A1 is taken") as caught:
-            await session.execute(Seats.reserve("A1", "bob"), sequence=sequence)
+            await group.execute(Seats.reserve("A1", "bob"), idempotency_key="a")
         assert caught.value.booking == Booking("ann")
 
 

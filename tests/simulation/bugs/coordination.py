@@ -45,7 +45,7 @@ def _retry_without_session(patch: pytest.MonkeyPatch) -> None:
 
     def retry_as_new(dispatcher: Dispatcher, call: Call, *, is_unknown: bool) -> None:
         retry(dispatcher, call, is_unknown=is_unknown)
-        call.session = None
+        call.session, call.is_in_doubt = None, False
 
     patch.setattr(Dispatcher, "_retry", retry_as_new)
 

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count
+from math import inf
 from typing import Any
 
 import pytest
 
 from mosaik.consensus.effects import Persist
 from mosaik.errors import Offline
-from mosaik.groups import group
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.group import Group
@@ -21,24 +20,18 @@ from mosaik.groups.runtime.log.io import LogIO, WriteOutcome
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.machine import apply as applier
 from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.session_table import (
-    CachedResult,
-    ResultDiscarded,
-    SessionTable,
-    UnknownSession,
-)
+from mosaik.groups.runtime.machine.idempotency import KeyTable
+from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
 from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.groups.runtime.requests.reads import ReadQueue, run_query
 from mosaik.groups.runtime.requests.request import Request
-from mosaik.groups.session import Session
+from mosaik.groups.runtime.requests.session import OwnSession
 from mosaik.machines import ApplyContext, Map
 from mosaik.primitives.session_header import SessionHeader
 from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug
 
 __all__: list[str] = []
-
-Lookup = CachedResult | ResultDiscarded | UnknownSession | None
 
 
 @bug(Property.DURABLE_ACK, Property.DURABLE_VOTE, Property.DURABLE_TERM, seeds=10)
@@ -83,9 +76,9 @@ def every_second_command_is_rejected(patch: pytest.MonkeyPatch) -> None:
     """Commands fail for no reason, although a retry succeeds."""
     calls = count()
 
-    def execute(group: Any, command: Any) -> Pending[Any]:
+    def execute(group: Any, command: Any, **options: Any) -> Pending[Any]:
         if next(calls) % 2:
-            return original(group, command)
+            return original(group, command, **options)
         pending: Pending[Any] = Pending(loop=group._loop)
         pending.set_exception(Offline("rejected", [command]))
         return pending
@@ -109,7 +102,7 @@ def unknown_outcome_is_never_reported(patch: pytest.MonkeyPatch) -> None:
 def strong_read_is_served_locally(patch: pytest.MonkeyPatch) -> None:
     """The node does not ask the leader for a read index."""
 
-    def submit(reads: ReadQueue, query: Any, pending: Pending[Any]) -> None:
+    def submit(reads: ReadQueue, query: Any, pending: Pending[Any], _: object) -> None:
         run_query(reads._evaluate, query, pending)
 
     patch.setattr(ReadQueue, "submit", submit)
@@ -248,7 +241,7 @@ def command_is_applied_twice(patch: pytest.MonkeyPatch) -> None:
         results = original(executor, entries, commands, *more)
         last = len(results) - 1
         if (entries.first + last) % 10 == 0:
-            original(executor, entries.part(last, 1), [commands[last]], 0.0)
+            original(executor, entries.part(last, 1), [commands[last]], 0.0, None)
         return results
 
     original = applier._Executor._apply_each
@@ -281,46 +274,12 @@ def failed_store_is_not_reopened(patch: pytest.MonkeyPatch) -> None:
 def session_retry_is_applied_twice(patch: pytest.MonkeyPatch) -> None:
     """The replica caches session results but does not look them up."""
 
-    def find(table: SessionTable, header: SessionHeader, time_ms: int) -> Lookup:
-        known = original(table, header, time_ms)
-        return known if isinstance(known, UnknownSession) else None
+    def admit(table: SessionTable, header: SessionHeader, index: int, time_ms: int) -> object:
+        known = original(table, header, index, time_ms)
+        return None if isinstance(known, CachedResult) else known
 
-    original = SessionTable.find
-    patch.setattr(SessionTable, "find", find)
-
-
-@bug(
-    Property.MACHINES_EQUAL,
-    Property.ACKNOWLEDGED,
-    Property.LINEARIZABLE,
-    Property.WEAK_READ,
-    seeds=40,
-    faults={"isolate leader": 4.0, "crash": 4.0},
-)
-def session_result_is_discarded_too_early(patch: pytest.MonkeyPatch) -> None:
-    """The replica also discards the first result that the client has not received."""
-
-    def find(table: SessionTable, header: SessionHeader, time_ms: int) -> Lookup:
-        session = table._sessions.get(header.session)
-        if session is not None and header.first_unanswered > session.first_unanswered:
-            session.results.pop(header.first_unanswered, None)
-        return original(table, header, time_ms)
-
-    original = SessionTable.find
-    patch.setattr(SessionTable, "find", find)
-
-
-@bug(Property.SESSION_RESULT_KEPT, seeds=20, faults={"isolate leader": 4.0})
-def session_releases_result_after_timeout(patch: pytest.MonkeyPatch) -> None:
-    """The session keeps only the results for which a caller is currently waiting."""
-
-    def first_unanswered(session: Session[Any, Any, Any], sequence: int) -> int:
-        original(session, sequence)
-        return min(session._awaited)
-
-    target: Any = Session
-    original: Callable[..., int] = target._first_unanswered
-    patch.setattr(target, "_first_unanswered", first_unanswered)
+    original = SessionTable.admit
+    patch.setattr(SessionTable, "admit", admit)
 
 
 @bug(Property.ACKNOWLEDGED, seeds=3)
@@ -328,7 +287,7 @@ def batch_completes_with_its_first_command(patch: pytest.MonkeyPatch) -> None:
     """`execute_many` returns before the remaining commands are committed."""
 
     def applied(request: Request, index: int, results: Sequence[Any]) -> None:
-        if request._is_whole and not request.is_feed and not request.futures[0].done():
+        if request._is_whole and not (request.is_feed or request.wrap or request.futures[0].done()):
             count = len(request.commands)
             request.futures[0].set_result(
                 AppliedRange(index, index + count - 1, [results[0]] * count)
@@ -339,14 +298,44 @@ def batch_completes_with_its_first_command(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Request, "on_applied", applied)
 
 
-@bug(Property.ACKNOWLEDGED, Property.NO_BUG_REPORTED, seeds=10, faults={"crash": 2.0})
-def resumed_session_reuses_sequence_numbers(patch: pytest.MonkeyPatch) -> None:
-    """A new command collides with one that the previous process sent."""
+@bug(Property.SESSION_RESULT_KEPT, seeds=20, faults={"isolate leader": 4.0, "crash": 4.0})
+def cached_result_is_dropped_at_once(patch: pytest.MonkeyPatch) -> None:
+    """The table records that a command was applied, but not its result."""
 
-    def skip_ahead(sequence: int) -> int:
-        return sequence
+    def record(table: SessionTable, *arguments: Any) -> None:
+        *where, results, _ = arguments
+        original(table, *where, results, dict.fromkeys(range(len(results)), b""))
 
-    patch.setattr(group, "skip_ahead", skip_ahead)
+    original: Callable[..., None] = SessionTable.record
+    patch.setattr(SessionTable, "record", record)
+
+
+@bug(
+    Property.MACHINES_EQUAL,
+    Property.ACKNOWLEDGED,
+    Property.LINEARIZABLE,
+    Property.WEAK_READ,
+    seeds=20,
+    faults={"isolate leader": 4.0, "crash": 4.0},
+)
+def idempotency_key_is_forgotten(patch: pytest.MonkeyPatch) -> None:
+    """A command that the next process repeats is applied again."""
+
+    def add(*_: object) -> None:
+        """Remember nothing."""
+
+    patch.setattr(KeyTable, "add", add)
+
+
+@bug(Property.ANSWERED, seeds=5, faults={"isolate leader": 4.0})
+def command_in_a_session_never_times_out(patch: pytest.MonkeyPatch) -> None:
+    """A command is neither retried after a failure nor given up."""
+
+    def wait(session: OwnSession, *_: object) -> None:
+        session.has_failed, session.due = False, inf
+
+    patch.setattr(OwnSession, "retry", wait)
+    patch.setattr(OwnSession, "advance", wait)
 
 
 @bug(Property.LIVENESS, seeds=20, snapshots=False)
@@ -357,22 +346,6 @@ def repair_requests_are_ignored(patch: pytest.MonkeyPatch) -> None:
         """Send no reply."""
 
     patch.setattr(RepairFetcher, "_serve", serve)
-
-
-@bug(Property.ANSWERED, seeds=3)
-def session_retry_never_completes(patch: pytest.MonkeyPatch) -> None:
-    """A client that resumes a session waits forever."""
-
-    async def execute(
-        session: Session[Any, Any, Any], command: Any, *, sequence: int | None = None, **more: Any
-    ) -> Any:
-        if sequence is not None:
-            await asyncio.Event().wait()
-        return await original(session, command, sequence=sequence, **more)
-
-    target: Any = Session
-    original: Callable[..., Any] = target.execute
-    patch.setattr(target, "execute", execute)
 
 
 @bug(Property.LIVENESS, seeds=20)

@@ -8,9 +8,11 @@ from typing import Any
 
 import msgspec
 
-from mosaik.groups.runtime.machine.session_table import SESSION_MS
+from mosaik.consensus import advance_metadata, starts_cluster
+from mosaik.groups.runtime.machine.idempotency import SESSION_MS
 from mosaik.machines import Map
 from mosaik.primitives.entry import Entry, EntryKind
+from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap
@@ -36,9 +38,12 @@ class ReferenceMap:
         sessions = _ReferenceSessions()
         #: By key: the index of each command on it, and the value after that command.
         self._versions: dict[str, list[tuple[int, int | None]]] = defaultdict(lambda: [(0, None)])
-        record = MachineRecord()
+        record, metadata = MachineRecord(), SnapshotMetadata()
         for entry in committed:
             if entry.kind is not EntryKind.COMMAND:
+                if starts_cluster(metadata, entry.index):
+                    sessions.start_cluster(entry.time_ms)
+                metadata = advance_metadata(metadata, entry)
                 record = newest_record([entry], record)
                 continue
             header, payload = unwrap(entry.payload)
@@ -71,23 +76,33 @@ class _ReferenceSessions:
     """A simple session table. A run opens few sessions, so they expire by age and never by count."""
 
     def __init__(self) -> None:
-        self._sequences: dict[int, set[int]] = {}
-        self._last_used_ms: dict[int, int] = {}
+        self._epoch = self._horizon = 0
+        #: By session: the epoch at which it began, its last use, and its highest finished number.
+        self._sessions: dict[int, tuple[int, int, int]] = {}
+        self._keys: dict[bytes, int] = {}
+
+    def start_cluster(self, time_ms: int) -> None:
+        self._sessions.clear()
+        self._epoch = self._horizon = max(self._epoch + 1, time_ms << 20)
 
     def admit(self, header: SessionHeader, time_ms: int) -> bool:
-        """Process a session entry. Return whether it is a new command of an open session."""
-        session = header.session
-        # A forward jump of the leader's clock ages every session.
-        last_used = self._last_used_ms.get(session)
-        is_open = last_used is not None and time_ms - last_used <= SESSION_MS
-        if header.op is SessionOp.CLOSE or not (is_open or header.op is SessionOp.OPEN):
-            self._last_used_ms.pop(session, None)
-            return False
-        self._last_used_ms[session] = time_ms
-        if header.op is SessionOp.OPEN:
-            if not is_open:
-                self._sequences[session] = set()
-            return False
-        is_new = header.sequence not in self._sequences[session]
-        self._sequences[session].add(header.sequence)
-        return is_new
+        """Process a session entry. Return whether it is the next command of its session."""
+        if header.session not in self._sessions:
+            if not self._horizon <= header.epoch <= self._epoch:
+                return False
+            self._sessions[header.session] = self._epoch, time_ms, 0
+            self._epoch += 1
+        began, _, finished = self._sessions[header.session]
+        finished = max(finished, header.first_unanswered - 1)
+        is_next = header.op is SessionOp.COMMAND and header.sequence == finished + 1
+        self._sessions[header.session] = began, time_ms, finished + is_next
+        # A forward jump of the leader's clock ages every session and key.
+        for session, (began, last_used, _) in list(self._sessions.items()):
+            if time_ms - last_used > SESSION_MS:
+                del self._sessions[session]
+                self._horizon = max(self._horizon, began + 1)
+        if is_next and header.key:
+            if header.key in self._keys and time_ms - self._keys[header.key] <= SESSION_MS:
+                return False
+            self._keys[header.key] = time_ms
+        return is_next

@@ -11,15 +11,15 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import count
 from typing import Any, Final, NamedTuple
 
-from mosaik.errors import MosaikError, Offline, OutcomeUnknown, QueryOffline, VersionNotInForce
+from mosaik.errors import MosaikError, Offline, QueryOffline, ResultUnavailable, VersionNotInForce
 from mosaik.groups import AppliedRange, Consistency
 from mosaik.machines import Map
 from mosaik.primitives.position import Applied
 from mosaik.testing.linearizability import History
 from tests.simulation.checks import Property
+from tests.simulation.checks.reference_map import ReferenceMap
 from tests.simulation.checks.results import ResultChecker, WeakRead
 from tests.simulation.checks.versions import newest_record, required_version
 from tests.simulation.world.node import SimNode
@@ -30,13 +30,14 @@ __all__ = ["KEYS", "ONE_SHOT_CLIENT", "ClientRequest", "Clients"]
 #: The client id of single requests that a fault sends. This client sends no follow-up request.
 ONE_SHOT_CLIENT: Final = -1
 KEYS: Final = tuple("abcdefgh")
-#: The fraction of commands that are sent in a session of their own.
-_SESSION_RATE: Final = 0.08
+#: The fraction of commands that use ``execute``. The others go without a session, as those of timers do.
+_SESSION_RATE: Final = 0.6
 #: The fraction of calls that send a batch of commands.
 _BATCH_RATE: Final = 0.08
 _MAX_BATCH: Final = 4
-#: Virtual seconds after which a client abandons a session, which would wait for a quorum forever.
+#: Virtual seconds after which a command in a session is abandoned.
 _SESSION_TIMEOUT: Final = 10.0
+_TIMEOUTS: Final = (0.5, 2.0, _SESSION_TIMEOUT)
 _POLL_SECONDS: Final = 0.25
 
 
@@ -191,9 +192,10 @@ class Clients:
                 consistency = Consistency.WEAK if weak else Consistency.STRONG
                 future: asyncio.Future[Any] = group.query(input_, consistency)
             elif in_session:
-                future = asyncio.get_running_loop().create_task(_execute_in_session(group, input_))
+                future = group.execute(input_, timeout=self._rng.choice(_TIMEOUTS))
             else:
-                future = group.execute(input_)
+                group._require_writable()
+                future = group._requests.execute(input_)
             return future
 
         call = _Call(
@@ -205,8 +207,16 @@ class Clients:
         requests = [self.begin_command(node) for _ in range(self._rng.randint(2, _MAX_BATCH))]
         commands = [request.input for request in requests]
         commit_index = len(self._world.ledger.cluster(node.cluster_id).committed)
-        call = _Call(client, node, requests, node.cluster_id, node.applied_index, commit_index)
-        self._start_call(call, lambda group: group.execute_many(commands))
+        call = _Call(
+            client,
+            node,
+            requests,
+            node.cluster_id,
+            node.applied_index,
+            commit_index,
+            in_session=True,
+        )
+        self._start_call(call, lambda group: group.execute_many(commands, timeout=_SESSION_TIMEOUT))
 
     def _start_call(self, call: _Call, invoke: Callable[[Any], asyncio.Future[Any]]) -> None:
         loop, group = call.node.loop, call.node.group
@@ -241,13 +251,21 @@ class Clients:
     # -- responses ----------------------------------------------------------------------------------
 
     def complete_command(
-        self, request: ClientRequest, node: SimNode, applied: Applied[Any], *, in_session: bool
+        self,
+        request: ClientRequest,
+        node: SimNode,
+        applied: Applied[Any],
+        *,
+        in_session: bool,
+        is_repeat: bool = False,
     ) -> None:
-        """Record that `node` reported a command as applied."""
+        """Record that `node` reported a command as applied, perhaps to a repeat of its key."""
         assert request.operation_id is not None
         self._world.ledger.counts["session commands"] += in_session
-        # A session retries its commands, so they are not ordered with the other commands of the process.
-        source = f"session {request.order}" if in_session else node.name
+        # The commands of a session are ordered among themselves. A repeat has the index of an earlier call.
+        source = (
+            f"{node.name}{' in its session' * in_session}{f' again {request.order}' * is_repeat}"
+        )
         self.results.add_acknowledgement(
             (source, node.starts), request.order, node.cluster_id, request.input, applied
         )
@@ -260,6 +278,11 @@ class Clients:
                 (self.history.discard if rejected else self.history.mark_unknown)(
                     request.operation_id
                 )
+
+    def require_result_kept(self, node: SimNode, error: BaseException) -> None:
+        """Require that a retry got its result. No result of a run is large enough to be dropped."""
+        is_kept = not isinstance(error, ResultUnavailable)
+        self._world.ledger.require(is_kept, Property.SESSION_RESULT_KEPT, f"{node.name}: {error}")
 
     def on_crashed(self, node: SimNode) -> None:
         """Abandon the calls in flight on a node that crashed."""
@@ -278,6 +301,7 @@ class Clients:
         elif error is not None:
             if not isinstance(error, MosaikError):
                 self._world.report_error(error, f"{call.requests} at {node.name}")
+            self.require_result_kept(node, error)
             self._world.ledger.counts[f"error: {type(error).__name__}"] += 1
             if not (call.is_read or call.in_session):
                 self._failures[node.name, node.starts].append((call.order, self.last_order))
@@ -327,11 +351,26 @@ class Clients:
             self._require_no_gap(call)
         if isinstance(applied, AppliedRange):
             self._world.ledger.counts["batches"] += 1
-            results = list(map(Applied, count(applied.start), applied.results))
+            results = list(map(Applied, self._indices(call, applied), applied.results))
         else:
             results = [applied]
         for request, result in zip(call.requests, results, strict=True):
             self.complete_command(request, call.node, result, in_session=call.in_session)
+
+    def _indices(self, call: _Call, applied: AppliedRange[Any]) -> list[int]:
+        """Return the index of each command of a batch. A leader change may have interrupted it."""
+        indices = range(applied.start, applied.end + 1)
+        if len(indices) == len(call.requests):
+            return list(indices)
+        committed = self._world.ledger.cluster(call.node.cluster_id).committed
+        reference, first = ReferenceMap(committed), committed[applied.start - 1].session
+        assert first is not None
+        headers = {
+            index: committed[index - 1].session for index in indices if index in reference.results
+        }
+        return [
+            index for index, header in headers.items() if header and header.session == first.session
+        ]
 
     def _require_no_gap(self, call: _Call) -> None:
         """Require that a command fails if it is in flight when an earlier one of its process fails."""
@@ -341,11 +380,3 @@ class Clients:
                 Property.ACKNOWLEDGED,
                 f"{call.node.name} applied {call.requests}, which was queued behind a failed command",
             )
-
-
-async def _execute_in_session(group: Any, command: Any) -> Any:
-    try:
-        async with asyncio.timeout(_SESSION_TIMEOUT), await group.session() as session:
-            return await session.execute(command)
-    except TimeoutError as error:
-        raise OutcomeUnknown(f"no response within {_SESSION_TIMEOUT:g} s", [command]) from error

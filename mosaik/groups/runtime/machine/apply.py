@@ -14,7 +14,7 @@ event loop more than the overlap would gain.
 
 A chunk is either consecutive commands of one term, or one other entry. Commands stay in columns, as
 their runs hold them. The only objects that are built per command are the command, its context and,
-in a session, its cached result. The `Applier` decides what is applied when, and its `_Executor` calls
+in a session, its encoded result. The `Applier` decides what is applied when, and its `_Executor` calls
 the machine.
 
 The applier also tracks what a snapshot must say about the applied entries. While the machine is being
@@ -37,37 +37,20 @@ import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import ApplyError, CodecError, Rejected, VersionNotInForce
-from mosaik.groups.runtime.machine.session_table import (
-    IMMUTABLE,
-    SEQUENCE_REUSED,
-    CachedResult,
-    ResultDiscarded,
-    SequenceReused,
-    SessionState,
-    SessionTable,
-    UnknownSession,
-    copy_result,
-    fingerprint,
-    identify,
-)
+from mosaik.groups.runtime.machine.session_table import SessionState, SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.calls import preview
 from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.machines.values.copying import detach
+from mosaik.machines.values.shapes import ATOMS
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import runs_of
-from mosaik.primitives.session_header import (
-    SessionCommands,
-    SessionOp,
-    group_by_session,
-    unwrap,
-    unwrap_commands,
-)
+from mosaik.primitives.session_header import commands_in_group, group_by_session, unwrap
 
 log = logging.getLogger("mosaik.groups")
 
@@ -83,33 +66,6 @@ _MAX_TAKEN: Final = 1024
 READ_BYTES: Final = 128 * 1024
 #: These exceptions are meant for the process. Anything else that a machine raises is an `ApplyError`.
 _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit)
-
-
-def apply_session_entry(
-    sessions: SessionTable, index: int, time_ms: int, payload: bytes, apply: Callable[[bytes], Any]
-) -> CachedResult | ResultDiscarded | UnknownSession | SequenceReused | VersionNotInForce | None:
-    """Update the table with a session entry. Call ``apply`` unless the table already has its outcome."""
-    try:
-        header, command = unwrap(payload)
-    except CodecError as error:
-        raise ApplyError(f"entry {index}: {error}", index=index) from error
-    assert header is not None
-    if header.op is SessionOp.OPEN:
-        sessions.open(header.session, time_ms)
-        return None
-    if header.op is SessionOp.CLOSE:
-        sessions.close(header.session)
-        return None
-    cached = sessions.find(header, time_ms)
-    if cached is None:
-        result = apply(command)
-        if isinstance(result, VersionNotInForce):
-            return result  # Not cached, so the command may be retried after the upgrade.
-        cached = CachedResult(index, result, *identify((payload,)))
-        sessions.store(header, cached)
-    elif isinstance(cached, CachedResult) and cached.fingerprint != fingerprint(payload):
-        return SEQUENCE_REUSED
-    return cached
 
 
 class _Commands(msgspec.Struct, gc=False):
@@ -182,7 +138,7 @@ class Applier:
         self._machine = machine
         self._group = group
         self.code: Final = MachineCode(machine)
-        self.sessions: Final = SessionTable()
+        self.sessions: Final = SessionTable(machine)
         self._executor = _Executor(machine, group, self.code, self.sessions)
         self._on_applied = on_applied
         self._guard = guard
@@ -403,7 +359,7 @@ class Applier:
 
     def _start_cluster(self, entry: Entry[Any]) -> None:
         """End the sessions of the cluster that this log continues, and notify the machine."""
-        self.sessions.clear()
+        self.sessions.start_cluster(entry.time_ms)
         index, configuration = self._metadata.configs[-1]
         # Log time is rounded down to a millisecond.
         origin = (entry.time_ms + 1) * 1000 if index > 1 or configuration.volatile else 0
@@ -448,63 +404,47 @@ class _Executor:
             if in_session:
                 results += self._apply_in_session(entries, until)
             else:
-                results += self._apply_plain(entries, until)
+                results += self._apply_commands(entries, entries.payloads, until)
             if len(results) < stop or time.perf_counter() > until:
                 break
         return results
 
     def _apply_in_session(self, entries: _Commands, until: float) -> list[Any]:
-        # A result must be copied before the next command runs, which `apply_batch` does not allow.
-        if len(entries.payloads) > 1 and self._one_by_one and self._version >= self._code.version:
-            commands = unwrap_commands(entries.payloads)
-            if commands is not None and self._sessions.are_new(commands, entries.times_ms[-1]):
-                return self._apply_new(entries, commands, until)
-        results: list[Any] = []
-        for at, payload in enumerate(entries.payloads):
-            index, time_ms = entries.first + at, entries.times_ms[at]
-            apply = partial(self._apply_one, entries, at)
-            results.append(apply_session_entry(self._sessions, index, time_ms, payload, apply))
-            if time.perf_counter() > until:
+        """Apply a group of `group_by_session`, or skip the entries that the session table decides."""
+        sessions, skipped = self._sessions, list[Any]()
+        for index, payload in enumerate(entries.payloads, entries.first):
+            try:
+                header, command = unwrap(payload)
+            except CodecError as error:
+                raise ApplyError(f"entry {index}: {error}", index=index) from error
+            assert header is not None
+            outcome = sessions.admit(header, index, entries.times_ms[len(skipped)])
+            if outcome is None:
                 break
+            skipped.append(outcome)
+            if time.perf_counter() > until:
+                return skipped
+        else:
+            return skipped
+        if skipped:
+            return skipped  # The next chunk starts with the command that must be applied.
+        commands = [command] if header.key else commands_in_group(entries.payloads)
+        encoded: dict[int, bytes] = {}
+        results = self._apply_commands(entries, commands, until, encoded)
+        if not isinstance(results[0], VersionNotInForce):  # That uses up no sequence number or key.
+            time_ms = entries.times_ms[len(results) - 1]
+            sessions.record(header, index, time_ms, results, encoded)
         return results
 
-    def _apply_new(self, entries: _Commands, commands: SessionCommands, until: float) -> list[Any]:
-        """Apply commands that `SessionTable.are_new` has accepted, and cache their results."""
-        copies: dict[int, Any] = {}
-        decoded = self._decode(entries.first, commands.commands)
-        results = self._apply_each(entries, decoded, until, copies)
-        indices = range(entries.first, entries.first + len(results))
-        outcomes: list[Any] = list(map(CachedResult, indices, results, identify(entries.payloads)))
-        cached = dict(zip(commands.sequences, outcomes, strict=False))
-        for at, copy in copies.items():
-            cached[commands.sequences[at]] = CachedResult(indices[at], copy, outcomes[at].command)
-            if isinstance(results[at], VersionNotInForce):  # As in `apply_session_entry`.
-                del cached[commands.sequences[at]]
-                outcomes[at] = results[at]
-        self._sessions.store_new(commands, len(results), cached, entries.times_ms[len(results) - 1])
-        return outcomes
-
-    def _apply_one(self, entries: _Commands, at: int, encoded: bytes) -> Any:
-        """Apply the entry at one position, which is cheaper without columns."""
-        index, version = entries.first + at, self._version
-        command = self._decode_one(index, encoded)
-        if (refusal := self._code.refusal(command, version)) is not None:
-            return refusal
-        cursor, time_ms = Cursor(entries.term, index), entries.times_ms[at]
-        context = ApplyContext(cursor, time_ms, self._group, entries.checksums[at], version)
-        if not self._one_by_one:
-            return self._apply_many([(command, context)])[0]
-        try:
-            return self._machine.apply(command, context)
-        except Rejected as rejection:
-            return detach(rejection)
-        except _INTERRUPTS:
-            raise
-        except BaseException as error:  # As in `_apply_each`.
-            raise self._apply_error(index, [command], error) from error
-
-    def _apply_plain(self, entries: _Commands, until: float) -> list[Any]:
-        decoded = self._decode(entries.first, entries.payloads)
+    def _apply_commands(
+        self,
+        entries: _Commands,
+        commands: list[bytes],
+        until: float,
+        encoded: dict[int, bytes] | None = None,
+    ) -> list[Any]:
+        """Call the machine. ``encoded`` receives each result but the atoms, before it can be modified."""
+        decoded = self._decode(entries.first, commands)
         if self._version < self._code.version:
             # No correct member proposes a command that is too new. Every replica skips it.
             for count, command in enumerate(decoded):
@@ -514,8 +454,11 @@ class _Executor:
                     decoded = decoded[:count]
                     break
         if self._one_by_one:
-            return self._apply_each(entries, decoded, until)
-        return self._apply_many(list(zip(decoded, self._contexts(entries), strict=False)))
+            return self._apply_each(entries, decoded, until, encoded)
+        results = self._apply_many(list(zip(decoded, self._contexts(entries), strict=False)))
+        if encoded is not None and not ATOMS.issuperset(map(type, results)):
+            encoded.update(enumerate(map(self._sessions.codec.encode, results)))
+        return results
 
     def _decode(self, first: int, encoded: Sequence[bytes]) -> list[Any]:
         try:
@@ -547,9 +490,8 @@ class _Executor:
         entries: _Commands,
         commands: list[Any],
         until: float,
-        copies: dict[int, Any] | None = None,
+        encoded: dict[int, bytes] | None,
     ) -> list[Any]:
-        """Call ``apply`` for each command. ``copies`` receives each mutable result's copy by position."""
         apply, clock = self._machine.apply, time.perf_counter
         results: list[Any] = []
         try:
@@ -558,8 +500,8 @@ class _Executor:
                     result = apply(command, context)
                 except Rejected as rejection:
                     result = detach(rejection)
-                if copies is not None and type(result) not in IMMUTABLE:
-                    copies[len(results)] = copy_result(result)
+                if encoded is not None and type(result) not in ATOMS:
+                    encoded[len(results)] = self._sessions.codec.encode(result)
                 results.append(result)
                 if clock() > until:
                     break

@@ -1,273 +1,256 @@
-"""The replicated session table, which deduplicates retried commands (thesis §6.3).
+"""The replicated session table, which applies each command once and in order (thesis §6.3).
 
 Theory of operation
 -------------------
-A client that does not learn a command's outcome retries it, so the log may hold the command twice.
-This table is fed by the same log as the state machine. For each session it caches, by sequence
-number, the results that the client may not have received. A session's command falls into one of
-three cases:
+A sender that does not learn a command's outcome sends it again, so the log may hold the command twice.
+This table is fed by the same log as the state machine, and is a function of that log alone. Its limits
+are therefore part of the log format.
 
-* Its sequence number has a cached result. If the command is the same, that result is returned.
-  Otherwise the number was reused. Nothing is applied.
-* Its sequence number is below the session's ``first_unanswered``. The result was discarded, so it
-  is unknown whether the command was applied. It is not applied now.
-* Otherwise it is applied, and its result is cached.
+**Order.** A session expects one sequence number. A command with that number is applied. One with a lower
+number is a duplicate, and gets the cached result. One with a higher number is refused, because an earlier
+command is missing. Each header also names the lowest number for which the sender still waits. The session
+skips ahead to it, so an abandoned command blocks nothing, and can no longer be applied.
 
-The table is a function of the log alone. A session expires after `SESSION_MS` without use, measured
-by the entries' timestamps, which never decrease. Beyond `MAX_SESSIONS`, the least recently used
-session is evicted. Beyond `MAX_RESULTS`, a session's lowest result is discarded and
-``first_unanswered`` moves past it. These limits are part of the log format: replicas with different
-values would diverge.
+**Sessions begin with their first command.** A session ends after `SESSION_MS` without use, or as the least
+recently used of more than `MAX_SESSIONS`. A late duplicate must not begin it again. So the table counts
+the sessions that have begun in its *epoch*, and a header carries an epoch from before its session began.
+When a session ends, the *horizon* moves past the epoch at which it began, and no header below the horizon
+begins a session. Each cluster has its own range of epochs, so sessions end with their cluster.
 
-Results are cached as deep copies. A later command or the caller may mutate the original, and a
-retry would then return different results on different replicas.
+**Results** are cached in encoded form, which a later command or the caller cannot modify. They are
+discarded once the sender has them. A result is also dropped when more recently used sessions and later
+commands hold `MAX_RESULT_BYTES`. The expected sequence number stays, so its command is not applied again.
 
-`find` and `store` implement these rules for one command. Usually, many consecutive entries are new
-commands of one session. `are_new` recognizes that case, and `store_new` then leaves the table in the
-same state as a call of `find` and `store` for each.
+`admit` and `record` handle a group of consecutive commands at once. The table does not depend on how
+entries are grouped.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
-from operator import sub
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from enum import Enum
+from functools import cached_property
+from typing import Any, Final
 
-from blake3 import blake3
 from msgspec import Struct
-from msgspec.structs import astuple
+from msgspec.structs import replace
 
 from mosaik.errors import Rejected
-from mosaik.machines.values.copying import copy_value, detach
-from mosaik.primitives.session_header import SESSION_OVERHEAD, SessionCommands, SessionHeader
+from mosaik.groups.runtime.machine.idempotency import (
+    MAX_RESULT_BYTES,
+    SESSION_MS,
+    KeyRecord,
+    KeyTable,
+)
+from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
+from mosaik.primitives.session_header import SessionHeader, SessionOp
 
-#: How long an unused session is kept, in milliseconds of log time: one day.
-SESSION_MS: Final = 24 * 60 * 60 * 1000
 #: The most sessions that the table holds.
 MAX_SESSIONS: Final = 10_000
-#: The most results that it caches per session.
-MAX_RESULTS: Final = 1024
-#: A payload up to this size is cached instead of its fingerprint, which is rarely needed.
-_MAX_CACHED_PAYLOAD: Final = 256
+#: The bytes that a cached result counts besides its own.
+_RESULT_OVERHEAD: Final = 32
 
 
 class CachedResult(Struct, frozen=True, gc=False):
-    """The result of a session's command. ``command``, from `identify`, reveals a reused sequence number."""
+    """The outcome of a duplicate: the index and the result of the entry that was applied.
+
+    If the result is an `UnavailableResult`, the index may be that of a later entry.
+    """
 
     applied_at: int
     result: Any
-    command: bytes = b""
-
-    @property
-    def fingerprint(self) -> bytes:
-        is_payload = len(self.command) >= SESSION_OVERHEAD
-        return fingerprint(self.command) if is_payload else self.command
 
 
-class SessionState(NamedTuple):
-    """One session as a snapshot holds it, with its cached results by sequence number."""
+class Skipped(Enum):
+    """The outcome of an entry that was not applied, and did not use up its sequence number."""
 
-    session: int
-    last_used: int
-    first_unanswered: int
-    results: dict[int, CachedResult]
+    #: The session has ended, or belongs to another cluster.
+    NO_SESSION = 0
+    OUT_OF_ORDER = 1
 
 
-class ResultDiscarded(NamedTuple):
-    """The outcome of a command whose result is no longer cached. This entry was not applied.
+class _Epochs(Struct, array_like=True, tag=0):
+    epoch: int
+    horizon: int
 
-    ``first_unanswered`` is the lowest sequence number that the session still accepts.
+
+class Session(Struct, array_like=True, tag=1, gc=False):
+    """One session. ``results`` and their log ``indices`` belong to the numbers just below ``expected``."""
+
+    id: int
+    began: int
+    last_used: int = 0
+    expected: int = 1
+    indices: list[int] = []
+    results: list[bytes] = []
+
+    def copy(self) -> Session:
+        return replace(self, indices=self.indices.copy(), results=self.results.copy())
+
+
+#: One row of the table, as a snapshot holds it.
+SessionState = _Epochs | Session | KeyRecord
+
+
+def needs_result_after(row: SessionState, index: int) -> bool:
+    """Return True if a retry may ask for a result that the row has from an entry after ``index``.
+
+    A member has the results of its own commands from its own replica.
     """
-
-    first_unanswered: int
-
-
-def fingerprint(payload: bytes) -> bytes:
-    """Return a short hash of the command in a session's payload. It is part of the log format."""
-    return blake3(payload[SESSION_OVERHEAD:]).digest(8)
+    if isinstance(row, KeyRecord):
+        return row.index > index
+    return isinstance(row, Session) and not row.id & 1 and max(row.indices, default=0) > index
 
 
-def identify(payloads: Sequence[bytes]) -> list[bytes]:
-    """Return `CachedResult.command` for each payload: the payload, or its fingerprint if it is large."""
-    return [each if len(each) <= _MAX_CACHED_PAYLOAD else fingerprint(each) for each in payloads]
+def size_of_row(row: SessionState) -> int:
+    """Return the approximate bytes of the results in a row."""
+    if isinstance(row, KeyRecord):
+        return _size_of([row.result])
+    return _size_of(row.results) if isinstance(row, Session) else 0
 
 
-class SequenceReused:
-    """The outcome of a command whose sequence number another command has used. It was not applied."""
-
-    def __repr__(self) -> str:
-        return "sequence reused"
-
-
-SEQUENCE_REUSED: Final = SequenceReused()
-
-
-class UnknownSession:
-    """The outcome of a command whose session is closed, expired or unknown. It was not applied."""
-
-    def __repr__(self) -> str:
-        return "unknown session"
-
-
-UNKNOWN_SESSION: Final = UnknownSession()
-
-
-#: Results of exactly these types need no copy.
-IMMUTABLE: Final = frozenset((type(None), bool, int, float, str, bytes))
-
-
-def _is_immutable(result: Any) -> bool:
-    if isinstance(result, Struct) and result.__struct_config__.frozen:
-        return IMMUTABLE.issuperset(map(type, astuple(result)))
-    return type(result) in IMMUTABLE
-
-
-def copy_result(result: Any) -> Any:
-    """Return a copy of a result for the cache, or the result itself if it cannot change."""
-    if _is_immutable(result):
-        return result
-    try:
-        return detach(result) if isinstance(result, Rejected) else copy_value(result)
-    except Exception:  # noqa: BLE001 - an uncopyable result is still a valid result
-        return result
-
-
-def _copy(cached: CachedResult) -> CachedResult:
-    return CachedResult(cached.applied_at, copy_result(cached.result), cached.command)
-
-
-class _Session:
-    __slots__ = ("first_unanswered", "highest", "last_used", "results")
-
-    def __init__(self, last_used: int) -> None:
-        self.last_used = last_used
-        self.first_unanswered = 0
-        #: No cached result has a higher sequence number.
-        self.highest = 0
-        self.results: dict[int, CachedResult] = {}
-
-    def acknowledge(self, first_unanswered: int) -> None:
-        """Discard the results below ``first_unanswered``, which must be higher than before."""
-        if first_unanswered - self.first_unanswered <= len(self.results):
-            for sequence in range(self.first_unanswered, first_unanswered):
-                self.results.pop(sequence, None)
-        else:  # A resumed session skips far ahead.
-            self.results = {n: each for n, each in self.results.items() if n >= first_unanswered}
-        self.first_unanswered = first_unanswered
+def _size_of(results: Sequence[bytes]) -> int:
+    """Return the bytes that cached results count."""
+    return sum(map(len, results)) + _RESULT_OVERHEAD * len(results)
 
 
 class SessionTable:
-    """The sessions that are open as of the last applied entry."""
+    """The sessions and idempotency keys as of the last applied entry.
 
-    def __init__(self) -> None:
-        #: Ordered from the least to the most recently used.
-        self._sessions: OrderedDict[int, _Session] = OrderedDict()
+    Attributes:
+        epoch: The epoch for the headers of a new session. It is 0 until a cluster has started.
+        observers: By session id, a function that gets the first sequence number, the first index and
+            the original results of commands when they are applied. It is not replicated.
+    """
+
+    def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
+        self._machine = machine
+        self.observers: Final[dict[int, Callable[[int, int, Sequence[Any]], None]]] = {}
+        self.load(())
+
+    @cached_property
+    def codec(self) -> ResultCodec:
+        machine = self._machine
+        return ResultCodec((machine.command_type, machine.query_type, machine.result_type))
 
     def __len__(self) -> int:
         return len(self._sessions)
 
-    def clear(self) -> None:
-        """Remove all sessions, when the state machine is reset or a new cluster begins."""
-        self._sessions.clear()
-
     def export(self) -> list[SessionState]:
-        """Return a copy of the sessions, from the least to the most recently used."""
-        return [
-            SessionState(session, state.last_used, state.first_unanswered, state.results.copy())
-            for session, state in self._sessions.items()
-        ]
+        """Return a copy of the table."""
+        sessions = map(Session.copy, self._sessions.values())
+        return [_Epochs(self.epoch, self._horizon), *sessions, *self._keys.export()]
 
-    def load(self, sessions: Iterable[SessionState]) -> None:
-        self.clear()
-        for session, last_used, first_unanswered, results in sessions:
-            state = self._sessions[session] = _Session(last_used)
-            state.first_unanswered, state.results = first_unanswered, results
-            state.highest = max(results, default=0)
+    def load(self, rows: Iterable[SessionState]) -> None:
+        """Replace the table with one from `export`."""
+        self.epoch = self._horizon = self._result_bytes = 0
+        #: All sessions, and those that may have results. Both start with the least recently used.
+        self._sessions: OrderedDict[int, Session] = OrderedDict()
+        self._with_results: OrderedDict[int, Session] = OrderedDict()
+        self._keys = KeyTable()
+        for row in rows:
+            if isinstance(row, KeyRecord):
+                self._keys.add(row)
+            elif isinstance(row, Session):
+                self._sessions[row.id] = self._with_results[row.id] = row.copy()
+                self._result_bytes += _size_of(row.results)
+            else:
+                self.epoch, self._horizon = row.epoch, row.horizon
 
-    def open(self, session: int, time_ms: int) -> None:
-        """Open a session. Opening it again, as a retry does, keeps its state."""
-        self._expire(time_ms)
-        existing = self._sessions.pop(session, None) or _Session(time_ms)
-        existing.last_used = time_ms
-        self._sessions[session] = existing
-        while len(self._sessions) > MAX_SESSIONS:
-            del self._sessions[next(iter(self._sessions))]
+    def start_cluster(self, time_ms: int) -> None:
+        """End all sessions. The keys stay, because the state still has the effects of their commands."""
+        while self._sessions:
+            self._end_oldest()
+        self.epoch = self._horizon = max(self.epoch + 1, time_ms << 20)
 
-    def close(self, session: int) -> None:
-        self._sessions.pop(session, None)
+    def admit(self, header: SessionHeader, index: int, time_ms: int) -> object:
+        """Return the outcome of a session's entry, or None if its command must be applied.
 
-    def find(
-        self, header: SessionHeader, time_ms: int
-    ) -> CachedResult | ResultDiscarded | UnknownSession | None:
-        """Return the known outcome of a command, or None if it must be applied.
-
-        The lookup also renews the session and discards the results that the client has
-        acknowledged.
+        After None, the rest of its group must be applied too, and `record` must follow. Asking
+        again before that changes nothing.
         """
-        self._expire(time_ms)
         session = self._sessions.get(header.session)
         if session is None:
-            return UNKNOWN_SESSION
-        session.last_used = time_ms
-        if header.first_unanswered > session.first_unanswered:
-            session.acknowledge(header.first_unanswered)
-        self._sessions.move_to_end(header.session)
-        existing = session.results.get(header.sequence)
-        if existing is not None:
-            return _copy(existing)
-        return (
-            ResultDiscarded(session.first_unanswered)
-            if header.sequence < session.first_unanswered
-            else None
-        )
+            if not self._horizon <= header.epoch <= self.epoch:
+                return Skipped.NO_SESSION
+            session = self._sessions[header.session] = Session(header.session, self.epoch)
+            self.epoch += 1
+        self._use(session, time_ms)
+        unanswered = session.expected - header.first_unanswered
+        if len(session.results) > unanswered:
+            self._drop_results(session, len(session.results) - unanswered)
+            session.expected = max(session.expected, header.first_unanswered)
+        if header.op is SessionOp.CLOSE:
+            return CachedResult(index, None)
+        if (age := session.expected - header.sequence) < 0:
+            return Skipped.OUT_OF_ORDER
+        if age > len(session.results):
+            return CachedResult(index, UnavailableResult(b""))
+        if age:
+            return CachedResult(session.indices[-age], self.codec.decode(session.results[-age]))
+        known = self._keys.find(header.key, time_ms) if header.key else None
+        if known is None:
+            return None
+        if isinstance(known, Rejected):
+            self._cache(session, [index], [self.codec.encode(known)])
+            return CachedResult(index, known)
+        self._cache(session, [known.index], [known.result])
+        return CachedResult(known.index, self.codec.decode(known.result))
 
-    def store(self, header: SessionHeader, cached: CachedResult) -> None:
-        session = self._sessions[header.session]
-        session.results[header.sequence] = _copy(cached)
-        session.highest = max(session.highest, header.sequence)
-        if len(session.results) > MAX_RESULTS:  # The client is not acknowledging its results.
-            lowest = min(session.results)
-            del session.results[lowest]
-            session.first_unanswered = lowest + 1
-
-    def are_new(self, commands: SessionCommands, last_time_ms: int) -> bool:
-        """Return True if each command must be applied, and none would push a result out of the cache.
-
-        False only means that the commands must be looked up one by one.
-        """
-        session, sequences = self._sessions.get(commands.session), commands.sequences
-        if session is None or last_time_ms - session.last_used > SESSION_MS:
-            return False
-        first = sequences[0]
-        if first <= session.highest or first < session.first_unanswered:
-            return False
-        # After each command, the cached results lie between its two numbers.
-        windows = list(map(sub, sequences, commands.first_unanswered))
-        is_consecutive = sequences == tuple(range(first, first + len(sequences)))
-        return is_consecutive and min(windows) >= 0 and max(windows) < MAX_RESULTS
-
-    def store_new(
-        self, commands: SessionCommands, count: int, cached: dict[int, CachedResult], time_ms: int
+    def record(
+        self,
+        header: SessionHeader,
+        index: int,
+        time_ms: int,
+        results: Sequence[Any],
+        known: Mapping[int, bytes],
     ) -> None:
-        """Record that the first ``count`` (at least 1) of the commands that `are_new` accepted were applied.
+        """Record that commands were applied from ``index`` on, the last one at ``time_ms``.
 
-        ``cached`` has their results from `copy_result`, and ``time_ms`` is the log time of the last
-        one.
+        ``known`` has the encoding of each result that is not an atom, by position.
         """
-        session = self._sessions[commands.session]
-        session.last_used = time_ms
-        self._sessions.move_to_end(commands.session)
-        self._expire(time_ms)
-        session.results.update(cached)
-        session.highest = commands.sequences[count - 1]
-        first_unanswered = max(commands.first_unanswered[:count])
-        if first_unanswered > session.first_unanswered:
-            session.acknowledge(first_unanswered)
+        session, encoded = self._sessions[header.session], self.codec.encode_all(results, known)
+        if time_ms != session.last_used:
+            self._use(session, time_ms)
+        self._cache(session, range(index, index + len(encoded)), encoded)
+        if header.key:
+            self._keys.add(KeyRecord(header.key, time_ms, index, encoded[0]))
+        if (observer := self.observers.get(header.session)) is not None:
+            observer(header.sequence, index, results)
 
-    def _expire(self, time_ms: int) -> None:
-        while self._sessions:
-            session, state = next(iter(self._sessions.items()))
-            if time_ms - state.last_used <= SESSION_MS:
-                return
-            del self._sessions[session]
+    def _use(self, session: Session, time_ms: int) -> None:
+        sessions = self._sessions
+        session.last_used = time_ms
+        sessions.move_to_end(session.id)
+        self._with_results[session.id] = session
+        self._with_results.move_to_end(session.id)
+        oldest = time_ms - SESSION_MS
+        while len(sessions) > MAX_SESSIONS or next(iter(sessions.values())).last_used < oldest:
+            self._end_oldest()
+        self._keys.expire(time_ms)
+
+    def _end_oldest(self) -> None:
+        _, session = self._sessions.popitem(last=False)
+        self._with_results.pop(session.id, None)
+        self._result_bytes -= _size_of(session.results)
+        self._horizon = max(self._horizon, session.began + 1)
+
+    def _cache(self, session: Session, indices: Iterable[int], results: list[bytes]) -> None:
+        session.expected += len(results)
+        session.indices += indices
+        session.results += results
+        self._result_bytes += _size_of(results)
+        while self._result_bytes > MAX_RESULT_BYTES:
+            oldest = next(iter(self._with_results.values()))
+            if not oldest.results:
+                del self._with_results[oldest.id]
+            elif self._result_bytes - _size_of(oldest.results[:1]) >= MAX_RESULT_BYTES:
+                self._drop_results(oldest, 1)
+            else:
+                break
+
+    def _drop_results(self, session: Session, count: int) -> None:
+        self._result_bytes -= _size_of(session.results[:count])
+        del session.results[:count], session.indices[:count]

@@ -76,6 +76,7 @@ class Batcher:
                 return False
         if queue.returned:
             queue.requeue()
+        queue.drop_withdrawn()
         if not queue.requests:
             return False
         if write_error:

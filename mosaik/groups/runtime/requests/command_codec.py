@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from mosaik.errors import CodecError, FrameTooLarge
+from blake3 import blake3
+
+from mosaik.errors import CodecError, ConfigError, FrameTooLarge
 from mosaik.machines.calls import Command, describe_misuse, preview
 from mosaik.machines.machine import Machine
 from mosaik.machines.state_machine import StateMachine
@@ -13,9 +15,16 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.primitives.encoding.type_info import has_bounded_depth
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
-from mosaik.primitives.session_header import SESSION_OVERHEAD, command_of, commands_of
+from mosaik.primitives.session_header import (
+    FINGERPRINT_SIZE,
+    KEY_SIZE,
+    SESSION_OVERHEAD,
+    command_of,
+    commands_of,
+)
 
 _MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
+_MAX_KEY: Final = 1024
 _TOO_DEEP: Final = f"it is nested more than {MAX_NESTING} levels deep"
 
 
@@ -53,9 +62,15 @@ class CommandCodec:
         self.validate((command,), payloads)
         return payloads[0]
 
-    def encode_canonical(self, command: Any) -> bytes:
-        """Return an encoding of the command that is equal in every process."""
-        return self._codec.encode_canonical(command, keep_unset=True)
+    def encode_key(self, key: object, command: Any) -> bytes:
+        """Return the `SessionHeader.key` for a valid command. It is equal in every process."""
+        if not isinstance(key, str) or not 0 < len(key) <= _MAX_KEY:
+            raise ConfigError(
+                f"idempotency_key must be a str of 1 to {_MAX_KEY} characters, not {key!r:.80}"
+            )
+        canonical = self._codec.encode_canonical(command, keep_unset=True)
+        key_hash = blake3(key.encode(errors="surrogatepass")).digest(KEY_SIZE)
+        return key_hash + blake3(canonical).digest(FINGERPRINT_SIZE)
 
     def _encode_one(self, command: Any) -> bytes:
         try:

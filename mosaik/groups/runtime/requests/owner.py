@@ -12,7 +12,7 @@ from mosaik.consensus import Accepted, Done, Input, ReadReady, ReadRequest, Refu
 from mosaik.errors import ClusterLost, GroupTerminated, MosaikError, Offline, OutcomeUnknown
 from mosaik.groups.bonds.bond import Bond, BondTermination
 from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
-from mosaik.groups.results import Pending
+from mosaik.groups.results import Pending, QueryResultAt
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.port import CorePort, LeaderTerm, Reply
 from mosaik.groups.runtime.requests.batching import Batcher
@@ -29,6 +29,11 @@ from mosaik.groups.runtime.requests.request import (
     resolve_each,
     resolve_whole,
 )
+from mosaik.groups.runtime.requests.session import OwnSession
+from mosaik.primitives.position import Index
+
+#: The default timeout of ``execute``, in multiples of ``forward_timeout``. It outlasts an election.
+_EXECUTE_TIMEOUTS: Final = 5
 
 
 class Requests:
@@ -44,6 +49,7 @@ class Requests:
         self._queue = CommandQueue(counters)
         self._in_flight = InFlight(self._queue, port.settings.forward_timeout, counters)
         self._batcher = Batcher(self._queue, self._in_flight, self._dispatch)
+        self._session = OwnSession(host.applier.sessions, self._enqueue, port.on_request)
         self._reads = ReadQueue(host.gate.query, port.settings.query_timeout, self._loop.call_soon)
         self._forwarded = ForwardQueue(self.codec.check_all, host.activation.check_forwarded)
         self._changes: set[Pending[Done | Refused]] = set()
@@ -55,36 +61,57 @@ class Requests:
 
     def unfinished(self) -> list[Pending[Any]]:
         """Return the futures of this node's unfinished commands and strong queries."""
-        commands = (each for request in self._in_flight.requests() for each in request.futures)
+        requests = [each.request for each in self._session.executions] + self._in_flight.requests()
+        commands = (each for request in requests for each in request.futures)
         return [each for each in (*commands, *self._reads.pending_results()) if not each.done()]
 
     # -- the kinds of request -----------------------------------------------------------------------
 
     def execute(self, command: Any, payload: bytes | None = None) -> Pending[Any]:
-        """Submit one command, with its payload if that is already encoded and validated."""
+        """Submit one command without a session or retries, with its payload if that is validated."""
         if payload is None:
             payload = self.codec.encode_checked(command)
         pending: Pending[Any] = Pending(loop=self._loop)
-        if self._queue.join_last(command, payload, pending):
+        self._submit(Request([command], [payload], [pending], resolve_each))
+        return pending
+
+    def execute_in_session(
+        self, command: Any, key: str | None, timeout: float | None
+    ) -> Pending[Any]:
+        """Submit one command that is applied exactly once, with an optional idempotency key."""
+        payload = self.codec.encode_checked(command)
+        pending: Pending[Any] = Pending(loop=self._loop)
+        if timeout is None:
+            timeout = _EXECUTE_TIMEOUTS * self._in_flight.timeout
+        last = self._session.joinable(timeout) if key is None else None
+        if last is not None and self._queue.join(last, command, payload, pending):
             self._port.on_request()
         else:
             request = Request([command], [payload], [pending], resolve_each)
-            request.is_open = self._gate.is_open
-            self._submit(request)
+            request.is_open = key is None and self._gate.is_open
+            hashes = b"" if key is None else self.codec.encode_key(key, command)
+            if self._admit(request):
+                self._session.submit(request, hashes, timeout)
         return pending
 
-    def submit_whole(self, commands: list[Any], *, many: bool, feed: bool) -> Pending[Any]:
+    def submit_whole(
+        self, commands: list[Any], timeout: float | None, *, many: bool, feed: bool
+    ) -> Pending[Any]:
         """Submit commands that have one outcome: a range of indices if ``many``, or else one index."""
         payloads = self.codec.encode(commands)
         self.codec.validate(commands[:VALIDATED_PER_TURN], payloads[:VALIDATED_PER_TURN])
         pending: Pending[Any] = Pending(loop=self._loop)
         report = resolve_whole(many=many)
         rest = self.codec.validate if len(commands) > VALIDATED_PER_TURN else None
-        self._submit(
-            Request(
-                commands, payloads, [pending], report, is_whole=True, is_feed=feed, validate=rest
-            )
+        request = Request(
+            commands, payloads, [pending], report, is_whole=True, is_feed=feed, validate=rest
         )
+        if feed:
+            self._submit(request)
+            self._session.on_feed()
+        elif self._admit(request):
+            default = _EXECUTE_TIMEOUTS * self._in_flight.timeout
+            self._session.submit(request, b"", default if timeout is None else timeout)
         return pending
 
     def submit_each(self, payloads: list[bytes], report: Callable[[Outcomes], None]) -> None:
@@ -115,9 +142,18 @@ class Requests:
             rest.fail(lambda: full)
 
     def _submit(self, request: Request) -> None:
+        if self._admit(request):
+            self._enqueue(request)
+
+    def _admit(self, request: Request) -> bool:
+        if self._session.has_failed:
+            self._session.retry()
+        return self._queue.admit(request)
+
+    def _enqueue(self, request: Request) -> None:
         """Queue a request. If it seems too new, pause it until this node has caught up; see `VersionGate`."""
         request.is_paused = self._gate.refusal(request.payloads) is not None
-        self._queue.submit(request)
+        self._queue.append(request)
         if request.is_paused:
             self.catch_up().add_done_callback(partial(self._judge_paused, request))
         self._port.on_request()
@@ -127,21 +163,25 @@ class Requests:
         if refusal is None:
             request.is_paused = False
         elif failure is None:
-            self._queue.withdraw(request)
+            request.is_withdrawn = True
             request.fail(lambda: refusal)
-        elif request in self._queue.requests:
+        elif request in self._queue.requests and not request.is_withdrawn:
             self._in_flight.reject_queued("no leader confirmed the machine version in force")
         self._port.wake()
 
-    def query(self, query: Any, *, is_strong: bool) -> Pending[Any]:
+    def query(self, query: Any, *, is_strong: bool, with_index: bool = False) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=self._loop)
+        evaluate = self._query_at if with_index else None
         if is_strong:
-            self._reads.submit(query, pending)
+            self._reads.submit(query, pending, evaluate)
         else:
-            self._reads.submit_weak(query, pending, self._loop.time())
+            self._reads.submit_weak(query, pending, self._loop.time(), evaluate)
         if not pending.done():
             self._port.on_request()  # The turn also starts the timer for the query's timeout.
         return pending
+
+    def _query_at(self, query: Any) -> QueryResultAt[Any]:
+        return QueryResultAt(self._gate.query(query), Index(self._applier.applied))
 
     def catch_up(self) -> Pending[int]:
         """Return a future for the applied index, once that covers all earlier commits."""
@@ -175,7 +215,7 @@ class Requests:
         write_error = port.log_io.write_error if port.log_io is not None else ""
         if has_reads:
             reads.expire(now)
-        if self.commands_pending and self._batcher.advance(leadership, now, write_error):
+        if self._advance_commands(now, write_error):
             port.turns.request()
         if self._forwarded.has_queued and can_admit(port):
             accepts = port.view is not None and port.view.is_leader and not write_error
@@ -190,6 +230,21 @@ class Requests:
                 reads.start_round(token, now, leadership)
                 port.inbox.append(ReadRequest(token))
 
+    def _advance_commands(self, now: float, write_error: str) -> bool:
+        """Check the timeouts and send at most one batch. Return True if another turn could send more."""
+        session, leadership = self._session, self._port.leadership
+        if session.has_failed:
+            session.retry()
+        if session.executions:
+            session.advance(now, self._queue.hold_reason)
+            if not self._applier.sessions.epoch and not self._in_flight.count:
+                leadership = (
+                    None  # No session can begin before the cluster's first entry is applied.
+                )
+        if now < session.paused_until or not self.commands_pending:
+            return False
+        return self._batcher.advance(leadership, now, write_error)
+
     def apply_from(self, now: float) -> float:
         return self._in_flight.apply_from(self._port.leadership, now)
 
@@ -197,8 +252,14 @@ class Requests:
         port, has_commands = self._port, self.commands_pending > 0
         has_reads, has_forwarded = not self._reads.is_idle, self._forwarded.has_queued
         port.has_requests = has_commands or has_reads or has_forwarded
-        if has_commands:
+        session = self._session
+        if has_commands and now < session.paused_until:
+            port.turns.request_by(session.paused_until)
+        elif has_commands:
             port.turns.request_by(self._batcher.deadline)
+        if session.executions:
+            port.has_requests = True
+            port.turns.request_by(session.due)
         if has_forwarded and can_admit(port):
             port.turns.request()
         read_at = self._reads.due(port.leadership) if has_reads else inf
@@ -303,9 +364,9 @@ class Requests:
         """Fail the commands and queries, because the replica has discarded its log."""
         self._reads.reject_all("the cluster ended")  # The next cluster reuses the indices.
         if is_lost:
-            self._in_flight.fail_all(
-                lambda: ClusterLost("the cluster was lost while the command was in flight")
-            )
+            error = partial(ClusterLost, "the cluster was lost while the command was in flight")
+            self._session.fail_all(error)
+            self._in_flight.fail_all(error)
         else:
             # The cluster was abandoned, which happens only to a cluster that never held a command.
             self._in_flight.reject_all(
@@ -314,5 +375,6 @@ class Requests:
             )
 
     def stop(self, error: Callable[[], GroupTerminated]) -> None:
+        self._session.fail_all(error)
         self._in_flight.fail_all(error)
         self._reads.fail_all(error)

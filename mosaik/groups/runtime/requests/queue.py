@@ -103,10 +103,10 @@ class CommandQueue:
         self._held = self._held_bytes = 0
         self._next_token = 1
 
-    def submit(self, request: Request) -> None:
-        """Queue the commands of a request, or raise `Offline` if too many are held.
+    def admit(self, request: Request) -> bool:
+        """Return True if a new request may be queued. Otherwise reject it, or raise `Offline`.
 
-        A failed future would not stop a caller that never awaits.
+        It raises if the queue is full, because a failed future would not stop a caller that never awaits.
         """
         count = len(request.payloads)
         if self.count >= MAX_QUEUED_COMMANDS or self.size >= MAX_QUEUED_BYTES:
@@ -122,33 +122,40 @@ class CommandQueue:
             if self._held >= MAX_HELD or self._held_bytes >= MAX_HELD_BYTES:
                 self._counters.proposals_rejected += count
                 request.reject(f"too many commands are waiting for a leader ({self.hold_reason})")
-                return
+                return False
             self._held += count
             self._held_bytes += request.size
+        return True
+
+    def append(self, request: Request) -> None:
         self.requests.append(request)
-        self.count += count
+        self.count += len(request.payloads)
         self.size += request.size
 
-    def join_last(self, command: Any, payload: bytes, pending: Pending[Any]) -> bool:
-        """Add a call of ``execute`` to the last queued request. Return False if it needs `submit`."""
+    def join(self, last: Request, command: Any, payload: bytes, pending: Pending[Any]) -> bool:
+        """Add a call of ``execute`` to a request. Return False unless that is the last, and has room."""
         if (
             not self.requests
+            or self.requests[-1] is not last
             or self.hold_reason
             or self.count >= MAX_QUEUED_COMMANDS
             or self.size >= MAX_QUEUED_BYTES
-            or not self.requests[-1].add(command, payload, pending)
+            or not last.add(command, payload, pending)
         ):
             return False
         self.count += 1
         self.size += len(payload)
         return True
 
-    def withdraw(self, request: Request) -> None:
-        """Remove a paused request, if it is still queued. The commands behind it proceed."""
-        if request in self.requests:
-            self.requests.remove(request)
-            self.count -= len(request.payloads)
-            self.size -= request.size
+    def drop_withdrawn(self) -> None:
+        """Remove the withdrawn requests at the front. The commands behind them proceed."""
+        while self.requests and self.requests[0].is_withdrawn:
+            request = self.requests.popleft()
+            self.count -= len(request.payloads) - request.sent
+            self.size -= sum(map(len, request.payloads[request.sent :]))
+            request.payloads = request.payloads[
+                : request.sent
+            ]  # A sent part may still be returned.
             if not self.count:
                 self.end_hold()
 
@@ -158,8 +165,10 @@ class CommandQueue:
         spans: deque[Span] = deque()
         payloads: list[bytes] = []
         size = 0
-        while queue and queue[0].validate is None and not queue[0].is_paused:
+        while queue:
             request = queue[0]
+            if request.validate is not None or request.is_paused or request.is_withdrawn:
+                break
             part, part_size = request.payloads, request.size
             if request.sent or len(part) > MAX_BATCH_COMMANDS or part_size > MAX_BATCH_BYTES:
                 count = count_fitting(part, request.sent, len(payloads), size)
@@ -171,7 +180,8 @@ class CommandQueue:
                 break
             if part:
                 spans.append(Span(request, len(part)))
-                payloads += part
+                payloads += part if request.wrap is None else request.wrap(request.sent, part)
+                request.is_open = False
                 size += part_size
                 request.sent += len(part)
             if request.sent < len(request.payloads):

@@ -24,8 +24,10 @@ from mosaik.groups.runtime.turns import SLICE
 #: The most queries that may wait. Further calls are refused.
 MAX_WAITING: Final = 256 * 1024
 
+_Evaluate = Callable[[Any], Any]
 
-def run_query(evaluate: Callable[[Any], Any], query: Any, pending: Pending[Any]) -> None:
+
+def run_query(evaluate: _Evaluate, query: Any, pending: Pending[Any]) -> None:
     """Evaluate a query and resolve ``pending`` with the result or error, unless it was cancelled."""
     if pending.done():
         return
@@ -42,7 +44,7 @@ def run_query(evaluate: Callable[[Any], Any], query: Any, pending: Pending[Any])
 class _Query(Struct):
     query: Any
     pending: Pending[Any]
-    evaluate: Callable[[Any], Any]
+    evaluate: _Evaluate
 
 
 class _Batch:
@@ -64,7 +66,7 @@ class ReadQueue:
 
     def __init__(
         self,
-        evaluate: Callable[[Any], Any],
+        evaluate: _Evaluate,
         timeout: float,
         call_soon: Callable[[Callable[[], None]], object],
     ) -> None:
@@ -104,10 +106,10 @@ class ReadQueue:
     def deadline(self) -> float:
         return self._batches[0].deadline if self._batches else float("inf")
 
-    def submit(self, query: Any, pending: Pending[Any]) -> None:
+    def submit(self, query: Any, pending: Pending[Any], evaluate: _Evaluate | None = None) -> None:
         """Queue a query for the next round. Raise `QueryOffline` if too many are waiting."""
         self._admit(query)
-        self._queued.append(_Query(query, pending, self._evaluate))
+        self._queued.append(_Query(query, pending, evaluate or self._evaluate))
 
     def _admit(self, query: Any) -> None:
         if self._waiting >= MAX_WAITING:
@@ -118,13 +120,15 @@ class ReadQueue:
             )
         self._waiting += 1
 
-    def submit_weak(self, query: Any, pending: Pending[Any], now: float) -> None:
+    def submit_weak(
+        self, query: Any, pending: Pending[Any], now: float, evaluate: _Evaluate | None = None
+    ) -> None:
         """Run a query at once, or when the machine has been restored."""
         if not self.is_suspended:
-            run_query(self._evaluate, query, pending)
+            run_query(evaluate or self._evaluate, query, pending)
             return
         self._admit(query)
-        batch = _Batch([_Query(query, pending, self._evaluate)], now + self.timeout)
+        batch = _Batch([_Query(query, pending, evaluate or self._evaluate)], now + self.timeout)
         batch.index = 0
         self._batches.append(batch)
 

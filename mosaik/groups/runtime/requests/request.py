@@ -6,6 +6,7 @@ receives their outcomes:
 * `resolve_each` serves consecutive calls of ``execute``, which share a request. Each has a future.
 * `resolve_whole` serves one call of ``execute_many``, ``feed`` or ``feed_many``, with one future.
 * The connection of a client has its own function, which replies without futures.
+* So has this node's session (`session`), which retries the requests of ``execute`` and ``execute_many``.
 
 Only a request with one outcome for all its commands may be larger than a batch. Any other is never
 split, so a prefix of its commands is applied and all the others fail for one reason.
@@ -24,6 +25,7 @@ from mosaik.errors import (
     Offline,
     OutcomeUnknown,
     Rejected,
+    ResultUnavailable,
     VersionNotInForce,
 )
 from mosaik.groups.results import Pending, resolve_batch
@@ -36,7 +38,7 @@ MAX_BATCH_BYTES: Final = 512 * 1024
 #: Commands to validate in one turn of the event loop. This takes less than half a millisecond.
 VALIDATED_PER_TURN: Final = 1024
 #: The results that a call raises.
-_REFUSALS: Final = (Rejected, VersionNotInForce)
+_REFUSALS: Final = (Rejected, VersionNotInForce, ResultUnavailable)
 
 
 def count_fitting(payloads: Sequence[bytes], start: int, commands: int, size: int) -> int:
@@ -77,6 +79,13 @@ class Request:
             checked, because one invalid command must reject the whole request.
     """
 
+    #: Adds the session headers to the payloads from a position on, when they are sent.
+    wrap: Callable[[int, list[bytes]], list[bytes]] | None = None
+    #: True if the queue must send no more of it.
+    is_withdrawn = False
+    #: Why the request was rejected, or has an unknown outcome.
+    reason = ""
+
     def __init__(
         self,
         commands: list[Any],
@@ -107,6 +116,10 @@ class Request:
         self.is_paused = False
         #: True if later calls of ``execute`` may join, without a check of their machine version.
         self.is_open = False
+
+    @property
+    def is_settled(self) -> bool:
+        return self.settled >= len(self.payloads)
 
     def add(self, command: Any, payload: bytes, pending: Pending[Any]) -> bool:
         """Add a call to a request that has not been sent. Return False if it is closed or full."""
@@ -149,14 +162,15 @@ class Request:
 
     def reject(self, reason: str) -> None:
         """Fail the request because its remaining commands will never be applied."""
-        if self._is_whole and self.sent != self.rejected:
+        if self._is_whole and (self.sent != self.rejected or self.settled):
             # Some commands may be in the log, so `Offline` would be false for the request as a whole.
             self.mark_unknown(f"only a part of the batch was rejected ({reason})")
         else:
-            message = f"not applied: {reason}. Retrying is safe"
+            self.reason, message = reason, f"not applied: {reason}. Retrying is safe"
             self._fail(lambda commands: Offline(message, commands))
 
     def mark_unknown(self, reason: str) -> None:
+        self.reason = reason
         message = (
             f"outcome unknown: {reason}. The command may have been applied; check before retrying"
         )

@@ -3,7 +3,7 @@
 A snapshot is a series of chunks:
 
 1. The version of this layout.
-2. Chunks of sessions, from the least to the most recently used. An empty one ends them.
+2. Chunks with the rows of the session table. An empty one ends them.
 3. The chunks of the state machine, unchanged.
 
 A thread that runs the machine's code cannot be stopped. A cancelled job therefore waits for it, so
@@ -22,41 +22,26 @@ from typing import Any, Final, NamedTuple
 
 from mosaik._util.loops import LastingExecutor, run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
-from mosaik.groups.runtime.machine.session_table import CachedResult, SessionState
+from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row
 from mosaik.machines.state_machine import Hasher, StateMachine
-from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
 AnyMachine = StateMachine[Any, Any, Any]
 
-_VERSION: Final = 2
+_VERSION: Final = 3
 #: The bytes of chunks, or the number of them, that pass between a thread and the loop at once.
 _BATCH_BYTES: Final = 256 * 1024
 _BATCH_CHUNKS: Final = 1024
 #: A snapshot up to this size is read before `restore` is called. A larger one is streamed to it.
 _READ_AHEAD: Final = 4 * 1024 * 1024
-#: The approximate bytes that a session or a result adds to a chunk, besides the result itself.
+#: The approximate bytes that a chunk or a row takes besides its contents.
 _ROW_BYTES: Final = 32
 
 
-class _Row(NamedTuple):
-    """A session with some of its results. A session with many results spans several rows."""
-
-    session: int
-    last_used: int
-    first_unanswered: int
-    #: Each result's sequence number, log index, command fingerprint and encoded value.
-    results: list[tuple[int, int, bytes, bytes]]
-
-
 _version_codec: Final[Codec[int]] = Codec(int)
-_rows_codec: Final[Codec[list[_Row]]] = Codec(list[_Row], limit=sys.maxsize)
-
-
-def _result_codec(machine: AnyMachine) -> ResultCodec:
-    return ResultCodec((machine.command_type, machine.query_type, machine.result_type))
+_rows_codec: Final[Codec[list[SessionState]]] = Codec(list[SessionState], limit=sys.maxsize)
 
 
 @contextmanager
@@ -74,8 +59,7 @@ class Capture:
     """The state of a replica at one log index. Create it on the event loop, between two commands.
 
     ``digest`` covers the machine's chunks once `chunks` has ended, and is None without a hasher.
-    ``size`` is the bytes yielded. ``unavailable`` names the class of a cached result that could not be
-    encoded.
+    ``size`` is the bytes yielded.
     """
 
     def __init__(
@@ -87,7 +71,6 @@ class Capture:
         self._machine = machine
         self._sessions = sessions
         self.size = 0
-        self.unavailable = ""
         self.digest: bytes | None = None
         with _translate(self._error):
             self._hasher = new_hasher()
@@ -135,25 +118,15 @@ class Capture:
         if self._hasher is not None:
             self.digest = self._hasher.digest()
 
-    def _rows(self) -> Iterator[list[_Row]]:
-        codec = _result_codec(self._machine)
-        rows: list[_Row] = []
+    def _rows(self) -> Iterator[list[SessionState]]:
+        rows: list[SessionState] = []
         size = 0
-        for session, last_used, first_unanswered, results in self._sessions:
+        for row in self._sessions:
             if size >= _BATCH_BYTES:
                 yield rows
                 rows, size = [], 0
-            rows.append(_Row(session, last_used, first_unanswered, []))
-            size += _ROW_BYTES
-            for sequence, cached in results.items():
-                if size >= _BATCH_BYTES:
-                    yield rows
-                    rows, size = [_Row(session, last_used, first_unanswered, [])], 0
-                encoded = codec.encode(cached.result)
-                if not encoded:
-                    self.unavailable = type(cached.result).__name__
-                rows[-1].results.append((sequence, cached.applied_at, cached.fingerprint, encoded))
-                size += _ROW_BYTES + len(encoded)
+            rows.append(row)
+            size += _ROW_BYTES + size_of_row(row)
         yield rows
 
 
@@ -227,7 +200,7 @@ async def _read(
 
     def work() -> list[SessionState]:
         try:
-            sessions = _decode_sessions(machine, feed)
+            sessions = _decode_sessions(feed)
         except CodecError as error:
             message = f"snapshot {snapshot.name} cannot be restored: {error}"
             raise InvalidSnapshot(message, url=archive.store.url) from error
@@ -266,19 +239,13 @@ async def _run_with_feed(work: Callable[[], list[SessionState]], feed: _Feed) ->
     return running.result()
 
 
-def _decode_sessions(machine: AnyMachine, chunks: Iterable[bytes]) -> list[SessionState]:
+def _decode_sessions(chunks: Iterable[bytes]) -> list[SessionState]:
     remaining = iter(chunks)
     version = _version_codec.decode(next(remaining, b""))
     if version != _VERSION:
         remedy = "upgrade mosaik" if version > _VERSION else "no release of mosaik wrote it"
         raise CodecError(f"its layout has version {version}, not {_VERSION}; {remedy}")
     sessions: list[SessionState] = []
-    codec: ResultCodec | None = None
     while rows := _rows_codec.decode(next(remaining, b"")):
-        codec = codec or _result_codec(machine)
-        for row in rows:
-            if not sessions or sessions[-1].session != row.session:
-                sessions.append(SessionState(row.session, row.last_used, row.first_unanswered, {}))
-            for sequence, index, command, encoded in row.results:
-                sessions[-1].results[sequence] = CachedResult(index, codec.decode(encoded), command)
+        sessions += rows
     return sessions

@@ -112,7 +112,6 @@ class SnapshotManager:
         self._retry_timer: asyncio.TimerHandle | None = None
         #: False once it is known that this node cannot take snapshots.
         self._can_take = True
-        self._has_warned_of_results = False
         self.last_error = ""
         """Why the last snapshot failed, in words that quote no data. Empty if it succeeded."""
         host.snapshots = self
@@ -448,7 +447,6 @@ class SnapshotManager:
         inventory.mark(last.index, applied_bytes)
         self._last_index, self._last_bytes = last.index, applied_bytes
         self._last_size = capture.size
-        self._warn_of_results(capture.unavailable)
         may_prune = self.policy.enabled or bool(self._serving)
         self._prune_target = inventory.prune_target(snapshot) if may_prune else 0
         prune_to = self._prunable(inventory)
@@ -471,16 +469,6 @@ class SnapshotManager:
         index, size, seconds = index_of(snapshot), snapshot.size, self._loop.time() - started_at
         message = f"{verb} snapshot at index {index} ({size} bytes) in {seconds:.2f} s{suffix}"
         self._port.activity.record(kind, message, index=index, size=size, seconds=round(seconds, 3))
-
-    def _warn_of_results(self, class_name: str) -> None:
-        if class_name and not self._has_warned_of_results:
-            self._has_warned_of_results = True
-            log.warning(
-                "%s: a session's result of type %s cannot be stored in a snapshot, so a restored "
-                "replica cannot return it to a retry; declare its classes in result_type",
-                self._name,
-                class_name,
-            )
 
     async def _wait_for_log(self, condition: Callable[[], bool]) -> bool:
         """Wait for a condition on the log's durable state. Return False after a timeout."""

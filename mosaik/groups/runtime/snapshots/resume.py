@@ -9,8 +9,8 @@ also proves that the log is committed up to there.
 
 The session table and the snapshot metadata are not in the machine. They are rebuilt from the recorded
 snapshot and the entries after it, without calling the machine. That yields everything except the
-results of session commands. Results that were acknowledged since are not needed. If the table would
-still hold another one, only a replay can compute it.
+results of session commands. Results that were acknowledged since are not needed. If a client or an
+idempotency key may still ask for another one, only a replay can compute it.
 
 There are three outcomes:
 
@@ -34,14 +34,18 @@ import msgspec
 from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import ApplyError, InvalidSnapshot, SnapshotUnavailable, StorageMismatch
 from mosaik.groups.runtime.log.open import OpenedLog
-from mosaik.groups.runtime.machine.apply import READ_BYTES, apply_session_entry
-from mosaik.groups.runtime.machine.session_table import SessionState, SessionTable
+from mosaik.groups.runtime.machine.apply import READ_BYTES
+from mosaik.groups.runtime.machine.session_table import (
+    SessionState,
+    SessionTable,
+    needs_result_after,
+)
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
-from mosaik.primitives.session_header import SessionOp, has_session, unwrap
+from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
@@ -119,7 +123,7 @@ async def _find(
         if is_pruned or await _has_command(opened, last.index + 1, index_of(snapshot)):
             return f"the snapshot at index {index_of(snapshot)} is newer"
         last = snapshot.last_included  # The machine has the same state as the snapshot.
-    scan = _Scan(index_of(snapshot), snapshot.metadata if snapshot else SnapshotMetadata())
+    scan = _Scan(machine, index_of(snapshot), snapshot.metadata if snapshot else SnapshotMetadata())
     if snapshot is not None:
         if archive is None:
             return "the node has no snapshot store"
@@ -133,8 +137,7 @@ async def _find(
             return "the group is stopping"
         await opened.call(lambda: scan.advance(opened.storage, last.index))
     sessions = scan.sessions.export()
-    cached = (result for session in sessions for result in session.results.values())
-    if any(result.applied_at > index_of(snapshot) for result in cached):
+    if any(needs_result_after(row, index_of(snapshot)) for row in sessions):
         return "a session may still ask for a result that only a replay can compute"
     return ResumePoint(last, scan.metadata, sessions, scan.size)
 
@@ -182,12 +185,12 @@ def _log_id_at(group_log: GroupLog[Any], index: int) -> LogId | None:
 
 
 class _Scan:
-    """The session table and the metadata up to ``index``. The results that it caches are all None."""
+    """The session table and the metadata up to ``index``. The results that it caches are all unavailable."""
 
-    def __init__(self, index: int, metadata: SnapshotMetadata) -> None:
+    def __init__(self, machine: AnyMachine, index: int, metadata: SnapshotMetadata) -> None:
         self.index = index
         self.metadata = metadata
-        self.sessions = SessionTable()
+        self.sessions = SessionTable(machine)
         self.size = 0
 
     def advance(self, group_log: GroupLog[Any], last: int) -> None:
@@ -196,11 +199,10 @@ class _Scan:
         for entry in entries:
             self.size += len(entry.sealed)
             if starts_cluster(self.metadata, entry.index):
-                self.sessions.clear()
+                self.sessions.start_cluster(entry.time_ms)
             self.metadata = advance_metadata(self.metadata, entry)
-            if entry.kind is EntryKind.COMMAND and has_session(payload := entry.payload):
-                apply_session_entry(
-                    self.sessions, entry.index, entry.time_ms, payload, lambda _: None
-                )
+            header = entry.session if entry.kind is EntryKind.COMMAND else None
+            if header and self.sessions.admit(header, entry.index, entry.time_ms) is None:
+                self.sessions.record(header, entry.index, entry.time_ms, [None], {0: b""})
         self.index = entries[-1].index
         self.metadata = msgspec.structs.replace(self.metadata, time_ms=entries[-1].time_ms)

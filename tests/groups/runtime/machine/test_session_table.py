@@ -1,124 +1,177 @@
-"""The session table: caching, acknowledgement, expiry and eviction."""
+"""The session table: order, duplicates, the end of sessions, idempotency keys, and its limits."""
 
 from __future__ import annotations
 
-import msgspec
+import random
+from typing import Any
+
 import pytest
 
-from mosaik.groups.runtime.machine.session_table import (
-    MAX_RESULTS,
-    MAX_SESSIONS,
-    SESSION_MS,
-    UNKNOWN_SESSION,
-    CachedResult,
-    ResultDiscarded,
-    SessionTable,
-)
-from mosaik.primitives.session_header import SessionHeader, SessionOp
+from mosaik.errors import CodecError, IdempotencyConflict, IdempotencyKeysFull
+from mosaik.groups.runtime.machine import idempotency, session_table
+from mosaik.groups.runtime.machine.apply import _Commands, _Executor
+from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeyRecord
+from mosaik.groups.runtime.machine.session_table import CachedResult, Session, SessionTable, Skipped
+from mosaik.groups.runtime.machine.versions.code import MachineCode
+from mosaik.machines import Machine, command
+from mosaik.machines.values.result_codec import UnavailableResult
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.entry import EntryKind, seal
+from mosaik.primitives.session_header import SessionHeader, SessionId, SessionOp, unwrap, wrap
 
 
-def header(session: int, number: int, first_unanswered: int = 0) -> SessionHeader:
-    return SessionHeader(SessionOp.COMMAND, session, number, first_unanswered)
+class Notes(Machine, name="notes"):
+    sizes: list[int] = []
+
+    @command
+    def add(self, size: int) -> bytes | list[int]:
+        self.sizes.append(size)
+        return bytes(size) if size else self.sizes
+
+
+encode = Codec[Any](Notes().command_type).encode
+
+
+class Replica:
+    """A machine and its table, which get the entries that a test makes up."""
+
+    def __init__(self) -> None:
+        self.machine = Notes()
+        self.table = SessionTable(self.machine)
+        self._executor = _Executor(self.machine, b"", MachineCode(self.machine), self.table)
+        self.index = self.time_ms = 0
+
+    def apply(self, payloads: list[bytes], times_ms: list[int]) -> list[Any]:
+        results: list[Any] = []
+        entries = _Commands(self.index + 1, 1, payloads, [0] * len(payloads), times_ms)
+        while len(results) < len(payloads):
+            results += self._executor.apply(entries.part(len(results), 256), 1, float("inf"))
+        self.index += len(payloads)
+        return results
+
+    def send(
+        self,
+        session: int,
+        sequence: int,
+        size: int = 1,
+        *,
+        first: int = 1,
+        epoch: int = 0,
+        key: str = "",
+    ) -> Any:
+        hashes = key.encode().ljust(16) + size.to_bytes(8) if key else b""
+        header = SessionId(session, epoch).header(first, sequence, hashes)
+        return self.apply([header + encode(Notes.add(size))], [self.time_ms])[0]
 
 
 @pytest.fixture
-def table() -> SessionTable:
-    made = SessionTable()
-    made.open(1, 1000)
-    return made
+def replica() -> Replica:
+    return Replica()
 
 
-def test_table_caches_result_until_client_acknowledges_it(table: SessionTable) -> None:
-    assert table.find(header(1, 1), 1000) is None
-    table.store(header(1, 1), CachedResult(5, "five"))
-    assert table.find(header(1, 1), 1000) == CachedResult(5, "five")
-    assert table.find(header(1, 2, first_unanswered=2), 1000) is None
-    assert table.find(header(1, 1), 1000) == ResultDiscarded(first_unanswered=2), (
-        "not applied again"
+def test_duplicate_gets_the_first_result_although_the_state_has_changed(replica: Replica) -> None:
+    commands = [encode(Notes.add(size)) for size in (0, 5)]
+    replica.apply(SessionId(1, 0).wrap(1, 1, commands), [0, 0])
+    assert replica.send(1, 1, 0) == CachedResult(1, [0])
+    assert replica.machine.sizes == [0, 5]
+
+
+def test_command_waits_for_an_earlier_one_until_that_is_abandoned(replica: Replica) -> None:
+    assert replica.send(1, 2, 2) is Skipped.OUT_OF_ORDER
+    assert replica.send(1, 2, 2, first=2) == bytes(2)
+    assert isinstance(replica.send(1, 1, 1).result, UnavailableResult)
+    assert replica.machine.sizes == [2]
+
+
+@pytest.mark.parametrize("end", ["expiry", "eviction", "cluster"])
+def test_late_duplicate_does_not_begin_an_ended_session_again(
+    replica: Replica, monkeypatch: pytest.MonkeyPatch, end: str
+) -> None:
+    replica.send(1, 1)
+    if end == "cluster":
+        replica.table.start_cluster(0)
+    monkeypatch.setattr(session_table, "MAX_SESSIONS", 1 if end == "eviction" else 9)
+    replica.time_ms = SESSION_MS + (end == "expiry")
+    assert replica.send(2, 1, 2, epoch=replica.table.epoch) == bytes(2)
+    replica.table.load(replica.table.export())
+    assert replica.send(1, 1) is replica.send(3, 1, epoch=1 << 40) is Skipped.NO_SESSION
+
+
+def test_results_of_the_least_recently_used_sessions_are_dropped_but_not_applied_again(
+    replica: Replica, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(session_table, "MAX_RESULT_BYTES", 2000)
+    for session in range(9):
+        replica.send(session, 1, 1000)
+    rows = replica.table.export()
+    assert [row.id for row in rows if isinstance(row, Session) and row.results] == [7, 8]
+    assert isinstance(replica.send(0, 1, 1000).result, UnavailableResult)
+    assert len(replica.machine.sizes) == 9
+
+
+def test_key_is_bound_to_its_command_for_exactly_a_day(replica: Replica) -> None:
+    replica.send(1, 1, 1, key="a")
+    replica.time_ms = SESSION_MS
+    assert (
+        replica.send(2, 1, 1, key="a") == replica.send(2, 1, 1, key="a") == CachedResult(1, b"\0")
     )
+    assert isinstance(replica.send(2, 2, 2, key="a").result, IdempotencyConflict)
+    replica.time_ms += 1
+    assert isinstance(replica.send(2, 2, 2, key="a").result, IdempotencyConflict)
+    assert replica.send(2, 3, 2, key="a") == bytes(2)
 
 
-def test_table_keeps_session_state_when_opened_again(table: SessionTable) -> None:
-    """The client retries the opening if its outcome was unknown."""
-    table.store(header(1, 1), CachedResult(5, "five"))
-    table.open(1, 1000)
-    assert table.find(header(1, 1), 1000) == CachedResult(5, "five")
-    assert len(table) == 1
+def test_full_table_refuses_new_keys_and_drops_only_large_results(
+    replica: Replica, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(idempotency, "MAX_KEYS", 3)
+    monkeypatch.setattr(idempotency, "MAX_RESULT_BYTES", 1000)
+    calls = [("a", 1), ("b", 1000), ("c", 1000), ("d", 1)]
+    *_, refused = (replica.send(1, n, size, key=key) for n, (key, size) in enumerate(calls, 1))
+    assert isinstance(refused.result, IdempotencyKeysFull)
+    repeats = [replica.send(2, n, size, key=key) for n, (key, size) in enumerate(calls[:3], 1)]
+    assert [each.result for each in repeats] == [bytes(1), UnavailableResult(b""), bytes(1000)]
+    replica.time_ms = SESSION_MS + 1
+    assert replica.send(1, 5, key="d") == bytes(1)
 
 
-def test_first_unanswered_never_decreases(table: SessionTable) -> None:
-    """Entries of one session may overtake each other."""
-    assert table.find(header(1, 7, first_unanswered=5), 1000) is None
-    assert table.find(header(1, 4, first_unanswered=1), 1000) == ResultDiscarded(first_unanswered=5)
+def test_expired_keys_are_removed_a_few_at_a_time_and_are_never_found(replica: Replica) -> None:
+    for n in range(1, 101):
+        replica.send(1, n, key=str(n))
+    replica.time_ms = SESSION_MS + 1
+    assert replica.send(1, 101, 2, key="100") == bytes(2)
+    assert 50 < sum(isinstance(row, KeyRecord) for row in replica.table.export()) < 100
 
 
-def test_session_expires_by_log_time(table: SessionTable) -> None:
-    assert table.find(header(1, 1), 1000 + SESSION_MS) is None, "used just in time"
-    assert table.find(header(1, 2), 1000 + 2 * SESSION_MS) is None
-    assert table.find(header(1, 3), 1001 + 3 * SESSION_MS) is UNKNOWN_SESSION
-    assert len(table) == 0
+@pytest.mark.parametrize("seed", range(5))
+def test_table_does_not_depend_on_how_entries_are_grouped(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(session_table, "MAX_RESULT_BYTES", 1000)
+    rng, payloads, times_ms = random.Random(seed), list[bytes](), [0]
+    sent = dict.fromkeys(range(3), 250)
+    for _ in range(40):
+        session, count = rng.randrange(3), rng.randint(1, 6)
+        start = sent[session] + rng.choice([0, 0, 0, -2, 1])
+        commands = [encode(Notes.add(rng.randint(1, 200))) for _ in range(count)]
+        batch = SessionId(session, 0).wrap(start - rng.choice([0, 0, 9]), start, commands)
+        payloads += batch if rng.random() < 0.8 else rng.choices(batch, k=count)
+        sent[session] = start + count
+    for _ in payloads[1:]:
+        times_ms.append(times_ms[-1] + rng.choice([0, 0, SESSION_MS // 20]))
+    together, singly = Replica(), Replica()
+    results = [singly.apply([each], [at])[0] for each, at in zip(payloads, times_ms, strict=True)]
+    assert together.apply(payloads, times_ms) == results
+    assert together.table.export() == singly.table.export()
+    assert len(singly.machine.sizes) > 10
 
 
-def test_table_reads_no_clock(table: SessionTable, monkeypatch: pytest.MonkeyPatch) -> None:
-    def forbidden() -> float:
-        raise AssertionError("the table is a function of the log")
-
-    for clock in ("time", "time_ns", "monotonic", "monotonic_ns", "perf_counter"):
-        monkeypatch.setattr(f"time.{clock}", forbidden)
-    table.open(2, 2000)
-    assert table.find(header(2, 1), 3000) is None
-    table.store(header(2, 1), CachedResult(3, None))
-
-
-def test_table_evicts_least_recently_used_session(table: SessionTable) -> None:
-    for index in range(2, MAX_SESSIONS + 1):
-        table.open(index, 1000)
-    assert table.find(header(1, 1), 1001) is None, "now the most recently used"
-    table.open(MAX_SESSIONS + 1, 1002)
-    assert len(table) == MAX_SESSIONS
-    assert table.find(header(2, 1), 1003) is UNKNOWN_SESSION
-    assert table.find(header(1, 2), 1003) is None
-
-
-def test_table_discards_lowest_result_at_limit(table: SessionTable) -> None:
-    for number in range(1, MAX_RESULTS + 1):
-        assert table.find(header(1, number), 1000) is None
-        table.store(header(1, number), CachedResult(number, None))
-    assert table.find(header(1, 5), 1000) == CachedResult(5, None)
-    assert table.find(header(1, MAX_RESULTS + 1), 1000) is None
-    table.store(header(1, MAX_RESULTS + 1), CachedResult(MAX_RESULTS + 1, None))
-    assert table.find(header(1, 1), 1000) == ResultDiscarded(first_unanswered=2), (
-        "not applied again"
-    )
-    for number in (2, MAX_RESULTS + 1):
-        assert table.find(header(1, number), 1000) == CachedResult(number, None)
-
-
-def test_cached_result_is_isolated_from_mutation(table: SessionTable) -> None:
-    """The machine and the callers may mutate a result afterwards."""
-    answer = ["tea"]
-    table.store(header(1, 1), CachedResult(5, answer))
-    answer.append("milk")
-    for _ in range(2):
-        found = table.find(header(1, 1), 1000)
-        assert found == CachedResult(5, ["tea"])
-        assert isinstance(found, CachedResult)
-        found.result.append("sugar")
-
-
-class Order(msgspec.Struct, frozen=True):
-    items: list[str]
-
-
-def test_mutable_part_of_a_frozen_result_is_isolated_too(table: SessionTable) -> None:
-    order = Order(["tea"])
-    table.store(header(1, 1), CachedResult(5, order))
-    order.items.append("milk")
-    assert table.find(header(1, 1), 1000) == CachedResult(5, Order(["tea"]))
-
-
-def test_command_of_closed_or_unknown_session_is_not_applied(table: SessionTable) -> None:
-    table.close(1)
-    assert table.find(header(1, 1), 1000) is UNKNOWN_SESSION
-    table.close(1)
-    assert table.find(header(99, 1), 1000) is UNKNOWN_SESSION
+@pytest.mark.parametrize("key", [b"", bytes(24)])
+def test_header_round_trips_and_an_invalid_one_is_refused(key: bytes) -> None:
+    header = SessionHeader(SessionOp.COMMAND, 7, 5, 2, 3, key)
+    entry = seal(EntryKind.COMMAND, 9, 1, 0, SessionId(7, 5).header(2, 3, key) + b"\x05", 0)
+    entry._decode = lambda payload: payload[0]
+    assert (entry.session, entry.command, entry.payload) == (header, 5, wrap(header, b"\x05"))
+    for broken in (b"\xc1", wrap(header)[:-1], b"\xc1\x09" + wrap(header)[2:]):
+        with pytest.raises(CodecError):
+            unwrap(broken)

@@ -60,13 +60,17 @@ class PipelineHarness:
     def pending(self) -> int:
         return self.queue.count + self.in_flight.count
 
+    def enqueue(self, request: Request) -> None:
+        if self.queue.admit(request):
+            self.queue.append(request)
+
     def submit(self, *names: str, many: bool = False, feed: bool = False) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
         payloads = [name.encode() for name in names]
         many = many or len(names) > 1
         is_whole = many or feed
         report = resolve_whole(many=many) if is_whole else resolve_each
-        self.queue.submit(
+        self.enqueue(
             Request(list(names), payloads, [pending], report, is_whole=is_whole, is_feed=feed)
         )
         return pending

@@ -218,7 +218,7 @@ async def test_leader_refuses_invalid_forwarded_payload(
     follower = next(group for group in groups if not group.is_leader)
     for wrong in (b"\xa5hello", b"\x91" * 600 + b"\x01", b"\xc1\x02" + bytes(30)):
         with pytest.raises(Offline, match="not applied: "):
-            await follower._propose_payload(None, wrong)
+            await follower._requests.execute(None, wrong)
     assert (await follower.execute(Counter.Increment(1))).result == 1
     await close_all(groups)
 
@@ -248,5 +248,5 @@ async def test_committed_command_with_an_unknown_field_stops_the_node(world: Wor
     group = stage.with_state_machine(TypedCounter(_Note)).with_log_storage(FakeStore()).join()
     await group.when().online()
     with pytest.raises(MosaikError) as caught:
-        await group._propose_payload(None, WITH_UNKNOWN_FIELD)
+        await group._requests.execute(None, WITH_UNKNOWN_FIELD)
     assert "_Note has no field 'by'" in str(caught.value)

@@ -340,7 +340,7 @@ def submit_long(
         validated.extend(some)
 
     payloads = [each.encode() for each in commands]
-    harness.queue.submit(
+    harness.enqueue(
         Request(
             commands,
             payloads,

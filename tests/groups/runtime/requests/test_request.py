@@ -29,7 +29,7 @@ from tests.groups.test_group import join
 
 def submit(harness: PipelineHarness, count: int) -> list[Outcomes]:
     reported: list[Outcomes] = []
-    harness.queue.submit(Request([], [b"x"] * count, [], lambda _, each: reported.append(each)))
+    harness.enqueue(Request([], [b"x"] * count, [], lambda _, each: reported.append(each)))
     return reported
 
 
@@ -83,10 +83,11 @@ async def test_submit_each_reports_every_result_once(world: World, count: int) -
 def execute(harness: PipelineHarness, payload: bytes) -> Pending[Any]:
     """Submit a command as `Group.execute` does."""
     pending: Pending[Any] = Pending()
-    if not harness.queue.join_last(payload, payload, pending):
+    queue = harness.queue
+    if not (queue.requests and queue.join(queue.requests[-1], payload, payload, pending)):
         calls = Request([payload], [payload], [pending], resolve_each)
         calls.is_open = True
-        harness.queue.submit(calls)
+        harness.enqueue(calls)
     return pending
 
 

@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from mosaik import Cursor, Digest, Index
-from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
+from mosaik.groups.runtime.machine.session_table import Session, SessionTable
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.machines import Counter
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
@@ -108,21 +108,17 @@ def test_node_that_cannot_decode_result_passes_it_on() -> None:
 
 async def test_session_table_is_restored_in_order_of_use(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(contents, "_BATCH_BYTES", 100)  # Sessions span several chunks.
-    table = SessionTable()
-    for session in range(5):
-        table.open(session, 1000 + session)
-    for session in (3, 0):
-        for sequence in range(1, 9):
-            header = SessionHeader(SessionOp.COMMAND, session, sequence, 2)
-            if table.find(header, 2000) is None:
-                table.store(header, CachedResult(sequence, (session, sequence), b"print"))
+    table = SessionTable(Counter())
+    for index, (session, sequence) in enumerate([(0, 1), (1, 1), (2, 1), (1, 2), (0, 2)], 1):
+        header = SessionHeader(SessionOp.COMMAND, session, 0, 1, sequence, bytes([index]) * 24)
+        assert table.admit(header, index, 2000) is None
+        table.record(header, index, 2000, [index], {})
     expected = table.export()
-    assert [each.session for each in expected] == [1, 2, 4, 3, 0]
+    assert [each.id for each in expected if isinstance(each, Session)] == [2, 1, 0]
     capture = contents.Capture(Counter(), table.export())
-    table.store(SessionHeader(SessionOp.COMMAND, 0, 9, 2), CachedResult(9, "too late"))
+    table.admit(SessionHeader(SessionOp.CLOSE, 0, 0, 3), 6, 2000)
     archive = SnapshotArchive(MemorySnapshotStore(), group=bytes(32), peer=bytes(32))
     snapshot = await archive.write(LogId(1, 9, 1), SnapshotMetadata(), capture.chunks())
-    restored = SessionTable()
+    restored = SessionTable(Counter())
     restored.load((await contents.restore(Counter(), archive, snapshot)).sessions)
     assert restored.export() == expected
-    assert sorted(expected[-1].results) == list(range(2, 9))

@@ -209,19 +209,16 @@ async def test_retry_after_restore_returns_cached_result_with_its_type(tmp_path:
     first, second = (Map.Insert("a", Point(n, (n,))) for n in (1, 2))
     async with running(tmp_path, Map(str, Point), keep=1) as group:
         await group.execute(first)
-        session = await group.session()
-        sequence = session.next_sequence
-        applied = await session.execute(second)
+        applied = await group.execute(second, idempotency_key="a")
         await group.snapshot()
     async with running(tmp_path, Map(str, Point)) as group:
-        session = await group.session(session.id, next_sequence=sequence + 1)
-        retried = await session.execute(second, sequence=sequence)
+        retried = await group.execute(second, idempotency_key="a")
         assert (retried, retried.result) == (applied, Point(1, (1,)))
 
 
 @pytest.mark.slow
 async def test_retry_after_restore_is_not_applied_again_if_result_cannot_be_encoded(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path,
 ) -> None:
     class Opaque(Probe):
         @property
@@ -232,13 +229,9 @@ async def test_retry_after_restore_is_not_applied_again_if_result_cannot_be_enco
             return ValueError(super().apply(command, context))
 
     async with running(tmp_path, Opaque(), keep=1) as group:
-        session = await group.session()
-        sequence = session.next_sequence
-        applied = await session.execute(ONE)
+        applied = await group.execute(ONE, idempotency_key="a")
         await group.snapshot()
-    assert "result of type ValueError cannot be stored" in caplog.text
     async with running(tmp_path, Opaque()) as group:
-        session = await group.session(session.id, next_sequence=sequence + 1)
         with pytest.raises(ResultUnavailable) as raised:
-            await session.execute(ONE, sequence=sequence)
+            await group.execute(ONE, idempotency_key="a")
         assert (raised.value.index, await group.query(VALUE)) == (applied, 1)

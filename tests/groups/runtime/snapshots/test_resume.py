@@ -14,10 +14,10 @@ import pytest
 from mosaik import Consistency
 from mosaik.errors import ApplyError, GroupTerminated, StorageMismatch
 from mosaik.groups.runtime.log import open as opening
+from mosaik.groups.runtime.machine.session_table import CachedResult, Session, SessionTable
 from mosaik.machines import ApplyContext, Counter, LogId
 from mosaik.network import Network
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
-from tests.groups.runtime.machine.test_session_model import as_stored
 from tests.groups.runtime.snapshots.harness import (
     ONE,
     VALUE,
@@ -90,15 +90,19 @@ async def assert_refused(directory: Path, machine: Durable, reason: str) -> None
     assert machine.calls == []
 
 
+def as_stored(table: SessionTable) -> list[Any]:
+    """Return the rows of a table without their results, which a resumed replica may lack."""
+    replace = msgspec.structs.replace
+    return [replace(row, results=[]) if isinstance(row, Session) else row for row in table.export()]
+
+
 async def in_session(group: AnyGroup, sequence: int, first_unanswered: int) -> Any:
-    """Increment in session 7, and return the result."""
-    header = SessionHeader(SessionOp.COMMAND, 7, sequence, first_unanswered)
-    payload = wrap(header, group._encode_canonical(ONE))
-    return (await group._propose_payload(ONE, payload)).result.result
-
-
-async def open_session(group: AnyGroup) -> None:
-    await group._propose_payload(None, wrap(SessionHeader(SessionOp.OPEN, 7)))
+    """Increment in the session of a client, and return the result."""
+    epoch = group._running.host.applier.sessions.epoch
+    header = SessionHeader(SessionOp.COMMAND, 8, epoch, first_unanswered, sequence)
+    payload = wrap(header, group._requests.codec.encode_checked(ONE))
+    outcome = (await group._requests.execute(ONE, payload)).result
+    return outcome.result if isinstance(outcome, CachedResult) else outcome
 
 
 @pytest.mark.parametrize("steps", [(5,), (3, 2), (5, 0)], ids=["log", "both", "snapshot"])
@@ -134,8 +138,8 @@ async def test_machine_behind_the_snapshot_is_restored(tmp_path: Path, keep: int
 async def test_machine_is_not_restored_from_a_snapshot_that_adds_no_command(tmp_path: Path) -> None:
     machine = await count(tmp_path, Durable(), 2)
     async with running(tmp_path, machine) as group:
-        async with await group.session() as session:
-            await session.execute(ONE)
+        await group.execute(ONE)
+        await group._requests.execute(None, wrap(SessionHeader(SessionOp.CLOSE, 8)))
         await group.snapshot()
     machine = machine.restarted()
     assert await value_after_start(tmp_path, machine) == 3
@@ -203,12 +207,9 @@ async def test_resumed_replica_has_the_sessions_and_metadata_of_one_that_replaye
 ) -> None:
     machine = Durable()
     async with running(tmp_path, machine) as group:
-        await open_session(group)
         assert await in_session(group, 1, 0) == 1
         await group.snapshot()
-        async with await group.session() as closed:
-            await closed.execute(ONE)
-        await group.session()
+        await group.execute(ONE)
         assert await in_session(group, 1, 0) == 1  # A duplicate renews the session.
         await group.execute(ONE)
         sessions = as_stored(group._running.host.applier.sessions)
@@ -222,11 +223,11 @@ async def test_resumed_replica_has_the_sessions_and_metadata_of_one_that_replaye
 async def test_resumed_replica_has_no_session_of_an_earlier_cluster(tmp_path: Path) -> None:
     machine = Durable()
     async with running(tmp_path, machine) as group:
-        await open_session(group)
+        await in_session(group, 1, 0)
     force_new_cluster(tmp_path)
     machine = await count(tmp_path, machine.restarted(), 1)
     async with running(tmp_path, machine) as group:
-        assert not group._running.host.applier.sessions
+        assert len(group._running.host.applier.sessions) == 1
     assert machine.calls == []
 
 
@@ -255,7 +256,6 @@ async def test_unacknowledged_session_result_is_computed_by_a_replay(
 ) -> None:
     machine = Durable()
     async with running(tmp_path, machine) as group:
-        await open_session(group)
         if first_call == "restore":
             await group.snapshot()
         assert await in_session(group, 1, 0) == 1

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from mosaik import ConfigError, GroupTerminated, OutcomeUnknown
+from mosaik import ConfigError, GroupTerminated
 from mosaik.consensus import Input, Received
 from mosaik.errors import StorageFull, StoragePoisoned
 from mosaik.groups.bonds.wire import SnapshotChunk, SnapshotEnd, SnapshotRequest
@@ -265,13 +265,9 @@ async def test_member_without_snapshot_store_stops_with_remedy(members: Members)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_session", [False, True])
-async def test_command_in_flight_across_install_is_applied_once(
-    members: Members, *, has_session: bool
-) -> None:
+async def test_command_in_flight_across_install_is_applied_once(members: Members) -> None:
     """The follower is cut off once the leader has accepted its command."""
     leader, other, follower = await members.form(3)
-    sender = await follower.group.session() if has_session else follower.group
     requests, port = follower.group._requests, follower.group._running.port
     on_accepted, push = requests._on_accepted, port.push
 
@@ -287,14 +283,10 @@ async def test_command_in_flight_across_install_is_applied_once(
         members.world.hub.isolate(follower.node.peer)
 
     requests._on_accepted = isolate  # type: ignore[method-assign,assignment]
-    pending = asyncio.ensure_future(sender.execute(ONE))
+    pending = asyncio.ensure_future(follower.group.execute(ONE, timeout=60))
     await until(lambda: not leader.group.bonds().contains_peer(follower.node.peer))
     await count_and_prune(leader, other)
     port.push = push  # type: ignore[method-assign]
     members.world.hub.heal()
-    if has_session:
-        assert (await pending).result == 1
-    else:
-        with pytest.raises(OutcomeUnknown, match="snapshot"):
-            await pending
+    assert (await pending).result == 1
     assert (await follower.value(), follower.machine.restores) == (11, 1)

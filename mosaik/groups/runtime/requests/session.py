@@ -1,0 +1,226 @@
+"""This node's session, which makes the commands of ``execute`` exactly-once.
+
+Theory of operation
+-------------------
+An *execution* is a request as its callers see it. It passes through the queue as an *attempt*: a second
+request with the same commands, which get their session headers when they are sent. When an attempt
+fails, all unfinished executions are queued again in order, under the sequence numbers that they have.
+The session table (`mosaik.groups.runtime.machine.session_table`) skips duplicates and keeps the order.
+No work is done per command except for its header, and one timer serves all deadlines.
+
+This node applies its own commands, so the table reports their results here, whichever attempt brought
+them into the log. Cached results are needed only for commands that a snapshot has skipped.
+
+An execution is *in doubt* once an attempt has ended that may be in a log. At its deadline, or when its
+session has ended, it then fails with `OutcomeUnknown`. Any other fails with `Offline`, or moves to a new
+session.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from math import inf
+from typing import Any, Final
+
+from mosaik.errors import MosaikError, Offline, OutcomeUnknown
+from mosaik.groups.results import result_unavailable
+from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable, Skipped
+from mosaik.groups.runtime.requests.request import Outcomes, Request
+from mosaik.machines.values.result_codec import UnavailableResult
+from mosaik.primitives.session_header import SessionId
+
+#: Seconds between a failure and the next attempt, and the precision of deadlines.
+_TICK: Final = 0.02
+
+
+class _Execution:
+    """A request until it has an outcome. ``sequence`` is that of its first command, or 0 until it is sent."""
+
+    attempt: Request | None = None
+    sequence = 0
+    is_in_doubt = False
+    #: A command of ``feed`` has been queued behind it.
+    is_followed = False
+
+    def __init__(self, request: Request, key: bytes, timeout: float, now: float) -> None:
+        self.request = request
+        self.key = key
+        self.timeout = timeout
+        self.started = now
+
+
+class OwnSession:
+    """The unfinished executions of this node, in order.
+
+    ``enqueue`` puts an attempt into the queue, and ``wake`` schedules a turn that calls `advance`.
+    """
+
+    def __init__(
+        self, table: SessionTable, enqueue: Callable[[Request], None], wake: Callable[[], None]
+    ) -> None:
+        self._table = table
+        self._enqueue = enqueue
+        self._wake = wake
+        self._clock = asyncio.get_running_loop().time
+        self._id: SessionId | None = None
+        self._next_sequence = 1
+        #: The first one is never finished. Later ones may be.
+        self.executions: Final[deque[_Execution]] = deque()
+        #: When `advance` must next be called, and until when nothing is sent after a failure.
+        self.due, self.paused_until = inf, -inf
+        #: True from the failure of an attempt until `retry`.
+        self.has_failed = False
+        #: Why the last attempt failed, unless a command has been applied since.
+        self._reason = ""
+
+    def submit(self, request: Request, key: bytes, timeout: float) -> None:
+        """Start an execution. ``key`` is the `SessionHeader.key` of its only command, or empty."""
+        execution = _Execution(request, key, timeout, self._clock())
+        self.executions.append(execution)
+        self.due = min(self.due, execution.started + timeout)
+        self._attempt(execution)
+
+    def joinable(self, timeout: float) -> Request | None:
+        """Return the last attempt if a command with this timeout may join it."""
+        last = self.executions[-1] if self.executions else None
+        return last.attempt if last is not None and last.timeout == timeout else None
+
+    def on_feed(self) -> None:
+        """Note that a command without a session is queued next. The table cannot keep it in order."""
+        for execution in reversed(self.executions):
+            if execution.is_followed:
+                break
+            execution.is_followed = True
+
+    def advance(self, now: float, hold_reason: str) -> None:
+        """Give up on the executions whose deadline has passed. There must be an execution."""
+        last = self.executions[-1]
+        if last.attempt is not None and now > last.started + _TICK:
+            last.attempt.is_open = False  # A command that joins shares the deadline.
+        if now < self.due:
+            return
+        reason = hold_reason or self._reason or "no leader has confirmed it"
+        for execution in [each for each in self.executions if now >= each.started + each.timeout]:
+            self._give_up(execution, f"timed out after {execution.timeout:g} s ({reason})")
+        deadlines = (each.started + each.timeout for each in self.executions)
+        self.due = max(min(deadlines, default=inf), now + _TICK)
+
+    def retry(self) -> None:
+        """Queue all executions again. Call it after a failure, before anything else is queued or sent."""
+        self.has_failed = False
+        for execution in self.executions:
+            self._withdraw(execution)
+            if not execution.request.is_settled:
+                self._attempt(execution)
+
+    def fail_all(self, error: Callable[[], MosaikError]) -> None:
+        while self.executions:
+            execution = self.executions.popleft()
+            self._withdraw(execution)
+            execution.request.fail(error)
+
+    def _attempt(self, execution: _Execution) -> None:
+        request, done = execution.request, execution.request.settled
+        # The first attempt shares the lists, so a command that joins it also joins the execution.
+        payloads = request.payloads[done:] if done else request.payloads
+        report = partial(self._on_outcomes, execution, done)
+        attempt = Request(request.commands, payloads, request.futures, report, is_whole=True)
+        attempt.wrap, attempt.validate = partial(self._wrap, execution, done), request.validate
+        attempt.is_open, request.is_open = request.is_open, False
+        execution.attempt = attempt
+        self._enqueue(attempt)
+
+    def _wrap(
+        self, execution: _Execution, offset: int, start: int, commands: list[bytes]
+    ) -> list[bytes]:
+        """Add the headers to an attempt's commands from position ``start`` on, which are sent now."""
+        if self._id is None:
+            self._id = SessionId.generate(self._table.epoch, is_member=True)
+            self._table.observers[self._id.number] = self._on_applied
+        if not execution.sequence:
+            execution.sequence, execution.request.validate = self._next_sequence, None
+            self._next_sequence += len(execution.request.payloads)
+        sequence, first = execution.sequence + offset + start, self.executions[0]
+        unanswered = first.sequence + first.request.settled
+        if len(commands) == 1:
+            return [self._id.header(unanswered, sequence, execution.key) + commands[0]]
+        return self._id.wrap(unanswered, sequence, commands)
+
+    def _on_applied(self, sequence: int, index: int, results: Sequence[Any]) -> None:
+        self._reason = ""
+        while self.executions and (first := self.executions[0]).sequence:
+            request = first.request
+            at = first.sequence + request.settled - sequence
+            if not 0 <= at < len(results):
+                return
+            count = len(request.payloads) - request.settled
+            request.on_applied(index + at, results[at : at + count])
+            self._prune()
+
+    def _on_outcomes(
+        self, execution: _Execution, offset: int, attempt: Request, outcomes: Outcomes
+    ) -> None:
+        """Handle what `_on_applied` does not see: failures, duplicates and refusals."""
+        request = execution.request
+        if attempt is not execution.attempt or request.settled >= offset + outcomes.stop:
+            return
+        if outcomes.error is not None:
+            error = outcomes.error(())
+            if isinstance(error, Offline | OutcomeUnknown):
+                self._on_failure(execution, attempt.reason, isinstance(error, OutcomeUnknown))
+            else:
+                request.fail(partial(outcomes.error, ()))
+        skip = max(0, request.settled - offset - outcomes.start)
+        for index, outcome in enumerate(outcomes.results[skip:], outcomes.first + skip):
+            if isinstance(outcome, Skipped):
+                self._on_skipped(execution, has_ended=outcome is Skipped.NO_SESSION)
+                break
+            if not isinstance(outcome, CachedResult):
+                request.on_applied(index, [outcome])
+            elif isinstance(outcome.result, UnavailableResult):
+                request.on_applied(outcome.applied_at, [result_unavailable(outcome.applied_at)])
+            else:
+                request.on_applied(outcome.applied_at, [outcome.result])
+        self._prune()
+
+    def _on_skipped(self, skipped: _Execution, *, has_ended: bool) -> None:
+        reason = "this node's session has expired" if has_ended else "an earlier command failed"
+        self._on_failure(skipped, reason, is_unknown=False)
+        if has_ended and self._id is not None:
+            del self._table.observers[self._id.number]
+            self._id = None
+        for execution in list(self.executions):
+            if has_ended:  # The table also refuses the attempts that are behind this one.
+                self._withdraw(execution, may_apply=False)
+                execution.sequence = 0
+            if execution.is_followed or (has_ended and execution.is_in_doubt):
+                self._give_up(execution, reason)
+
+    def _on_failure(self, execution: _Execution, reason: str, is_unknown: bool) -> None:
+        self._withdraw(execution, may_apply=is_unknown)
+        if not self.has_failed:
+            self.has_failed, self._reason, self.paused_until = True, reason, self._clock() + _TICK
+            self._wake()
+
+    def _withdraw(self, execution: _Execution, *, may_apply: bool = True) -> None:
+        """Stop following the attempt, and send no more of it."""
+        attempt, execution.attempt = execution.attempt, None
+        if attempt is not None:
+            attempt.is_withdrawn, attempt.is_open = True, False
+            execution.is_in_doubt |= may_apply and attempt.sent > 0
+
+    def _give_up(self, execution: _Execution, reason: str) -> None:
+        self._withdraw(execution)
+        if execution.is_in_doubt:
+            execution.request.mark_unknown(reason)
+        else:
+            execution.request.reject(reason)
+        self._prune()
+
+    def _prune(self) -> None:
+        executions = self.executions
+        while executions and executions[0].request.is_settled:
+            self._withdraw(executions.popleft())
