@@ -4,17 +4,16 @@ Theory of operation
 -------------------
 Left to itself, RocksDB mishandles five kinds of fault.
 
-*A corrupt record type.* One flipped bit turns a type into that of a recycled file. mosaik never recycles
-files, but RocksDB's reader acts on the type before it verifies the checksum, and then waits forever while it
-holds the GIL. `check_records` refuses such a file.
+*A corrupt record header.* RocksDB's reader can hang on one while it holds the GIL. `check_records` refuses
+a file with a record of a type that mosaik's stores do not contain.
 
 *A corrupt record length.* RocksDB takes a record that is longer than the rest of the file for an interrupted
 write, and drops it along with everything after it. `check_records` refuses the file if the next batch
 follows. It also does so if the next log starts with a higher sequence number, because RocksDB reuses the
 number of an interrupted write. Without either proof the files are saved, and the watermark decides.
 
-*A corrupt OPTIONS file.* The file has no checksum. rocksdict reads it even when it is given options, and one
-flipped bit can crash the process (SIGSEGV). RocksDB writes a new one on every open, so `remove_options_files`
+*A corrupt OPTIONS file.* The file has no checksum. rocksdict reads it even when it is given options, and a
+corrupt one can crash the process. RocksDB writes a new one on every open, so `remove_options_files`
 deletes it first.
 
 *A missing CURRENT file.* RocksDB sees no database and creates a new one; the open after that deletes the old

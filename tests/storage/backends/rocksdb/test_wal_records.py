@@ -19,6 +19,8 @@ from mosaik.storage.backends.rocksdb.wal import masked_crc32c
 from mosaik.testing.storage import PEER, make_entries, make_identity
 
 BLOCK = 32 * 1024
+#: A record type that does not exist. RocksDB itself would only report it as an error.
+UNKNOWN_TYPE = b"\x70"
 
 pytestmark = pytest.mark.skipif(not find_spec("rocksdict"), reason="rocksdict is not installed")
 
@@ -76,17 +78,16 @@ def test_check_records_accepts_intact_store(closed_store: Path) -> None:
     examine_storage(f"rocksdb://{closed_store}")
 
 
-def test_manifest_record_of_recycled_type_is_refused_before_rocksdb_opens(
+def test_manifest_record_of_unknown_type_is_refused_before_rocksdb_opens(
     closed_store: Path, tmp_path: Path
 ) -> None:
-    """RocksDB would hang. The type FULL, 1, is one bit away from the recycled type 5."""
     content = manifest_of(closed_store).read_bytes()
     types = type_offsets(content)
     assert len(types) > 1
     for number, at in enumerate(types):
         place = tmp_path / str(number)
         shutil.copytree(closed_store, place)
-        manifest_of(place).write_bytes(content[:at] + bytes([content[at] ^ 4]) + content[at + 1 :])
+        manifest_of(place).write_bytes(content[:at] + UNKNOWN_TYPE + content[at + 1 :])
         url = f"rocksdb://{place}"
         with pytest.raises(CorruptEntry, match=f"unknown type at byte {at - 6}"):
             open_storage(url, peer=PEER)
@@ -94,7 +95,7 @@ def test_manifest_record_of_recycled_type_is_refused_before_rocksdb_opens(
             examine_storage(url)
 
 
-def test_wal_record_of_recycled_type_is_refused_before_rocksdb_opens(tmp_path: Path) -> None:
+def test_wal_record_of_unknown_type_is_refused_before_rocksdb_opens(tmp_path: Path) -> None:
     place = killed_store(tmp_path / "store")
     [path] = [log for log in place.glob("*.log") if log.stat().st_size]
     content = path.read_bytes()
@@ -102,7 +103,7 @@ def test_wal_record_of_recycled_type_is_refused_before_rocksdb_opens(tmp_path: P
     assert len(content) > 3 * BLOCK
     assert {content[at] for at in types} >= {2, 3, 4}, "a batch spans several records"
     for at in types:
-        path.write_bytes(content[:at] + bytes([content[at] + 4]) + content[at + 1 :])
+        path.write_bytes(content[:at] + UNKNOWN_TYPE + content[at + 1 :])
         with pytest.raises(CorruptEntry, match=f"unknown type at byte {at - 6}"):
             open_storage(f"rocksdb://{place}", peer=PEER)
     path.write_bytes(content)
@@ -232,31 +233,17 @@ def test_check_records_ignores_missing_or_truncated_manifest(
         check_records(place, "rocksdb:")
 
 
-@pytest.mark.slow_variants
-@pytest.mark.parametrize("remedy", [True, False])
-def test_corrupt_options_file_crashes_the_process_unless_removed(
-    tmp_path: Path, remedy: bool
+def test_open_removes_options_files_before_rocksdb_reads_them(
+    closed_store: Path, tmp_path: Path
 ) -> None:
-    """rocksdict reads the file even when given options, and one flipped bit can cause a SIGSEGV."""
-    place = killed_store(tmp_path / "store")
-    (settings,) = place.glob("OPTIONS-*")
-    content = settings.read_bytes()
-    flipped = content.replace(b"parallel_threads=1", b"parallel_threads=0")
-    assert flipped != content
-    settings.write_bytes(flipped)
-    script = (
-        "import sys\n"
-        "from mosaik.storage import open_storage\n"
-        "from mosaik.storage.backends.rocksdb import engine\n"
-        "from mosaik.testing.storage import PEER, make_identity\n"
-        f"if not {remedy}: engine.remove_options_files = lambda path: None\n"
-        "store = open_storage(sys.argv[1], peer=PEER)\n"
-        "assert store.log(make_identity()).last_id.index == 200\n"
-        "store.close()\n"
-    )
-    command = [sys.executable, "-c", script, f"rocksdb://{place}"]
-    done = subprocess.run(command, capture_output=True, timeout=60, check=False)
-    assert (done.returncode == 0) is remedy, done.stderr
+    """RocksDB itself keeps the previous file. The file has no checksum, so it cannot be trusted."""
+    place = tmp_path / "store"
+    shutil.copytree(closed_store, place)
+    earlier = set(place.glob("OPTIONS-*"))
+    assert earlier
+    with closing(open_storage(f"rocksdb://{place}", peer=PEER)) as store:
+        assert store.log(make_identity()).last().index == 20
+        assert earlier.isdisjoint(place.glob("OPTIONS-*"))
 
 
 def test_open_refuses_foreign_database_without_modifying_it(tmp_path: Path) -> None:
