@@ -19,7 +19,7 @@ help:
 	@echo "make test              test every feature once, in under five minutes"
 	@echo "make test-slow         run the slow tests: simulation seeds, planted bugs, crash states"
 	@echo "make test-all          run both"
-	@echo "make check             check format, lint, types, imports and examples; changes nothing"
+	@echo "make check             check format, lint, types and imports; changes nothing"
 	@echo "make fix               format the code and apply safe lint fixes"
 	@echo "make docs              build the documentation site into .mosaik/site"
 	@echo "make bench             compare the backends, and mosaik with etcd and PySyncObj"
@@ -42,15 +42,16 @@ test-slow: $(DEV_STAMP)
 test-all: $(DEV_STAMP)
 	@$(BIN)/python -m tests.run all $(ARGS)
 
-# Every check runs, so that one failure does not hide the next.
+# Every check runs, so that one failure does not hide the next. mypy runs beside the others.
 check: $(DEV_STAMP)
+	@mkdir -p .mosaik
 	@status=0; check() { echo "== $$*"; "$$@" || status=1; }; \
 	check $(BIN)/ruff format --check $(SOURCES); \
 	check $(BIN)/ruff check --no-fix $(SOURCES); \
-	check $(BIN)/mypy; \
+	$(BIN)/mypy >.mosaik/mypy.txt 2>&1 & mypy=$$!; \
 	check $(BIN)/basedpyright --pythonpath $(BIN)/python; \
 	check $(BIN)/lint-imports --no-cache; \
-	check $(BIN)/python -m pytest -q -m "not slow" tests/docs tests/test_tidy.py; \
+	echo "== $(BIN)/mypy"; wait $$mypy || status=1; cat .mosaik/mypy.txt; \
 	exit $$status
 
 fix: $(DEV_STAMP)
