@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Coroutine
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 #: After each piece of work that unverified peers control, pause for this multiple of its duration.
 IDLE_FACTOR: Final = 9
@@ -31,6 +31,32 @@ class Backoff:
 def jittered(seconds: float) -> float:
     """Vary a pause by half in either direction, so that peers do not retry in lockstep."""
     return seconds * random.uniform(0.5, 1.5)  # noqa: S311 - not for security
+
+
+async def run_staggered(
+    next_attempt: Callable[[], Coroutine[Any, Any, None] | None],
+    delay: Callable[[], float],
+    *until: asyncio.Future[Any],
+) -> None:
+    """Start each attempt when another has ended, or after ``delay()`` seconds.
+
+    Return when none is left or one of ``until`` is done, and cancel those that are still running.
+    """
+    tasks: list[asyncio.Future[Any]] = []
+    try:
+        while not any(each.done() for each in until):
+            if (attempt := next_attempt()) is not None:
+                tasks.append(asyncio.create_task(attempt))
+            if not tasks:
+                return
+            timeout = None if attempt is None else delay()
+            await asyncio.wait([*tasks, *until], timeout=timeout, return_when="FIRST_COMPLETED")
+            for task in [task for task in tasks if task.done()]:
+                tasks.remove(task)
+                task.result()
+    finally:
+        for task in tasks:
+            task.cancel()
 
 
 async def run_scans(

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from mosaik._util.pacing import jittered
+from mosaik._util.pacing import jittered, run_staggered
 from mosaik.client.connection import MemberStarting, MemberUnavailable
 from mosaik.errors import DialCause, DialError, MosaikError
 from mosaik.groups.clients.wire import Member
@@ -27,6 +27,8 @@ from mosaik.transport.contract import CloseReason, Link
 _MAX_ADDRESSES: Final = 64
 #: Seconds after which a search that is still running dials an address again.
 _REDIAL_DELAY: Final = 1.0
+#: Seconds after a member's failure in which its clients keep the others busy with handshakes.
+_RUSH: Final = 1.0
 
 
 class _HasLink(Protocol):
@@ -55,6 +57,7 @@ class MemberSearch(Generic[C]):
         self._bootstrap = list(bootstrap)
         self._stagger = stagger
         self._learned: list[str] = []
+        self._rush_ends = 0.0
 
     def learn(self, members: Iterable[Member]) -> None:
         """Add addresses. The older ones stay, because a member that is cut off lists only itself."""
@@ -66,9 +69,14 @@ class MemberSearch(Generic[C]):
 
         The others are shuffled, so that the member's clients do not all queue at the same successor.
         """
+        self._rush_ends = asyncio.get_running_loop().time() + _RUSH
         random.shuffle(self._bootstrap)
         for addresses in (self._bootstrap, self._learned):
             addresses.sort(key=address.__eq__)
+
+    def rush(self) -> float:
+        """Return the seconds for which a slow answer is normal, and more dials would only slow it."""
+        return max(0.0, self._rush_ends - asyncio.get_running_loop().time())
 
     def shared(self) -> list[str]:
         """Return the bootstrap addresses that are no member's own, and may stand for several."""
@@ -94,6 +102,7 @@ class MemberSearch(Generic[C]):
             avoid: The members to skip.
         """
         found: asyncio.Future[C] = asyncio.get_running_loop().create_future()
+        dialled: set[str] = set()
         redials: list[asyncio.Task[None]] = []
 
         def offer(connection: C) -> bool:
@@ -112,27 +121,24 @@ class MemberSearch(Generic[C]):
                 await asyncio.sleep(jittered(_REDIAL_DELAY))
                 await self._visit(address, set(avoid), offer, lambda _: None)
 
+        def next_attempt() -> Coroutine[Any, Any, None] | None:
+            for address in self.addresses() if among is None else among:
+                if address not in dialled:
+                    dialled.add(address)
+                    return attempt(address)
+            return None
+
         stopped = asyncio.create_task((stop or asyncio.Event()).wait())
-        attempts: dict[str, asyncio.Task[None]] = {}
         try:
-            while not found.done() and not stopped.done():
-                known = self.addresses() if among is None else among
-                remaining = [address for address in known if address not in attempts]
-                if remaining:
-                    address = remaining.pop(0)
-                    attempts[address] = asyncio.create_task(attempt(address))
-                pending = [task for task in attempts.values() if not task.done()]
-                if not pending:
-                    break
-                events: list[asyncio.Future[Any]] = [*pending, stopped, found]
-                timeout = self._stagger if remaining else None
-                await asyncio.wait(events, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+            await run_staggered(
+                next_attempt, lambda: max(self._stagger, self.rush()), found, stopped
+            )
         except asyncio.CancelledError:
             if found.done():
                 found.result().link.close(CloseReason.SUCCESS, "the client was closed")
             raise
         finally:
-            for each in (*attempts.values(), *redials, stopped, found):
+            for each in (*redials, stopped, found):
                 each.cancel()
         return None if found.cancelled() else found.result()
 

@@ -26,7 +26,7 @@ import logging
 import random
 import socket
 from collections import Counter
-from collections.abc import Callable, Container, Coroutine, Sequence
+from collections.abc import Callable, Container, Sequence
 from functools import cached_property, partial
 from ipaddress import ip_address
 from ssl import SSLContext, SSLError
@@ -34,6 +34,7 @@ from typing import Final
 
 from mosaik._util.descriptors import new_socket
 from mosaik._util.logging import RateLimitedLog
+from mosaik._util.pacing import run_staggered
 from mosaik.errors import (
     ConfigError,
     DialCause,
@@ -372,25 +373,34 @@ class TlsTransport:
                 ]
         except (ConfigError, OSError, ValueError) as error:  # TimeoutError is an OSError
             failures[address] = lookup_error(error)
+        found: asyncio.Future[Link] = asyncio.get_running_loop().create_future()
 
-        async def attempt(host: HostPort) -> Link | None:
+        async def attempt(host: HostPort) -> None:
             dial = partial(self._dial_host, host, protocol, expect, avoid, deadline)
             try:
                 try:
-                    return await dial(self._client_context)
+                    link = await dial(self._client_context)
                 except (SSLError, ConnectionResetError):  # The peer may forbid X25519.
-                    if not prefers_x25519():
-                        raise
-                    return await dial(self._fallback_context)
+                    link = await dial(self._fallback_context)
             except (OSError, ValueError, DialError, LinkClosed, ProtocolViolation) as error:
                 failures[str(host)] = handshake_error(error)
-                return None
+                return
+            if found.done():
+                link.close()
+            else:
+                found.set_result(link)
 
         # Every host gets at least half of the timeout, however many others are stalled.
-        stagger = min(_STAGGER, timeout / 2 / max(len(hosts), 1))
-        if (link := await _race([partial(attempt, host) for host in hosts], stagger)) is None:
+        attempts, stagger = map(attempt, hosts), min(_STAGGER, timeout / 2 / max(len(hosts), 1))
+        try:
+            await run_staggered(lambda: next(attempts, None), lambda: stagger, found)
+        except asyncio.CancelledError:
+            if not found.cancel():
+                found.result().close()
+            raise
+        if not found.done():
             raise combine_errors(address, protocol, failures)
-        return link
+        return found.result()
 
     @cached_property
     def _fallback_context(self) -> SSLContext:
@@ -474,31 +484,6 @@ class TlsTransport:
                 del self._links_per_peer[remote]
 
         connection.lost.add_done_callback(forget)
-
-
-async def _race(
-    dials: list[Callable[[], Coroutine[None, None, Link | None]]], stagger: float
-) -> Link | None:
-    """Return the first link. Each dial starts when another fails, or after ``stagger`` seconds."""
-    if len(dials) == 1:
-        return await dials[0]()
-    pending: set[asyncio.Task[Link | None]] = set()
-    try:
-        while dials or pending:
-            if dials:
-                pending.add(asyncio.create_task(dials.pop(0)()))
-            done, _ = await asyncio.wait(
-                pending, timeout=stagger if dials else None, return_when=asyncio.FIRST_COMPLETED
-            )
-            for task in done:
-                pending.remove(task)
-                if (link := task.result()) is not None:
-                    return link
-        return None
-    finally:
-        for task in pending:
-            if not task.cancel() and (extra := task.result()) is not None:
-                extra.close()
 
 
 def _remote(connection: Connection) -> PeerId:

@@ -106,6 +106,25 @@ def test_stale_addresses_do_not_delay_a_bootstrap_address_that_comes_back() -> N
         assert cluster.now - started < 4  # Dialling all stale addresses takes 19 s.
 
 
+def test_client_of_a_failed_leader_waits_for_a_slow_handshake_instead_of_starting_another() -> None:
+    with with_clients() as (cluster, clients):
+        leader, network = cluster.leader, cluster.world.network
+        process = clients.new(leader, *cluster.followers)
+        process.run(add)
+        network.extra_delay[process.client.peer] = 0.1
+        leader.crash()
+        cluster.run_for(0.2)
+        contacted: set[object] = set()
+
+        def is_connected() -> bool:
+            own = (link for link in network.links if link.remote == process.client.peer)
+            contacted.update(link for link in own if not link.closed)
+            return process.client.member is not None
+
+        cluster.run_until(is_connected)
+        assert len(contacted) == 1
+
+
 @pytest.mark.parametrize(("was_connected", "join_gap"), [(True, 20), (False, 2)])
 def test_call_waits_between_the_joins_of_nodes_without_data_directory(
     was_connected: bool, join_gap: float
