@@ -39,6 +39,7 @@ _COMMANDS: Final = {
     "demo": LazyCommand(
         "mosaik.cli.demo:demo", "Kill a local cluster's leader repeatedly; check for data loss."
     ),
+    "execute": LazyCommand("mosaik.cli.cluster.calls:execute", "Apply a command of your machine."),
     "key": LazyCommand("mosaik.cli.key:key", "Generate and show group keys and ticket keys."),
     "kv": LazyCommand(
         "mosaik.cli.cluster.kv:kv", "Read, write and watch the keys of a KeyValue group."
@@ -60,6 +61,7 @@ _COMMANDS: Final = {
     "node": LazyCommand(
         "mosaik.cli.node:node", "Run a node of the configured groups until SIGTERM or SIGINT."
     ),
+    "query": LazyCommand("mosaik.cli.cluster.calls:query", "Run a query of your machine."),
     "reconfigure": LazyCommand(
         "mosaik.cli.cluster.administration:reconfigure", "Change the timeouts of a running group."
     ),

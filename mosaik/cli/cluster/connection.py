@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from mosaik.cli.config import load_config
+from mosaik.cli.config import load_config, load_key_and_machine
 from mosaik.cli.options import GROUP_ACCESS_HELP, GROUP_HELP, config_option
 from mosaik.cli.output import format_error, print_warning
 from mosaik.client import Client
@@ -117,6 +117,17 @@ def with_client(body: _Body) -> Callable[..., int]:
                 "group; `mosaik status` shows the machine of this key's group, and --group selects "
                 f"another. The member says: {error}"
             ) from None
+
+    return _command(body, run)
+
+
+def with_machine(body: _Body) -> Callable[..., int]:
+    """Give a command the connection options, and call it with a client and the configured machine."""
+
+    async def run(config: Config, settings: Settings, **options: Any) -> int | None:
+        _, machine = load_key_and_machine(config)
+        async with Client(**settings, machine=machine) as client:
+            return await body(client, machine, **options)
 
     return _command(body, run)
 
