@@ -360,8 +360,11 @@ class StateMachine(ABC, Generic[C, Q, R]):
             commands, queries = _measure(self.command_type), _measure(self.query_type)
             return max(commands(request), queries(request))
 
+        def result_type(_request: C | Q) -> Any:
+            return self.result_type
+
         schema = partial(describe_schema, self.command_type)
-        return Internals(required_version, schema, lambda _: self.result_type)
+        return Internals(required_version, schema, result_type)
 
 
 def internals_of(machine: StateMachine[Any, Any, Any]) -> Internals:

@@ -124,7 +124,8 @@ def _decode_newer(encoded: Any, members: list[Any]) -> Any:
             parts = [*map(decode_event, parts, _part_types(member, (), len(parts)))]
             if is_map:
                 return dict(zip(parts[: len(parts) // 2], parts[len(parts) // 2 :], strict=True))
-            return cls(parts) if cls in (tuple, set, frozenset) else parts
+            container: Any = cls if cls in (tuple, set, frozenset) else list
+            return container(parts)
     if unknown is None:
         raise ValueError("no member of the type has this form")
     return unknown

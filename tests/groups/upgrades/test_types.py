@@ -96,6 +96,14 @@ async def test_old_client_reads_new_members_as_unknown_and_drops_new_fields() ->
             await client.execute(OLD.Queue.submit(job))
 
 
+def test_marked_literal_in_a_model_needs_its_version() -> None:
+    class Order(pydantic.BaseModel):
+        speed: Literal["slow"] | Annotated[Literal["fast"], Since(2)] | None
+
+    required: Any = required_version_of(list[Order])
+    assert [required([Order(speed=each)]) for each in (None, "slow", "fast")] == [1, 1, 2]
+
+
 def test_mark_on_a_literal_leaves_the_same_value_elsewhere_alone() -> None:
     other = Literal["a", "b"]
     old = tuple[Literal["a"], other]
