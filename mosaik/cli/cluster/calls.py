@@ -43,14 +43,20 @@ async def query(
 @with_machine
 @click.argument("name")
 @click.argument("arguments", default="{}")
+@click.option("--idempotency-key", metavar="KEY", help="A repeat with KEY gets the first result.")
 async def execute(
-    client: Client[Any, Any, Any], machine: StateMachine[Any, Any, Any], name: str, arguments: str
+    client: Client[Any, Any, Any],
+    machine: StateMachine[Any, Any, Any],
+    name: str,
+    arguments: str,
+    idempotency_key: str | None,
 ) -> None:
     """Apply the command NAME of the configured machine exactly once, and print its result as JSON.
 
     ARGUMENTS is a JSON object, such as '{"seat": "A1", "who": "ann"}'.
     """
-    _print((await client.execute(_build(machine.command_type, name, arguments))).result)
+    command = _build(machine.command_type, name, arguments)
+    _print((await client.execute(command, idempotency_key=idempotency_key)).result)
 
 
 def _build(of: Any, name: str, arguments: str) -> Any:

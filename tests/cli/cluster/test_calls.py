@@ -77,6 +77,13 @@ async def test_calls_take_typed_arguments_and_print_json(run: Run) -> None:
     assert json.loads(await run("query", "grid")) == "{(1, 2): 'a'}"
 
 
+async def test_execute_with_the_same_idempotency_key_applies_once(run: Run) -> None:
+    arguments = json.dumps({"order": {"count": 2, "id": str(uuid4())}})
+    for _ in range(2):
+        assert await run("execute", "buy", arguments, "--idempotency-key", "k") == '"2"\n'
+    assert len(json.loads(await run("query", "history"))) == 1
+
+
 async def test_invalid_or_rejected_call_says_why_and_changes_nothing(run: Run) -> None:
     for name, arguments, status, message in [
         ("bye", "{}", 2, "buy"),
