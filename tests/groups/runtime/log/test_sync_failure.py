@@ -130,6 +130,14 @@ def test_failure_that_the_disk_refuses_to_record_is_recorded_at_the_next_open(
     assert (tmp_path / "log.mosaik.sync-failure").exists()
 
 
+def test_new_store_in_place_of_an_untrusted_one_is_trusted(tmp_path: Path) -> None:
+    store = Holed(str(tmp_path / "log"))
+    fail_write(store, OSError(errno.EIO, "?"))
+    store.path.unlink()
+    (tmp_path / "log.mosaik.watermark").unlink()
+    assert not is_untrusted(store)
+
+
 def test_failed_write_while_opening_makes_the_store_untrusted(tmp_path: Path) -> None:
     store = Holed(str(tmp_path / "log"))
     assert not is_untrusted(store)
