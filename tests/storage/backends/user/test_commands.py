@@ -40,7 +40,7 @@ def test_commands_without_a_group_have_the_declared_type_and_omit_other_entries(
     contents = [
         (EntryKind.CONFIG, one),
         (EntryKind.COMMAND, one),
-        (EntryKind.COMMAND, wrap(SessionHeader(SessionOp.OPEN, 7), one)),
+        (EntryKind.COMMAND, wrap(SessionHeader(SessionOp.CLOSE, 7), one)),
         (EntryKind.COMMAND, msgspec.msgpack.encode("not a transfer")),
         (EntryKind.COMMAND, wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1), one)),
     ]
