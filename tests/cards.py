@@ -94,8 +94,12 @@ def card_of(name: str) -> ReportCard | str:
         if not url:
             return f"{kind.variable} is not set; {reason}"
     backend = ServerUnderTest(kind, url, own)
+    # The server's system calls are not traced, and a shared server cannot be killed.
+    waive = {Guarantee.POWER_SAFE, Guarantee.SYNC_FAILURE_SAFE}
+    if own is None:
+        waive.add(Guarantee.KILL_SAFE)
     try:
-        return msgspec.structs.replace(check_backend(backend), url=kind.scheme)
+        return msgspec.structs.replace(check_backend(backend, waive=waive), url=kind.scheme)
     finally:
         backend.close()
 

@@ -35,7 +35,7 @@ def rows(one: ReportCard | str) -> list[str]:
 
 def test_passing_card_is_one_row_without_notes() -> None:
     assert rows(card(ALL)) == [
-        "| `some`, some 1 | verified | verified | verified | verified | verified | 5 of 5 |"
+        "| `some`, some 1 | verified | verified | verified | verified | verified | verified | 6 of 6 |"
     ]
 
 
@@ -43,7 +43,7 @@ def test_failed_guarantee_is_bold_and_has_note() -> None:
     row, empty, note = rows(card(ALL, KILL_SAFE=RuleOutcome.FAILED))
     assert (
         row
-        == "| `some`, some 1 | verified | **failed** | verified | verified | verified | 4 of 5 |"
+        == "| `some`, some 1 | verified | **failed** | verified | verified | verified | verified | 5 of 6 |"
     )
     assert (empty, note) == ("", "- `some`, KILL_SAFE-01, failed: why")
 
@@ -61,7 +61,7 @@ def test_unclaimed_guarantee_has_no_note() -> None:
 
 def test_inapplicable_rule_is_not_counted() -> None:
     (row,) = rows(card(ALL, KILL_SAFE=RuleOutcome.NOT_APPLICABLE))
-    assert row.endswith("| 4 of 4 |")
+    assert row.endswith("| 5 of 5 |")
 
 
 def test_unverified_rule_and_skipped_backend_show_reason() -> None:

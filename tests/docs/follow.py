@@ -22,7 +22,7 @@ def follow(directory: Path) -> Mapping[str, int]:
 
     Raises:
         CalledProcessError: A command failed, possibly because no package index is reachable.
-        AssertionError: The kit did not verify all four guarantees.
+        AssertionError: The kit did not verify every guarantee.
     """
     rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)

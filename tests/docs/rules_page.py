@@ -19,6 +19,10 @@ and prints a report card, and `StorageConformance` turns each one into a pytest 
 verified when all of its applicable rules pass. [Storage](../explanation/storage.md) explains the design
 behind them.
 
+A declared guarantee that could not be verified is not a success: the command exits with status 7, and the
+pytest class fails. To accept it, name the guarantee with `--waive` or in the class attribute `waive`. A rule
+that fails cannot be waived. `--quick` runs a few rules for a first verdict, and verifies no guarantee.
+
 Terms used below:
 
 - A batch is *acknowledged* once the call that commits it has returned.
@@ -40,14 +44,24 @@ _INTRODUCTIONS = {
     Guarantee.POWER_SAFE: (
         "Acknowledged writes survive a power failure. The kit traces system calls and builds "
         "the disk states that a power failure could leave, so these rules are not verified "
-        "without `strace`. The workload is a few tens of kilobytes. Work that an engine "
-        "defers until there is more data, such as compaction, is covered only if options in "
-        "the URL lower that threshold."
+        "without `strace`.\n\n"
+        "In that model, data is durable once its file is synced, and a name once its directory is "
+        "synced. There is one exception: syncing a new file also persists the name under which it "
+        "was created. POSIX does not promise that, but ext4, XFS and Btrfs do it, and LevelDB "
+        "relies on it for each new log. A rename or a new directory always needs a sync of the "
+        "parent directory.\n\n"
+        "The largest workload writes about 5 MB, or 21 MB with `--thorough`. Work that an engine "
+        "defers until there is more data is covered only if you lower that threshold for the test."
     ),
     Guarantee.SYNC_FAILURE_SAFE: (
         "After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean. "
         "A store that is then reopened reads data that is not on disk. These rules check that "
         "it writes that data again, or drops it, before it serves it. Few engines do."
+    ),
+    Guarantee.CREATION_SAFE: (
+        "Nothing has been acknowledged while a store is being created, so a failure here loses no "
+        "data: the operator deletes the half-created store. The report card shows the result, as "
+        "`verified` or `not claimed`, but it does not affect the exit status."
     ),
     Guarantee.CORRUPTION_DETECTING: (
         "Acknowledged data is either read back exactly as it was written or reported as corrupt."

@@ -28,6 +28,13 @@ if TYPE_CHECKING:
 
 _WIDTH: Final = 96
 _CLASS: Final = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")
+#: The exit status if nothing failed, but a declared guarantee could not be verified.
+_NOT_VERIFIED: Final = 7
+#: The rules of ``--quick``: those that new stores fail most often, and that take at most seconds.
+_QUICK: Final = (
+    *("HARD", "LOG-02", "LOG-07", "LOG-09", "BATCH-01", "GROUP-01", "IDENT-01", "READ-06"),
+    *("KILL-01", "POWER-01", "POWER-02", "POWER-05", "ERR-02", "CORR-03"),
+)
 
 
 @click.command()
@@ -39,6 +46,13 @@ _CLASS: Final = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")
     metavar="ID",
     help="Run only this rule (LOG-01) or family of rules (LOG); repeatable.",
 )
+@click.option("--quick", is_flag=True, help="Run a few rules, for a first verdict in seconds.")
+@click.option(
+    "--waive",
+    multiple=True,
+    metavar="GUARANTEE",
+    help="Accept that this guarantee (power-safe) cannot be verified here; repeatable.",
+)
 @click.option("--seed", default=0, show_default=True, help="Random seed.")
 @click.option(
     "--thorough",
@@ -47,7 +61,15 @@ _CLASS: Final = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")
 )
 @click.option("--verbose", is_flag=True, help="Also list the rules that passed.")
 def check(
-    url: str, as_json: bool, only: Sequence[str], seed: int, thorough: bool, verbose: bool
+    url: str,
+    *,
+    as_json: bool,
+    only: Sequence[str],
+    quick: bool,
+    waive: Sequence[str],
+    seed: int,
+    thorough: bool,
+    verbose: bool,
 ) -> None:
     """Run the conformance tests on a backend, and print a report card.
 
@@ -59,25 +81,34 @@ def check(
     Existing stores are never touched. Stores outside {dir} are not removed, and their names start
     with "kit", so use a dedicated database on a server.
 
-    Exits with status 1 if the backend fails.
+    Exits with status 1 if the backend fails, and 7 if a guarantee that it declares cannot be verified
+    and is not waived.
     """
-    from mosaik.testing.storage import BackendUnderTest, check_backend
+    from mosaik.testing.storage import BackendUnderTest, Guarantee, check_backend
 
+    if unknown := set(waive) - set(Guarantee):
+        raise ConfigError(f"unknown guarantee {min(unknown)}; choose from {', '.join(Guarantee)}")
     if _CLASS.fullmatch(url):
         search_working_directory()
         url = class_url(url, "{dir}/store")
-    backend, selected = BackendUnderTest(url_template(url)), _select_rules(only)
+    backend = BackendUnderTest(url_template(url))
+    selected = _select_rules([*only, *(_QUICK if quick else ())])
     with progress_bar("checking", len(selected), "rules") as count, _hide_warnings():
         card = check_backend(
-            backend, seed=seed, thorough=thorough, only=selected, progress=lambda: count(1)
+            backend,
+            seed=seed,
+            thorough=thorough,
+            only=selected,
+            waive=[Guarantee(name) for name in waive],
+            progress=lambda: count(1),
         )
     if as_json:
-        fields = msgspec.to_builtins(card) | {"verdicts": card.verdicts, "passed": card.passed}
-        click.echo(json.dumps(fields, indent=2, default=str))
+        summary = {"verdicts": card.verdicts, "unverified": card.unverified, "passed": card.passed}
+        click.echo(json.dumps(msgspec.to_builtins(card) | summary, indent=2, default=str))
     else:
         print_lines(_lines(card, verbose))
     if not card.passed:
-        raise click.exceptions.Exit(1)
+        raise click.exceptions.Exit(1 if card.failed else _NOT_VERIFIED)
 
 
 def url_template(url: str) -> str:
@@ -98,15 +129,15 @@ def _select_rules(only: Sequence[str]) -> Sequence[Rule]:
     """Return the rules with these ids or in these families, or all rules if none is specified."""
     from mosaik.testing.storage import rules
 
-    selected: list[Rule] = []
+    selected: set[Rule] = set()
     for name in (each.upper() for each in only):
         matches = [each for each in rules() if name in {each.id, each.id.partition("-")[0]}]
         if not matches:
             raise ConfigError(
                 f"unknown rule {name}; {did_you_mean(name, {each.id for each in rules()})}"
             )
-        selected += matches
-    return selected or rules()
+        selected.update(matches)
+    return [each for each in rules() if each in selected or not only]
 
 
 @contextmanager
@@ -128,10 +159,13 @@ def _lines(card: ReportCard, verbose: bool) -> Generator[str]:
     yield f"{card.url} · {card.engine}"
     yield ""
     for guarantee in Guarantee:
-        tally = Counter(each.outcome for each in card.results if each.guarantee is guarantee)
-        summary = ", ".join(
-            f"{tally[outcome]} {outcome}" for outcome in RuleOutcome if tally[outcome]
+        tally = Counter(
+            "not run" if each.detail == NOT_SELECTED else each.outcome
+            for each in card.results
+            if each.guarantee is guarantee
         )
+        kinds = [*RuleOutcome, "not run"]
+        summary = ", ".join(f"{tally[kind]} {kind}" for kind in kinds if tally[kind])
         if crash_states := sum(
             each.crash_states for each in card.results if each.guarantee is guarantee
         ):
@@ -143,6 +177,12 @@ def _lines(card: ReportCard, verbose: bool) -> Generator[str]:
             if each.outcome is outcome not in hidden and each.detail != NOT_SELECTED:
                 yield ""
                 yield f"{outcome}: {each.rule} · {each.statement}"
-                yield from textwrap.wrap(
-                    each.detail, _WIDTH, initial_indent="  ", subsequent_indent="  "
-                )
+                for line in each.detail.splitlines():
+                    yield from textwrap.wrap(
+                        line, _WIDTH, initial_indent="  ", subsequent_indent="  "
+                    )
+    yield ""
+    for guarantee in card.unverified:
+        yield f"{guarantee} could not be verified. To accept that, pass --waive {guarantee}."
+    if card.passed and any(each.detail == NOT_SELECTED for each in card.results):
+        yield "No declared guarantee has failed so far. Run all rules to verify them."

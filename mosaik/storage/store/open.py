@@ -152,6 +152,9 @@ class StoreFiles:
                     "another location, or restore those files",
                     url=self.url,
                 )
+        # A power loss must not leave the engine's files without the lock file that marks them as ours.
+        sidecars.lock.touch(0o600)
+        sync_directory(sidecars.lock.parent)
 
     def lock_existing(self) -> StoreLock:
         """Lock the store, or raise `StorageUnavailable` if there is none."""

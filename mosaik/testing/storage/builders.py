@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from hashlib import shake_128
 from typing import Any
 
 import msgspec
@@ -32,8 +33,8 @@ def make_entries(
 ) -> list[Entry[Any]]:
     """Return consecutive command entries with a valid checksum chain.
 
-    Equal arguments give identical bytes. The log time advances with every eighth index, so a store
-    can keep up to eight entries in one run.
+    Equal arguments give identical bytes. Payloads are pseudorandom, so a store cannot compress them.
+    The log time advances with every eighth index, so a store can keep up to eight entries in one run.
 
     Args:
         count: The number of entries.
@@ -47,7 +48,8 @@ def make_entries(
     entries: list[Entry[Any]] = []
     previous = start.checksum
     for index in range(start.index + 1, start.index + count + 1):
-        payload = f"{tag}{term}.{index}".encode().ljust(size, b".")
+        label = f"{tag}{term}.{index}".encode()
+        payload = label + shake_128(label).digest(max(0, size - len(label)))
         entry: Entry[Any] = seal(
             EntryKind.COMMAND, index, term, (index + 7) // 8, payload, previous
         )

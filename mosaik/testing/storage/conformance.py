@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING, ClassVar
 
 from mosaik.testing.storage.backend import BackendUnderTest
-from mosaik.testing.storage.report_card import RuleOutcome, run_rule
+from mosaik.testing.storage.report_card import RuleOutcome, claimable, claims_of, run_rule
 from mosaik.testing.storage.rule import Guarantee, Rule
 from mosaik.testing.storage.rulebook import rules
 
@@ -24,26 +25,29 @@ class StorageConformance:
     ```
 
     Tests are named after the rule ids, so `pytest -k LOG-07` runs one rule. Rules that are not
-    applicable or cannot be verified on this machine are skipped.
+    applicable are skipped. A rule that cannot be verified, for example without strace, fails unless
+    its guarantee is in `waive`. A store that is not creation-safe gets an expected failure.
 
     The rules of a guarantee that the backend does not claim run as a single test. That test fails
     if all of them pass, because the backend should then declare the capability.
 
     Attributes:
         backend: The backend to test.
+        waive: The guarantees that may remain unverified. Their rules still run, and must not fail.
     """
 
     backend: ClassVar[BackendUnderTest]
+    waive: ClassVar[Collection[Guarantee]] = ()
 
     def pytest_generate_tests(self, metafunc: pytest.Metafunc) -> None:
         """Parametrize the tests by rule and by unclaimed guarantee. pytest calls this hook."""
-        claims = self.backend.describe().capabilities
-        claimed = [m for m in Guarantee if m.capability is None or m.capability in claims]
+        claims = claims_of(self.backend.describe())
+        claimed = [m for m in Guarantee if m.capability is None or m in claims]
         if "rule" in metafunc.fixturenames:
             required = [each for each in rules() if each.guarantee in claimed]
             metafunc.parametrize("rule", required, ids=[each.id for each in required])
         if "unclaimed" in metafunc.fixturenames:
-            others = [guarantee for guarantee in Guarantee if guarantee not in claimed]
+            others = claimable(claims)
             metafunc.parametrize("unclaimed", others, ids=[guarantee.value for guarantee in others])
 
     def test_rule(self, rule: Rule) -> None:
@@ -51,8 +55,16 @@ class StorageConformance:
         import pytest
 
         result = run_rule(rule, self.backend)
+        optional = rule.guarantee is Guarantee.CREATION_SAFE
+        if result.outcome is RuleOutcome.NOT_VERIFIED:
+            assert optional or rule.guarantee in self.waive, (
+                f"{rule}\nnot verified: {result.detail}\n"
+                f"To accept that, add Guarantee.{rule.guarantee.name} to {type(self).__name__}.waive."
+            )
         if result.outcome in {RuleOutcome.NOT_VERIFIED, RuleOutcome.NOT_APPLICABLE}:
             pytest.skip(f"{rule}: {result.outcome}: {result.detail}")
+        if optional and result.outcome is RuleOutcome.FAILED:
+            pytest.xfail(f"{rule}\n{result.detail}")
         assert result.outcome is RuleOutcome.PASSED, f"{rule}\n{result.detail}"
 
     def test_unclaimed_guarantee_is_not_met(self, unclaimed: Guarantee) -> None:

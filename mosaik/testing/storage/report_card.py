@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from enum import StrEnum
 from typing import Final
 
 import msgspec
 
+from mosaik.storage import Description
 from mosaik.testing.storage.backend import BackendUnderTest
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable
@@ -41,7 +42,8 @@ class GuaranteeVerdict(StrEnum):
     Attributes:
         VERIFIED: The guarantee is claimed or required, and every applicable rule passed.
         NOT_VERIFIED: No rule failed, but some could not be checked or none was applicable.
-        NOT_CLAIMED: The guarantee is not claimed, and a rule failed. This is not an error.
+        NOT_CLAIMED: The guarantee is not claimed, and the backend does not meet it. This is not an
+            error.
         FAILED: The guarantee is claimed or required, and a rule failed.
         CLAIM_MISSING: Every applicable rule passed, but the backend does not claim the guarantee.
             It should declare the capability, so that users can rely on it.
@@ -84,12 +86,14 @@ class ReportCard(msgspec.Struct, frozen=True):
         engine: The engine's name and version, as the backend reports them.
         claims: The guarantees that the backend declares as capabilities.
         results: One result per rule.
+        waived: The guarantees that the caller accepts without verification.
     """
 
     url: str
     engine: str
     claims: frozenset[Guarantee]
     results: Sequence[RuleResult]
+    waived: frozenset[Guarantee] = frozenset()
 
     @property
     def verdicts(self) -> dict[Guarantee, GuaranteeVerdict]:
@@ -97,13 +101,26 @@ class ReportCard(msgspec.Struct, frozen=True):
         return {guarantee: self._verdict(guarantee) for guarantee in Guarantee}
 
     @property
+    def failed(self) -> bool:
+        """Whether any verdict is `FAILED` or `CLAIM_MISSING`."""
+        wrong = {GuaranteeVerdict.FAILED, GuaranteeVerdict.CLAIM_MISSING}
+        return not wrong.isdisjoint(self.verdicts.values())
+
+    @property
+    def unverified(self) -> list[Guarantee]:
+        """The claimed or required guarantees of which a selected rule could not be checked, unless waived."""
+        unchecked = {
+            result.guarantee
+            for result in self.results
+            if result.outcome is RuleOutcome.NOT_VERIFIED and result.detail != NOT_SELECTED
+        }
+        needed = {Guarantee.FUNCTIONAL, *self.claims} - self.waived
+        return [guarantee for guarantee in Guarantee if guarantee in unchecked & needed]
+
+    @property
     def passed(self) -> bool:
-        """Whether no verdict is `FAILED` or `CLAIM_MISSING`. Unverified guarantees do not count
-        against it.
-        """
-        return not {GuaranteeVerdict.FAILED, GuaranteeVerdict.CLAIM_MISSING} & set(
-            self.verdicts.values()
-        )
+        """Whether nothing has `failed` and nothing is `unverified`."""
+        return not (self.failed or self.unverified)
 
     def _verdict(self, guarantee: Guarantee) -> GuaranteeVerdict:
         outcomes = {result.outcome for result in self.results if result.guarantee is guarantee}
@@ -113,7 +130,22 @@ class ReportCard(msgspec.Struct, frozen=True):
             return GuaranteeVerdict.FAILED if claimed else GuaranteeVerdict.NOT_CLAIMED
         if RuleOutcome.NOT_VERIFIED in outcomes or not outcomes:
             return GuaranteeVerdict.NOT_VERIFIED
-        return GuaranteeVerdict.VERIFIED if claimed else GuaranteeVerdict.CLAIM_MISSING
+        if claimed or guarantee.capability is None:
+            return GuaranteeVerdict.VERIFIED
+        if guarantee in claimable(self.claims):
+            return GuaranteeVerdict.CLAIM_MISSING
+        return GuaranteeVerdict.NOT_CLAIMED
+
+
+def claims_of(description: Description) -> frozenset[Guarantee]:
+    """Return the guarantees that a store declares as capabilities."""
+    return frozenset(each for each in Guarantee if each.capability in description.capabilities)
+
+
+def claimable(claims: frozenset[Guarantee]) -> list[Guarantee]:
+    """Return the guarantees that a backend could add to its claims."""
+    barred = () if Guarantee.POWER_SAFE in claims else (Guarantee.SYNC_FAILURE_SAFE,)
+    return [each for each in Guarantee if each.capability and each not in {*claims, *barred}]
 
 
 def run_rule(
@@ -142,7 +174,9 @@ def run_rule(
         outcome, detail = RuleOutcome.NOT_APPLICABLE, str(reason)
     except NotVerifiable as reason:
         outcome, detail = RuleOutcome.NOT_VERIFIED, str(reason)
-    except Exception as error:  # noqa: BLE001  # any exception is a failure
+    except KeyboardInterrupt:
+        raise
+    except BaseException as error:  # noqa: BLE001  # some drivers' errors are not an Exception
         # Hypothesis lists the failing steps in the notes.
         notes: list[str] = getattr(error, "__notes__", [])
         outcome, detail = (
@@ -161,6 +195,7 @@ def check_backend(
     seed: int = 0,
     thorough: bool = False,
     only: Sequence[Rule] | None = None,
+    waive: Collection[Guarantee] = (),
     progress: Callable[[], None] | None = None,
 ) -> ReportCard:
     """Run the conformance rules against a backend.
@@ -170,11 +205,13 @@ def check_backend(
         seed: The seed for the rules' random choices.
         thorough: Check every generated crash state instead of a sample. This takes minutes.
         only: The rules to run. The others are reported as not verified. By default all rules run.
+        waive: The guarantees that may remain unverified. Their rules still run, and must not fail.
         progress: Called after each rule that runs.
 
     Returns:
         The report card, with one result per rule.
     """
+    description = backend.describe()
     results: list[RuleResult] = []
     for each in rules():
         if only is not None and each not in only:
@@ -186,8 +223,5 @@ def check_backend(
         results.append(run_rule(each, backend, seed=seed, thorough=thorough))
         if progress is not None:
             progress()
-    description = backend.describe()
-    claims = frozenset(
-        guarantee for guarantee in Guarantee if guarantee.capability in description.capabilities
-    )
-    return ReportCard(backend.redacted_template, description.engine, claims, results)
+    claims, waived = claims_of(description), frozenset(map(Guarantee, waive))
+    return ReportCard(backend.redacted_template, description.engine, claims, results, waived)

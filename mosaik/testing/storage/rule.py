@@ -26,6 +26,8 @@ class Guarantee(StrEnum):
         KILL_SAFE: Acknowledged writes survive the death of the process.
         POWER_SAFE: Acknowledged writes survive a power failure.
         SYNC_FAILURE_SAFE: What the store serves after a failed sync survives a power failure too.
+        CREATION_SAFE: A store can be opened after a power failure during its creation. Nothing was
+            acknowledged by then, so this is only reported: it is neither claimed nor required.
         CORRUPTION_DETECTING: Corrupt data is reported, and never served or silently dropped.
     """
 
@@ -33,12 +35,13 @@ class Guarantee(StrEnum):
     KILL_SAFE = "kill-safe"
     POWER_SAFE = "power-safe"
     SYNC_FAILURE_SAFE = "sync-failure-safe"
+    CREATION_SAFE = "creation-safe"
     CORRUPTION_DETECTING = "corruption-detecting"
 
     @property
     def capability(self) -> Capability | None:
-        """The capability with which a backend claims this guarantee, or None for `FUNCTIONAL`."""
-        return None if self is Guarantee.FUNCTIONAL else Capability(self.value)
+        """The capability with which a backend claims this guarantee, if there is one."""
+        return Capability.__members__.get(self.name)
 
 
 class Rule(NamedTuple):

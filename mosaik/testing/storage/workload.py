@@ -7,7 +7,8 @@ store.
 The standard workload repeats a cycle of twelve steps that covers every kind of batch: appends to
 one or both logs, votes, truncations with and without replacement entries, pruning, and entries that
 span several pages. The *long* workload appends for `GROWTH_STEPS` steps. Its next three steps are a
-lone vote, a truncation and a reset, none of which makes a log longer.
+lone vote, a truncation and a reset, none of which makes a log longer. The *heavy* workload crosses
+the sizes at which engines change how they write; `_HEAVY_STEPS` names them.
 """
 
 from __future__ import annotations
@@ -16,13 +17,14 @@ import pickle
 import random
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
+from functools import partial
 from hashlib import blake2s
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from mosaik.errors import StorageError
-from mosaik.primitives.entry import Entry, join_sealed, unseal
+from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, Entry, join_sealed, unseal
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import Replica
 from mosaik.storage import GroupLog, Store
@@ -126,11 +128,16 @@ Step = Mapping[int, BatchSpec]
 
 
 class Workload:
-    """The steps and states for one seed, computed on demand. A seed `long...` selects the long workload."""
+    """The steps and states for one seed, computed on demand.
+
+    A seed that starts with `long` or `heavy` selects that workload.
+    """
 
     def __init__(self, seed: int | str) -> None:
         self._rng = random.Random(seed)
-        self._kinds = _LONG_STEPS if str(seed).startswith("long") else _STEP_CYCLE
+        self._kinds = next(
+            steps for prefix, steps in _WORKLOADS.items() if str(seed).startswith(prefix)
+        )
         self.seed = seed
         self._steps: list[Step] = [{}]
         self._states: list[WorkloadState] = [tuple(LogView() for _ in LOG_NAMES)]
@@ -175,14 +182,11 @@ class Workload:
     def _candidate(self) -> bytes:
         return f"{self._rng.randrange(10_000):04}".encode() * 8
 
-    def append(self, view: LogView) -> BatchSpec:
-        return BatchSpec(entries=self._make_entries(view))
-
-    def append_large(self, view: LogView) -> BatchSpec:
-        return BatchSpec(entries=self._make_entries(view, size=6_000))
+    def append(self, view: LogView, *, count: int = 0, size: int = 60) -> BatchSpec:
+        return BatchSpec(entries=self._make_entries(view, count=count, size=size))
 
     def append_many(self, view: LogView) -> BatchSpec:
-        return BatchSpec(entries=self._make_entries(view, count=40))
+        return self.append(view, count=40)
 
     def vote(self, _view: LogView) -> BatchSpec:
         return BatchSpec(vote=self._candidate())
@@ -211,8 +215,9 @@ class Workload:
         return BatchSpec(prune_to=max(first, view.last_id.index - _ENTRIES_AFTER_PRUNE))
 
 
+_StepTable = tuple[Mapping[int, Callable[[Workload, LogView], BatchSpec]], ...]
 _A, _B = range(len(LOG_NAMES))
-_STEP_CYCLE: Final[tuple[Mapping[int, Callable[[Workload, LogView], BatchSpec]], ...]] = (
+_STEP_CYCLE: Final[_StepTable] = (
     {_A: Workload.append},
     {_A: Workload.vote},
     {_A: Workload.append, _B: Workload.append},
@@ -220,14 +225,14 @@ _STEP_CYCLE: Final[tuple[Mapping[int, Callable[[Workload, LogView], BatchSpec]],
     {_A: Workload.replace},
     {_A: Workload.append, _B: Workload.vote_and_append},
     {_A: Workload.truncate},
-    {_B: Workload.append_large},
+    {_B: partial(Workload.append, size=6_000)},
     {_A: Workload.append, _B: Workload.replace},
     {_A: Workload.prune},
     {_A: Workload.vote_and_append, _B: Workload.prune},
     {_A: Workload.append},
 )
 
-_GROWTH_CYCLE: Final[tuple[Mapping[int, Callable[[Workload, LogView], BatchSpec]], ...]] = (
+_GROWTH_CYCLE: Final[_StepTable] = (
     {_A: Workload.append_many},
     {_A: Workload.vote_and_append, _B: Workload.append},
     {_A: Workload.append_many},
@@ -239,6 +244,25 @@ _LONG_STEPS: Final = (
     {_A: Workload.truncate},
     {_A: Workload.reset},
 )
+_HEAVY_STEPS: Final[_StepTable] = (
+    {_A: Workload.append, _B: partial(Workload.append, count=1, size=40_000)},  # diskcache: 32 KiB
+    {_A: partial(Workload.append, count=1_100)},  # A batch that a driver splits at 1,000 rows.
+    {_A: Workload.replace, _B: partial(Workload.append, count=1, size=300_000)},
+    {_A: Workload.prune},
+    {_B: partial(Workload.append, count=1, size=1_100_000)},  # Badger's value log: 1 MiB
+    {_B: partial(Workload.append, count=100, size=30_000)},  # SQLite's page cache: 2 MB
+    # The store now exceeds 4 MiB, where LevelDB starts a new log and SQLite checkpoints its WAL.
+    {_A: Workload.vote_and_append},
+    {_B: Workload.replace},
+    {_B: Workload.prune},  # Most of the store is now garbage, which starts a compaction.
+    {_A: Workload.append},
+    {_A: Workload.vote, _B: Workload.reset},
+    {_A: Workload.append, _B: Workload.append},
+    {_B: partial(Workload.append, count=1, size=MAX_ENTRY_SIZE - HEADER_SIZE)},
+)
+#: The length of the heavy workload. Its last step takes as long to trace as all the others.
+HEAVY_STEPS: Final = len(_HEAVY_STEPS)
+_WORKLOADS: Final = {"long": _LONG_STEPS, "heavy": _HEAVY_STEPS, "": _STEP_CYCLE}
 
 
 _SUMMARIES: Final = {
@@ -305,7 +329,7 @@ def observe(open_: Callable[[], Store], workload: Workload, limit: int) -> Obser
         return Observation("refused", detail=f"{type(error).__name__}: {error}")
     except InconsistentLog as error:
         return Observation("different", detail=str(error))
-    except Exception as error:  # noqa: BLE001  # reported to the rule
+    except BaseException as error:  # noqa: BLE001  # reported to the rule
         return Observation("untyped", detail=f"{type(error).__name__}: {error}")
     store_ids = tuple(log.hard_state.store.hex() for log in logs)
     step = _last_matching_step(

@@ -9,6 +9,7 @@ import pytest
 from mosaik.cli.app import main
 from mosaik.cli.storage.check import url_template
 from mosaik.errors import ConfigError
+from mosaik.testing.storage import Rule, RuleOutcome, RuleResult, report_card
 from mosaik.testing.storage.report_card import NOT_SELECTED
 
 
@@ -73,6 +74,36 @@ def test_check_never_prints_password(capsys: pytest.CaptureFixture[str]) -> None
     with pytest.raises(ConfigError) as caught:
         url_template("postgresql://me:secret@host/db")
     assert "secret" not in str(caught.value)
+
+
+def test_check_exits_with_status_seven_on_unverified_claim_unless_waived(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run_rule(rule: Rule, *_: object, **__: object) -> RuleResult:
+        return RuleResult(rule.id, "", rule.guarantee, RuleOutcome.NOT_VERIFIED, "no tracer")
+
+    monkeypatch.setattr(report_card, "run_rule", run_rule)
+    command = ["storage", "check", "sqlite", "--only", "POWER"]
+    assert main(command) == 7
+    assert "pass --waive power-safe" in capsys.readouterr().out
+    assert main([*command, "--waive", "kill-safe"]) == 7
+    assert main([*command, "--waive", "power-safe"]) == 0
+    assert main([*command, "--waive", "power"]) == 1
+    assert "unknown guarantee power; " in capsys.readouterr().err
+
+
+def test_quick_check_runs_some_rules_and_verifies_nothing(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run_rule(rule: Rule, *_: object, **__: object) -> RuleResult:
+        return RuleResult(rule.id, "", rule.guarantee, RuleOutcome.PASSED)
+
+    monkeypatch.setattr(report_card, "run_rule", run_rule)
+    assert main(["storage", "check", "sqlite", "--quick"]) == 0
+    out = capsys.readouterr().out
+    assert "power-safe            not verified  3 passed, " in out
+    assert "  verified" not in out
+    assert "Run all rules to verify them." in out
 
 
 def test_check_refuses_unknown_rule(capsys: pytest.CaptureFixture[str]) -> None:

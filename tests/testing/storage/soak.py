@@ -21,7 +21,12 @@ from mosaik.testing.storage.harness.corruption import (
 from mosaik.testing.storage.harness.disk import FileTree
 from mosaik.testing.storage.rulebook.corruption import check_corruption
 from mosaik.testing.storage.rulebook.model import check_sequences
-from mosaik.testing.storage.rulebook.power import power_loss, power_loss_with_holes
+from mosaik.testing.storage.rulebook.power import (
+    power_loss,
+    power_loss_during_creation,
+    power_loss_under_load,
+    power_loss_with_holes,
+)
 from tests.storage.backends import example_plugin
 
 __all__ = [
@@ -73,6 +78,8 @@ def power(backend: str) -> Callable[[int], Mapping[str, int]]:
     def run_round(number: int) -> Mapping[str, int]:
         with _context(backend, number) as context:
             power_loss(context)
+            power_loss_during_creation(context)
+            power_loss_under_load(context)
             without_holes = context.crash_states
             power_loss_with_holes(context)
         return {"crashes": without_holes, "with holes": context.crash_states - without_holes}

@@ -2,20 +2,45 @@
 
 from __future__ import annotations
 
-from mosaik.testing.storage import BackendUnderTest, StorageConformance
+import pytest
+
+from mosaik.testing.storage import BackendUnderTest, Guarantee, Rule, StorageConformance
 
 
-class TestMemory(StorageConformance):
+class BuiltIn(StorageConformance):
+    """Also requires creation safety. `MOSAIK_REQUIRE` decides whether strace may be missing."""
+
+    waive = (Guarantee.POWER_SAFE, Guarantee.SYNC_FAILURE_SAFE)
+
+    def test_rule(self, rule: Rule) -> None:
+        try:
+            super().test_rule(rule)
+        except pytest.xfail.Exception as failure:
+            pytest.fail(str(failure))
+        except pytest.skip.Exception as skip:
+            # Any other reason, such as a trace that the model cannot follow, is a failure.
+            if "not verified" in str(skip) and not _lacks_strace_or_files(str(skip)):
+                pytest.fail(str(skip))
+            raise
+
+
+def _lacks_strace_or_files(reason: str) -> bool:
+    return any(
+        text in reason for text in ("strace", "processes cannot be traced", "no local files")
+    )
+
+
+class TestMemory(BuiltIn):
     backend = BackendUnderTest("memory://")
 
 
-class TestSqlite(StorageConformance):
+class TestSqlite(BuiltIn):
     backend = BackendUnderTest("sqlite://{dir}/store.db")
 
 
-class TestLmdb(StorageConformance):
+class TestLmdb(BuiltIn):
     backend = BackendUnderTest("lmdb://{dir}/store")
 
 
-class TestRocksdb(StorageConformance):
+class TestRocksdb(BuiltIn):
     backend = BackendUnderTest("rocksdb://{dir}/store")

@@ -77,12 +77,25 @@ def trees(point: CrashPoint, *, holes: bool = False) -> list[FileTree]:
     return [crash.tree for crash in crash_states([point], random.Random(1), holes=holes)]
 
 
-def test_new_file_may_be_lost_until_directory_is_synced(machine: Machine) -> None:
+def test_sync_of_new_file_persists_its_own_name_only(machine: Machine) -> None:
+    machine.create("d", directory=True)
+    machine.create("other")
     node = machine.create("a")
+    machine.sync(node, state=SyncState.DOUBTFUL)
+    assert {} in trees(machine.disk.add_crash_point(""))
+    machine.sync(node)
+    point = machine.disk.add_crash_point("")
+    assert {"a": b""} in trees(point)
+    assert all("a" in tree for tree in trees(point))
+
+
+def test_new_name_may_be_lost_until_directory_is_synced(machine: Machine) -> None:
+    node = machine.create("new")
     machine.write(node, 0, b"x")
+    machine.disk.name([("new", None), ("a", node.number)], "rename", machine.clock.tick())
     machine.sync(node)
     unsynced = machine.disk.add_crash_point("")
-    assert {} in trees(unsynced)
+    assert {"new": b"x"} in trees(unsynced)
     assert {"a": b"x"} in trees(unsynced)
     assert not unsynced.is_durable_path("a")
     machine.sync(machine.root)
@@ -296,6 +309,7 @@ def test_thorough_option_checks_every_crash_state(
     machine: Machine, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node = machine.file("a", b"." * 8)
+    machine.disk.acknowledged = 0
     for at in range(8):
         machine.write(node, at, b"x")
         machine.disk.add_crash_point("")
@@ -308,7 +322,7 @@ def test_thorough_option_checks_every_crash_state(
 
     monkeypatch.setattr(power, "record", recorded)
     monkeypatch.setattr(power, "Reopener", LosslessReopener)
-    for options, count in ((), minimum + 120), (("--thorough",), every):
+    for options, count in ((), minimum + 60), (("--thorough",), every):
         assert main(["storage", "check", "memory", "--only", "POWER-03", *options]) == 0
         assert f"; {count} crash states tested" in capsys.readouterr().out
-    assert every > minimum + 120
+    assert every > minimum + 60

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from mosaik.testing.storage import (
     BackendUnderTest,
     Guarantee,
+    NotVerifiable,
     ReportCard,
     Rule,
+    RuleContext,
     RuleOutcome,
     RuleResult,
     StorageConformance,
     conformance,
+    run_rule,
 )
 from mosaik.testing.storage.report_card import GuaranteeVerdict
 
@@ -65,7 +69,8 @@ def test_functional_guarantee_needs_no_claim() -> None:
         (PASSED, False, False),
         (FAILED, True, False),
         (FAILED, False, True),
-        (UNVERIFIED, True, True),
+        (UNVERIFIED, True, False),
+        (UNVERIFIED, False, True),
     ],
 )
 def test_card_passes_when_claims_match_outcomes(
@@ -76,8 +81,53 @@ def test_card_passes_when_claims_match_outcomes(
     assert card(guarantee, outcome, claims=claims).passed is passes
 
 
+@pytest.mark.parametrize(("outcome", "passes"), [(UNVERIFIED, True), (FAILED, False)])
+def test_waiver_excuses_only_an_unverified_rule(outcome: RuleOutcome, passes: bool) -> None:
+    power = frozenset({Guarantee.POWER_SAFE})
+    claimed = card(Guarantee.POWER_SAFE, outcome, claims=power)
+    assert replace(claimed, waived=power).passed is passes
+    assert not replace(claimed, waived=frozenset({Guarantee.KILL_SAFE})).passed
+
+
+@pytest.mark.parametrize("outcome", [PASSED, FAILED, UNVERIFIED])
+def test_creation_safety_never_fails_the_card(outcome: RuleOutcome) -> None:
+    assert card(Guarantee.CREATION_SAFE, outcome).passed
+
+
+def test_sync_failure_safety_is_not_a_missing_claim_without_power_safety() -> None:
+    assert card(Guarantee.SYNC_FAILURE_SAFE, PASSED).passed
+    power = frozenset({Guarantee.POWER_SAFE})
+    assert card(Guarantee.SYNC_FAILURE_SAFE, PASSED, claims=power).failed
+
+
 class Memory(StorageConformance):
     backend = BackendUnderTest("memory://")
+
+
+def test_conformance_class_fails_on_unverified_rule_unless_waived() -> None:
+    class Waiving(Memory):
+        waive = (Guarantee.POWER_SAFE,)
+
+    def check(_: RuleContext) -> None:
+        raise NotVerifiable("no tracer")
+
+    rule = Rule("POWER-99", "A statement.", Guarantee.POWER_SAFE, check)
+    with pytest.raises(BaseException, match=r"add Guarantee.POWER_SAFE to Memory.waive") as caught:
+        Memory().test_rule(rule)
+    assert caught.type is AssertionError
+    with pytest.raises(pytest.skip.Exception, match="no tracer"):
+        Waiving().test_rule(rule)
+
+
+def test_error_that_is_not_an_exception_fails_the_rule() -> None:
+    class DriverError(BaseException):
+        pass
+
+    def check(_: RuleContext) -> None:
+        raise DriverError("disk error")
+
+    result = run_rule(Rule("LOG-99", "A statement.", Guarantee.FUNCTIONAL, check), Memory.backend)
+    assert (result.outcome, result.detail) == (FAILED, "DriverError: disk error")
 
 
 @pytest.mark.parametrize(

@@ -33,9 +33,20 @@ class CrashState(NamedTuple):
         """The files found after the reboot."""
         return self.point.tree(self.persisted, self.torn, holes=self.holes)
 
+    @property
+    def lost(self) -> list[DiskChange]:
+        """The changes of which nothing reached the disk."""
+        changes = [*self.point.unsynced, *self.point.never_synced]
+        return [change for change in changes if change.number not in self.persisted]
+
+    def with_synced(self, node: int) -> CrashState:
+        """Return the state that would be left if the lost changes of an inode had reached the disk."""
+        saved = {change.number for change in self.lost if node in change.nodes}
+        return self._replace(persisted=self.persisted | saved)
+
     def __str__(self) -> str:
         changes = [*self.point.unsynced, *self.point.never_synced]
-        lost = [change.call for change in changes if change.number not in self.persisted]
+        lost = [change.call for change in self.lost]
         torn = [change.call for change in changes if change.number in self.torn]
         parts = [f"power lost before {self.point.before}"]
         parts += [f"without {_brief(lost)}"] * bool(lost)
@@ -57,27 +68,39 @@ def extreme_states(points: Sequence[CrashPoint]) -> Iterator[CrashState]:
             yield CrashState(point, point.feasible_subset(everything), {})
 
 
+def harshest_states(points: Sequence[CrashPoint]) -> list[CrashState]:
+    """Return the few states that expose a missing sync, or a commit that is made in parts.
+
+    At each crash point, all unsynced changes are lost. Where a file has just been renamed or
+    removed, there is also the state in which that persists, but the data to replace it does not.
+    """
+    states: list[CrashState] = []
+    for point in points:
+        states.append(CrashState(point, frozenset(), {}))
+        if any(target is None for change in point.unsynced for _, _, target in change.names):
+            names = {change.number for change in point.unsynced if change.names}
+            states.append(CrashState(point, frozenset(names), {}))
+    return _distinct(states)
+
+
+def _distinct(states: Iterable[CrashState]) -> list[CrashState]:
+    """Keep the last state with each file tree, because the most steps are acknowledged there."""
+    return list({hash(frozenset(crash.tree.items())): crash for crash in states}.values())
+
+
 def prefix_states(points: Sequence[CrashPoint]) -> list[CrashState]:
     """Return the states that a disk could leave if it persisted all changes in order.
 
-    They include the extreme states. Each distinct file tree appears once, at the last crash point
-    that can produce it, because the most steps are acknowledged there.
+    They include the extreme states. Each distinct file tree appears once.
     """
-    by_tree: dict[int, CrashState] = {}
+    states: list[CrashState] = []
     for point in points:
-        changes = [*point.unsynced, *point.never_synced]
-        persisted = [
-            point.feasible_subset(
-                {change.number for change in changes if change.number <= last.number}
-            )
-            for last in point.unsynced
-        ]
-        for crash in [
-            *extreme_states([point]),
-            *(CrashState(point, each, {}) for each in persisted),
-        ]:
-            by_tree[hash(frozenset(crash.tree.items()))] = crash
-    return list(by_tree.values())
+        numbers = [change.number for change in [*point.unsynced, *point.never_synced]]
+        states += extreme_states([point])
+        for last in point.unsynced:
+            persisted = point.feasible_subset({each for each in numbers if each <= last.number})
+            states.append(CrashState(point, persisted, {}))
+    return _distinct(states)
 
 
 def crash_states(

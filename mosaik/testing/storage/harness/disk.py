@@ -7,6 +7,10 @@ A file consists of its *durable* contents and an ordered list of later changes. 
 before the sync began. A directory works the same way, with names instead of bytes: creating,
 renaming or removing a file is durable once the directory has been synced.
 
+There is one exception, which POSIX does not promise but ext4, XFS and Btrfs make: syncing a new file
+also persists the name under which it was created. LevelDB relies on that for each new log. It does
+not extend to a rename, or to the name of a new directory.
+
 A *failed* sync makes a file's pending changes *doubtful*. The kernel marks their pages clean, so no
 later sync writes them, and they may or may not be on disk. Directory changes stay pending instead.
 They are in the file system's journal, which is aborted permanently when a journal write fails
@@ -99,11 +103,14 @@ class Inode:
 
     ``size`` is the length that processes see. ``is_mapped`` means a writable shared mapping, whose
     writes cannot be traced. ``is_synced`` (ever) suggests that the store relies on its contents.
+    ``path`` is its latest name, for messages. ``creation`` is the number of the change that created it.
     """
 
     def __init__(self, number: int, *, directory: bool) -> None:
         self.number: Final = number
         self.directory: Final = directory
+        self.path = ""
+        self.creation = -1
         self.content = b""
         self.names: dict[str, int] = {}
         self.changes: list[_TrackedChange] = []
@@ -164,7 +171,8 @@ def _apply_writes(
             result.extend(bytes(change.size - len(result)))
             continue
         persisted = torn.get(change.number)
-        for number, (start, end) in enumerate(change.sectors):
+        pieces = [(0, len(change.data))] if persisted is None else change.sectors
+        for number, (start, end) in enumerate(pieces):
             if persisted is None or number in persisted:
                 at = change.at + start
                 result.extend(bytes(max(0, at - len(result))))
@@ -321,6 +329,7 @@ class DiskModel:
 
     def create(self, path: str, call: str, ended: int, *, directory: bool) -> Inode:
         node = Inode(len(self.nodes), directory=directory)
+        node.creation = self._numbers
         self.nodes.append(node)
         self.name([(path, node.number)], call, ended)
         return node
@@ -333,6 +342,8 @@ class DiskModel:
             if parent is None:
                 raise KeyError(path)
             changed.append((parent.number, PurePosixPath(path).name, target))
+            if target is not None:
+                self.nodes[target].path = path
         nodes = tuple(dict.fromkeys(number for number, _, _ in changed))
         self._add(DiskChange(self._numbers, nodes, call, names=tuple(changed)), ended)
 
@@ -363,6 +374,8 @@ class DiskModel:
             for tracked in node.changes
             if tracked.state is SyncState.PENDING and tracked.ended < began
         }
+        if state is SyncState.DURABLE:
+            done |= {node.creation for node in synced if not node.directory}
         self.set_state(done, state)
         for node in synced:
             node.is_synced = True

@@ -15,7 +15,7 @@ from mosaik.testing.storage.workload import Observation
 #: Seconds for opening and reading a small store before the worker is considered hung.
 _READ_TIMEOUT: Final = 10.0
 #: The maximum size of a store whose files the kit copies repeatedly.
-_MAX_STORE_BYTES: Final = 64 << 20
+_MAX_STORE_BYTES: Final = 128 << 20
 
 
 def read_tree(directory: Path) -> FileTree:

@@ -23,6 +23,8 @@ SYNCS: Final = (*FAILING_SYNCS, "sync")
 _SYNCS_ALL: Final = ("syncfs", "sync")
 #: The calls that can fail with ENOSPC.
 ALLOCATING_CALLS: Final = (*WRITES, "ftruncate", "fallocate")
+#: The beginnings of the names of calls whose string arguments are paths.
+_PATH_CALLS: Final = ("open", "creat", "truncate", "mkdir", "rmdir", "rename", "link", "unlink")
 #: Every call that changes a file, a name or a file offset, plus `sendto`, which carries the
 #: worker's replies. A leading `?` marks a call that some architectures lack.
 _TRACED: Final = (
@@ -34,7 +36,7 @@ _TRACED: Final = (
     *("?io_uring_enter", "io_submit", "?sendfile", "copy_file_range", "splice", "sendto"),
 )
 #: Longer writes are recorded incompletely, which the replay detects.
-_MAX_RECORDED_BYTES: Final = 16 * 1024 * 1024
+_MAX_RECORDED_BYTES: Final = 32 * 1024 * 1024
 #: Enough for a worker's replies.
 _MAX_REPLY_BYTES: Final = 256
 #: Seconds for the check that strace works.
@@ -44,8 +46,6 @@ _LINE: Final = re.compile(r"(\d+) +(\w+)\((.*)\) += (-?\d+|0x[0-9a-f]+|\?)(.*)")
 _BEGUN: Final = re.compile(r"(\d+) +(\w+)\((.*) <unfinished \.\.\.>")
 _RESUMED: Final = re.compile(r"(\d+) +<\.\.\. (\w+) resumed>(.*)")
 _DESCRIPTOR: Final = re.compile(r"(-?\d+|AT_FDCWD)<((?:\\x[0-9a-f]{2})*)>(\(deleted\))?")
-_STRING: Final = re.compile(r'"((?:\\x[0-9a-f]{2})*)"')
-_QUOTED: Final = re.compile(r'"[^"]*"')  # Strings are hex-escaped, so they contain no quotes.
 _NUMBER: Final = re.compile(r"(?<![\w.])(?:0x[0-9a-f]+|-?\d+)\b")
 
 
@@ -81,8 +81,8 @@ class Syscall(NamedTuple):
 
     @property
     def strings(self) -> Sequence[bytes]:
-        """The string and buffer arguments, in order."""
-        return [_parse_bytes(match[1]) for match in _STRING.finditer(self.text)]
+        """The string and buffer arguments, in order. They are hex-escaped, so they contain no quotes."""
+        return [_parse_bytes(text) for text in self.text.split('"')[1::2]]
 
     @property
     def numbers(self) -> Sequence[int]:
@@ -111,7 +111,7 @@ class Syscall(NamedTuple):
     @property
     def _bare(self) -> str:
         """The arguments with the possibly long strings emptied."""
-        return _QUOTED.sub('""', self.text)
+        return '""'.join(self.text.split('"')[::2])
 
     @property
     def reply(self) -> str:
@@ -119,8 +119,11 @@ class Syscall(NamedTuple):
         return self.strings[0].decode() if self.name == "sendto" and self.result >= 0 else ""
 
     def __str__(self) -> str:
-        files = ", ".join(Path(each.path).name for each in self.descriptors)
-        return f"{self.name}({files})"
+        if self.name.startswith(_PATH_CALLS):
+            paths = [text.decode(errors="replace") for text in self.strings]
+        else:
+            paths = [each.path for each in self.descriptors]
+        return f"{self.name}({', '.join(Path(path).name for path in paths)})"
 
 
 def _parse_number(text: str) -> int:
@@ -227,7 +230,7 @@ def _parse_calls(lines: Iterable[str]) -> Generator[Syscall]:
     begun: dict[int, tuple[str, int]] = {}
     for number, line in enumerate(lines):
         began = number
-        if unfinished := _BEGUN.match(line):
+        if line.endswith("...>\n") and (unfinished := _BEGUN.match(line)):
             begun[int(unfinished[1])] = f"{unfinished[1]} {unfinished[2]}({unfinished[3]}", number
             continue
         if resumed := _RESUMED.match(line):

@@ -122,7 +122,7 @@ def crash_after_failed_sync(context: RuleContext) -> FaultedCommit:
 
     The written data stays visible in the page cache and is marked clean, but may not be on disk.
     """
-    worker, directory, before = prepare_writer(context, NotApplicable)
+    worker, directory, before = prepare_writer(context)
     with trace_syscalls(worker) as faulted:
         worker.run(context.seed, STEP, 1)
         worker.kill()

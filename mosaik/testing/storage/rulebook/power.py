@@ -5,14 +5,16 @@ POWER-01 and POWER-02 check the order of writes, syncs and acknowledgements. The
 disk states that a power failure could leave at any point of the run (see
 `mosaik.testing.storage.harness.disk`).
 
-The run writes a few tens of kilobytes. Work that an engine defers until there is more data, such as
-compaction or log rotation, is covered only if options in the URL trigger it that early.
+That run writes a few tens of kilobytes, so that hundreds of its states can be opened. POWER-05 traces
+the heavy workload instead, which makes an engine spill, rotate, checkpoint and compact, and opens
+only the states that are most likely to show a fault.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -21,10 +23,11 @@ from mosaik.testing.storage.errors import NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import (
     CrashState,
     crash_states,
+    harshest_states,
     prefix_states,
     sample_states,
 )
-from mosaik.testing.storage.harness.disk import DiskModel
+from mosaik.testing.storage.harness.disk import CrashPoint, DiskModel
 from mosaik.testing.storage.harness.reopen import Reopener, read_tree
 from mosaik.testing.storage.harness.replay import SyscallReplay
 from mosaik.testing.storage.harness.strace import (
@@ -35,12 +38,16 @@ from mosaik.testing.storage.harness.strace import (
     trace_syscalls,
 )
 from mosaik.testing.storage.rule import Guarantee, rule
+from mosaik.testing.storage.workload import HEAVY_STEPS
 
-#: The number of steps before the store is reopened, and in total.
-_STEPS_BEFORE_REOPEN: Final = 8
-STEPS: Final = 14
+#: The number of steps of the standard workload, and the step after which the store is reopened.
+_STEPS: Final = 14
+_REOPEN_AFTER: Final = 8
 #: The number of crash states sampled, out of thousands, in addition to the prefix states.
-_SAMPLE_SIZE: Final = 120
+_SAMPLE_SIZE: Final = 60
+#: The same for the heavy workload, and the number of states per crash point to sample from.
+_HEAVY_SAMPLE_SIZE: Final = 6
+_HEAVY_STATES_PER_POINT: Final = 8
 
 
 class Recording(NamedTuple):
@@ -50,6 +57,12 @@ class Recording(NamedTuple):
     calls: Sequence[Syscall]
     disk: DiskModel
     store_ids: tuple[str, ...]
+    seed: int | str = 0
+    steps: int = _STEPS
+
+    def points(self, *, creation: bool = False) -> list[CrashPoint]:
+        """Return the crash points after the store was first opened, or with `creation` those before."""
+        return [point for point in self.disk.points if (point.acknowledged < 0) == creation]
 
     @property
     def synchronous_files(self) -> set[tuple[int, str]]:
@@ -57,21 +70,25 @@ class Recording(NamedTuple):
         return synchronous_descriptors(self.calls)
 
 
-def record(context: RuleContext) -> Recording:
-    """Trace a worker that writes the first `STEPS` steps of the workload."""
+def record(context: RuleContext, *, heavy: bool = False) -> Recording:
+    """Trace a worker that writes the start of the standard workload, or the heavy one."""
+    heavy_steps = HEAVY_STEPS if context.thorough else HEAVY_STEPS - 1
+    seed, steps = (f"heavy{context.seed}", heavy_steps) if heavy else (context.seed, _STEPS)
     directory = context.make_fast_directory("power")
     worker = context.start_worker()
     with trace_syscalls(worker) as calls:
         worker.open(directory)
         context.require_files(directory, NotVerifiable)
-        for first in range(1, _STEPS_BEFORE_REOPEN + 1, 2):
-            worker.run(context.seed, first, 2)
+        for first in range(1, _REOPEN_AFTER + 1, 2):
+            worker.run(seed, first, 2)
             worker.call("idle")  # Write the watermark, so that the next truncation has to lower it.
         worker.call("close")
         worker.open(directory)
-        worker.run(context.seed, _STEPS_BEFORE_REOPEN + 1, STEPS - _STEPS_BEFORE_REOPEN)
+        worker.run(seed, _REOPEN_AFTER + 1, steps - _REOPEN_AFTER)
         worker.call("idle")
-        store_ids = worker.read(context.seed, STEPS, directory).store_ids
+        store_ids = worker.read(seed, steps, directory).store_ids
+        if heavy:
+            worker.call("close")  # A background compaction must not change the files any more.
         on_disk = read_tree(directory)
         worker.kill()
     disk = SyscallReplay(directory).add_process(calls).disk
@@ -82,7 +99,7 @@ def record(context: RuleContext) -> Recording:
         path: on_disk[path] for path in on_disk.keys() - mapped
     }:
         raise NotVerifiable("the store changes its files in ways that cannot be traced")
-    return Recording(directory, calls, disk, store_ids)
+    return Recording(directory, calls, disk, store_ids, seed, steps)
 
 
 @rule("POWER-01", Guarantee.POWER_SAFE)
@@ -105,27 +122,23 @@ def directories_synced(context: RuleContext) -> None:
     points = {point.reply: point for point in run.disk.points if point.reply}
     for step, calls in _commits(run):
         for path in _durable_files(calls, run):
-            if not points[f"ack {step}"].is_durable_path(path):
+            names = [*reversed(Path(path).parents), Path(path)]
+            point = points[f"ack {step}"]
+            if name := next((each for each in names if not point.is_durable_path(str(each))), None):
                 raise RuleViolation(
                     f"step {step} depends on {path}, which a power failure may remove or "
                     "replace: a parent directory was not synced after its entries changed"
+                    f"\nMissing: fsync of the directory {Path('{dir}', name).parent}"
                 )
 
 
 @rule("POWER-03", Guarantee.POWER_SAFE)
 def power_loss(context: RuleContext) -> None:
-    """After a power failure at any point, the store opens with a whole number of commits, including
-    all acknowledged ones. Opening it again gives the same state.
+    """After a power failure at any point after its creation, the store opens with a whole number of
+    commits, including all acknowledged ones. Opening it again gives the same state.
     """
     run = record(context)
-    rng = random.Random(context.seed)
-    check_crash_states(context, run, prefix_states(run.disk.points))
-    all_states = crash_states(run.disk.points, rng)
-    check_crash_states(
-        context,
-        run,
-        all_states if context.thorough else sample_states(all_states, _SAMPLE_SIZE, rng),
-    )
+    _check_points(context, run, run.points(), _SAMPLE_SIZE)
 
 
 @rule("POWER-04", Guarantee.POWER_SAFE)
@@ -134,10 +147,52 @@ def power_loss_with_holes(context: RuleContext) -> None:
     POWER-03 or raises a `StorageError`.
     """
     run = record(context)
+    _check_holes(context, run, run.points(), _SAMPLE_SIZE // 2)
+
+
+@rule("POWER-05", Guarantee.POWER_SAFE)
+def power_loss_under_load(context: RuleContext) -> None:
+    """POWER-03 also holds for entries above 1 MiB, batches of 1,100 entries or 3 MB, and a store
+    that grows beyond 4 MiB and is then reopened and pruned. A thorough run adds an entry of the
+    maximum size.
+    """
+    run = record(context, heavy=True)
     rng = random.Random(context.seed)
-    all_states = crash_states(run.disk.points, rng, holes=True)
+    check_crash_states(context, run, harshest_states(run.points()))
+    points = [point for point in run.points() if point.unsynced]
+    if not context.thorough:
+        points = rng.sample(points, min(len(points), _HEAVY_SAMPLE_SIZE))
+    for point in points:
+        states = list(islice(crash_states([point], rng), _HEAVY_STATES_PER_POINT))
+        check_crash_states(context, run, [rng.choice(states)])
+
+
+@rule("CREATE-01", Guarantee.CREATION_SAFE)
+def power_loss_during_creation(context: RuleContext) -> None:
+    """After a power failure while the store is being created, it opens as an empty store."""
+    run = record(context)
+    _check_points(context, run, run.points(creation=True), _SAMPLE_SIZE // 4)
+    _check_holes(context, run, run.points(creation=True), _SAMPLE_SIZE // 10)
+
+
+def _check_points(
+    context: RuleContext, run: Recording, points: Sequence[CrashPoint], count: int
+) -> None:
+    rng = random.Random(context.seed)
+    check_crash_states(context, run, prefix_states(points))
+    states = crash_states(points, rng)
+    check_crash_states(
+        context, run, states if context.thorough else sample_states(states, count, rng)
+    )
+
+
+def _check_holes(
+    context: RuleContext, run: Recording, points: Sequence[CrashPoint], count: int
+) -> None:
+    rng = random.Random(context.seed)
+    all_states = crash_states(points, rng, holes=True)
     torn = (crash for crash in all_states if crash.torn)
-    states = all_states if context.thorough else sample_states(torn, _SAMPLE_SIZE // 3, rng)
+    states = all_states if context.thorough else sample_states(torn, count, rng)
     check_crash_states(context, run, states, allow_refusal=True)
 
 
@@ -152,26 +207,43 @@ def check_crash_states(
 
     With `allow_refusal`, a `StorageError` is accepted instead of the data.
     """
-    reopener = Reopener(context, run.directory, context.seed, STEPS)
-    for crash in states:
+    reopener = Reopener(context, run.directory, run.seed, run.steps)
+
+    def find_problem(crash: CrashState) -> str:
         minimum = crash.point.acknowledged
         observed = reopener.observe(crash.tree)
-        context.crash_states += 1
         if allow_refusal and observed.outcome == "refused":
-            continue
-        is_valid = observed.outcome in {"state", "suspect"} and observed.complete_step >= minimum
-        if not is_valid:
-            raise RuleViolation(
-                f"{crash}: step {minimum} was acknowledged, but observed {observed}"
-            )
+            return ""
+        if observed.outcome not in {"state", "suspect"} or observed.complete_step < minimum:
+            done = f"step {minimum} was acknowledged" if minimum >= 0 else "the store was new"
+            return f"{done}, but observed {observed}"
         if minimum >= 0 and observed.store_ids != run.store_ids:
-            raise RuleViolation(f"{crash}: the store ids changed, as if the logs were new")
-        second = reopener.observe_after_kill()
-        if second != observed:
-            raise RuleViolation(
-                f"{crash}: the first open gave {observed}, but the second gave {second}"
-            )
+            return "the store ids changed, as if the logs were new"
+        if (second := reopener.observe_after_kill()) != observed:
+            return f"the first open gave {observed}, but the second gave {second}"
+        return ""
+
+    for crash in states:
+        context.crash_states += 1
+        if problem := find_problem(crash):
+            raise RuleViolation(_explain(run, crash, problem, find_problem))
     reopener.close()
+
+
+def _explain(
+    run: Recording, crash: CrashState, problem: str, find_problem: Callable[[CrashState], str]
+) -> str:
+    """Describe a problem by the lost changes that cause it, and the syncs that would have saved them."""
+    missing: list[str] = []
+    for number in sorted({node for change in crash.lost for node in change.nodes}):
+        milder = crash.with_synced(number)
+        if remaining := find_problem(milder):
+            crash, problem = milder, remaining
+        else:
+            node = run.disk.nodes[number]
+            kind = "directory" if node.directory else "file"
+            missing.append(f"fsync of the {kind} {Path('{dir}', node.path)}")
+    return f"{crash}: {problem}" + (f"\nMissing: {', '.join(missing)}" if missing else "")
 
 
 def _commits(run: Recording) -> Iterator[tuple[int, list[Syscall]]]:

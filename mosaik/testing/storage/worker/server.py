@@ -78,7 +78,9 @@ class WorkerLoop:
                 getattr(self, f"do_{name}")(*arguments)
             except StorageError as error:
                 self._reply(f"refused {type(error).__name__}: {error}")
-            except Exception as error:  # noqa: BLE001  # reported to the rule
+            except _ChildExit:
+                raise
+            except BaseException as error:  # noqa: BLE001  # reported to the rule
                 self._reply(f"untyped {type(error).__name__}: {error}")
 
     def _reply(self, line: str) -> None:
@@ -111,7 +113,7 @@ class WorkerLoop:
             self._reply(f"begin {number}")
             try:
                 self._workload.commit(self._opened, self._logs, number)
-            except Exception as error:  # noqa: BLE001  # reported to the rule
+            except BaseException as error:  # noqa: BLE001  # reported to the rule
                 kind = "" if isinstance(error, StorageError) else "untyped "
                 self._reply(f"failed {number} {kind}{type(error).__name__}: {error}")
                 break

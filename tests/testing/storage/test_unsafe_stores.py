@@ -1,0 +1,68 @@
+"""The kit fails each subtly unsafe store with the intended rule, and says what was missing."""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+from typing import Any, Final
+
+import pytest
+
+from mosaik.testing.storage import BackendUnderTest, RuleOutcome, RuleResult, rules, run_rule
+from mosaik.testing.storage.worker.client import _servers, start_worker
+from tests.testing.storage import unsafe_stores as stores
+from tests.testing.storage.test_mutants import skip_without_strace
+
+pytestmark = pytest.mark.slow
+
+#: For each store, the rule that must fail and a pattern for its message.
+CAUGHT_BY: Final[dict[type[Any], tuple[str, str]]] = {
+    stores.SpillsToFiles: ("POWER-05", r"Missing: fsync of the file {dir}/store/\w+\.val"),
+    stores.HasValueLog: ("POWER-05", r"Missing: fsync of the file {dir}/store/values$"),
+    stores.SpillsToNewDirectory: ("POWER-05", r"mkdir\(blobs\).*\n.* directory {dir}/store$"),
+    stores.SplitsLongBatches: (
+        "POWER-05",
+        r"step 2 was acknowledged, but .*\n.* file {dir}/store/log$",
+    ),
+    stores.SplitsLargeDeletes: ("POWER-05", r"step 8 was acknowledged, but observed"),
+    stores.RotatesByRename: ("POWER-05", r"rename\(next, log\+\).*\n.* directory {dir}/store$"),
+    stores.CheckpointsWithoutSync: ("POWER-05", r"Missing: fsync of the file {dir}/store/base$"),
+    stores.CompactsBeforeSync: ("POWER-05", r"without write\(merged\).*\n.* file {dir}/store/log$"),
+    stores.SyncsOnlyWhenNew: ("POWER-01", r"step 9 was acknowledged after write\(log\) without"),
+    stores.DeletesWithoutSync: ("POWER-01", r"step 10 was acknowledged after write\(log\) without"),
+    stores.RetriesSync: ("ERR-01", r"expected StoragePoisoned, observed ack 9"),
+    stores.CompressesAndNeverFrees: ("SPACE-01", r"were pruned, the files take \d+ MiB"),
+    stores.SqliteOff: ("POWER-01", r"step 1 was acknowledged after .*store-wal.* without"),
+    stores.SqliteWal: ("ERR-02", r"power lost before"),
+}
+
+
+@cache
+def backend(store: type[Any]) -> BackendUnderTest:
+    """Return a backend that shares one fork server, which takes longer to start than most rules."""
+    subject = BackendUnderTest.for_class(store)
+    if store is not stores.Journal:
+        start_worker(backend(stores.Journal)).close()
+        _servers[subject] = _servers[backend(stores.Journal)]
+    return subject
+
+
+def run(store: type[Any], id_: str) -> RuleResult:
+    skip_without_strace(id_)
+    return run_rule(next(each for each in rules() if each.id == id_), backend(store))
+
+
+@pytest.mark.parametrize("store", CAUGHT_BY, ids=lambda store: store.__name__)
+def test_unsafe_store_fails_intended_rule(store: type[Any]) -> None:
+    id_, pattern = CAUGHT_BY[store]
+    result = run(store, id_)
+    assert result.outcome is RuleOutcome.FAILED, result.detail
+    assert re.search(pattern, result.detail), result.detail
+
+
+@pytest.mark.parametrize(
+    ("store", "id_"), [(stores.Compacts, "POWER-05"), (stores.SqliteWal, "POWER-01")]
+)
+def test_store_that_syncs_passes_power_rule(store: type[Any], id_: str) -> None:
+    result = run(store, id_)
+    assert result.outcome is RuleOutcome.PASSED, result.detail

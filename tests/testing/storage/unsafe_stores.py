@@ -1,0 +1,288 @@
+"""Five-method stores with one subtle fault each, modelled on the behaviour of real engines.
+
+`Journal` is correct: it appends one checksummed record per batch, syncs it, and replays the records
+when it opens. Most faults stay hidden until an entry, a batch or the store crosses some size.
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import sqlite3
+import struct
+import zlib
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+from uuid import uuid4
+
+from mosaik._util.fs import make_directory, sync_directory
+from mosaik.storage import Batch
+
+KIB: Final = 1 << 10
+MIB: Final = 1 << 20
+_HEAD: Final = struct.Struct(">II")
+_STATE: Final = -1
+
+Ranges = Sequence[tuple[int, int]]
+Rows = Sequence[tuple[int, Any]]
+
+
+def frame(delete: Ranges, rows: Rows) -> bytes:
+    body = zlib.compress(pickle.dumps((list(delete), list(rows))), 0)
+    return _HEAD.pack(len(body), zlib.crc32(body, 1)) + body
+
+
+def append(path: Path, data: bytes, *, sync: bool) -> None:
+    with path.open("ab", buffering=0) as file:
+        file.write(data)
+        if sync:
+            os.fsync(file.fileno())
+
+
+class Journal:
+    durable = True
+
+    def __init__(self, path: str) -> None:
+        self.path = Path(path)
+        self.log = self.path / "log"
+        self.rows: dict[int, Any] = {}
+
+    def open(self) -> None:
+        make_directory(self.path)
+        self.rows = {}
+        for path in sorted(self.path.glob("log*")):
+            self.log = path
+            self.replay(path)
+        append(self.log, b"", sync=True)
+        sync_directory(self.path)
+
+    def replay(self, path: Path) -> None:
+        content, at = path.read_bytes(), 0
+        while at + _HEAD.size <= len(content):
+            size, checksum = _HEAD.unpack_from(content, at)
+            body = content[at + _HEAD.size : at + _HEAD.size + size]
+            if zlib.crc32(body, 1) != checksum:
+                break
+            self.apply(*pickle.loads(zlib.decompress(body)))
+            at += _HEAD.size + size
+        os.truncate(path, at)
+
+    def apply(self, delete: Ranges, rows: Rows) -> None:
+        kept = {i: v for i, v in self.rows.items() if not any(a <= i <= b for a, b in delete)}
+        self.rows = kept | dict(rows)
+
+    def state(self) -> bytes | None:
+        return self.rows.get(_STATE)
+
+    def read(self, first: int, last: int) -> Iterable[tuple[int, bytes]]:
+        return [(i, self.load(value)) for i, value in self.rows.items() if first <= i <= last]
+
+    def write(self, batch: Batch[Any]) -> None:
+        rows = [(index, self.save(data)) for index, data in batch.entries]
+        self.commit(batch.delete, [(_STATE, batch.state), *rows])
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        append(self.log, frame(delete, rows), sync=sync)
+        self.apply(delete, rows)
+
+    def save(self, data: bytes) -> Any:
+        return data
+
+    def load(self, value: Any) -> bytes:
+        if isinstance(value, bytes):
+            return value
+        name, at, size = value
+        return (self.path / str(name)).read_bytes()[at : at + size]
+
+    def close(self) -> None:
+        self.rows = {}
+
+
+class SpillsToFiles(Journal):
+    """diskcache: a value above 32 KiB gets a file of its own, which is never synced."""
+
+    def save(self, data: bytes) -> Any:
+        if len(data) <= 32 * KIB:
+            return data
+        name = f"{uuid4().hex}.val"
+        append(self.path / name, data, sync=False)
+        return name, 0, len(data)
+
+
+class HasValueLog(Journal):
+    """Badger: a value above 1 MiB goes to a separate log. Here only the keys are synced."""
+
+    def open(self) -> None:
+        super().open()
+        append(self.path / "values", b"", sync=True)
+
+    def save(self, data: bytes) -> Any:
+        if len(data) <= MIB:
+            return data
+        at = (self.path / "values").stat().st_size
+        append(self.path / "values", data, sync=False)
+        return "values", at, len(data)
+
+
+class SpillsToNewDirectory(Journal):
+    """Git's loose objects: a large value is synced, but the new directory that holds it is not."""
+
+    def save(self, data: bytes) -> Any:
+        if len(data) <= 256 * KIB:
+            return data
+        name = f"blobs/{uuid4().hex}"
+        (self.path / "blobs").mkdir(exist_ok=True)
+        append(self.path / name, data, sync=True)
+        sync_directory(self.path / "blobs")
+        return name, 0, len(data)
+
+
+class SplitsLongBatches(Journal):
+    """Bulk loaders commit every 1,000 rows. Here the remainder is written, but not committed."""
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        super().commit(delete, rows[:1_000], sync=sync)
+        if rows[1_000:]:
+            super().commit((), rows[1_000:], sync=False)
+
+
+class SplitsLargeDeletes(Journal):
+    """Badger's WriteBatch: what is too large for one transaction becomes two, and is not atomic."""
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        doomed = [v for i, v in self.rows.items() if any(a <= i <= b for a, b in delete)]
+        if sum(map(len, doomed)) > 2 * MIB:
+            super().commit(delete, ())
+        super().commit(delete, rows, sync=sync)
+
+
+class RotatesByRename(Journal):
+    """etcd's WAL: the next segment is prepared under another name. Here the rename is not synced."""
+
+    def write(self, batch: Batch[Any]) -> None:
+        if self.log.stat().st_size > 4 * MIB:
+            self.log = self.log.with_name(f"{self.log.name}+")
+            append(self.path / "next", b"", sync=True)
+            (self.path / "next").rename(self.log)
+        super().write(batch)
+
+
+class CheckpointsWithoutSync(Journal):
+    """SQLite's WAL: at 4 MiB it is copied to the database and reset. Here the copy is not synced."""
+
+    def write(self, batch: Batch[Any]) -> None:
+        if self.log.stat().st_size > 4 * MIB:
+            append(self.path / "base", self.log.read_bytes(), sync=False)
+            os.truncate(self.log, 0)
+        super().write(batch)
+
+    def replay(self, path: Path) -> None:
+        append(self.path / "base", b"", sync=True)
+        super().replay(self.path / "base")
+        super().replay(path)
+
+
+class Compacts(Journal):
+    """Correct, like Redis's rewrite of its append-only file once most of it is garbage."""
+
+    def write(self, batch: Batch[Any]) -> None:
+        super().write(batch)
+        live = sum(map(len, self.rows.values()))
+        if self.log.stat().st_size > max(MIB, 2 * live):
+            (self.path / "merged").unlink(missing_ok=True)
+            self.replace_log(self.path / "merged", frame((), list(self.rows.items())))
+            sync_directory(self.path)
+
+    def replace_log(self, merged: Path, content: bytes) -> None:
+        append(merged, content, sync=True)
+        merged.rename(self.log)
+
+
+class CompactsBeforeSync(Compacts):
+    """Python's dbm.dumb replaces its index without a sync. Here the sync follows the rename."""
+
+    def replace_log(self, merged: Path, content: bytes) -> None:
+        append(merged, content, sync=False)
+        merged.rename(self.log)
+        append(self.log, b"", sync=True)
+
+
+class SyncsOnlyWhenNew(Journal):
+    """SQLite's `synchronous` lasts for one connection. Here it is set only for a store without data."""
+
+    is_new = False
+
+    def open(self) -> None:
+        super().open()
+        self.is_new = self.log.stat().st_size < 4 * KIB
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        super().commit(delete, rows, sync=sync and self.is_new)
+
+
+class DeletesWithoutSync(Journal):
+    """RocksDB: each call takes its own options, and the one for range deletions has the default."""
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        super().commit(delete, rows, sync=sync and not (delete and len(rows) == 1))
+
+
+class RetriesSync(Journal):
+    """PostgreSQL before 2019: a failed sync is tried again, and the second attempt is believed."""
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        super().commit(delete, rows, sync=False)
+        with suppress(OSError):
+            return append(self.log, b"", sync=sync)
+        return append(self.log, b"", sync=sync)
+
+
+class CompressesAndNeverFrees(Journal):
+    """ZODB with zlibstorage, never packed: old records are small, but stay for ever."""
+
+    def save(self, data: bytes) -> Any:
+        return zlib.compress(data, 1)
+
+    def load(self, value: Any) -> bytes:
+        return zlib.decompress(value)
+
+
+class SqliteWal:
+    """Real SQLite in WAL mode. It syncs every commit, but trusts the page cache after a failed sync."""
+
+    durable = True
+    synchronous = "FULL"
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+
+    def open(self) -> None:
+        self.db = sqlite3.connect(self.path)
+        self.db.executescript(f"""
+            PRAGMA synchronous = {self.synchronous};
+            PRAGMA journal_mode = WAL;
+            CREATE TABLE IF NOT EXISTS log (id INTEGER PRIMARY KEY, data BLOB NOT NULL);
+        """)
+
+    def state(self) -> bytes | None:
+        return dict(self.read(_STATE, _STATE)).get(_STATE)
+
+    def read(self, first: int, last: int) -> Iterable[tuple[int, bytes]]:
+        return self.db.execute("SELECT id, data FROM log WHERE id BETWEEN ? AND ?", (first, last))
+
+    def write(self, batch: Batch[Any]) -> None:
+        with self.db:
+            self.db.executemany("DELETE FROM log WHERE id BETWEEN ? AND ?", batch.delete)
+            rows = [*batch.entries, (_STATE, batch.state)]
+            self.db.executemany("REPLACE INTO log VALUES (?, ?)", rows)
+
+    def close(self) -> None:
+        self.db.close()
+
+
+class SqliteOff(SqliteWal):
+    """Real SQLite with `synchronous = OFF`."""
+
+    synchronous = "OFF"
