@@ -36,12 +36,13 @@ class ClientProcess:
         def transport(secret: SecretKey, network: Digest) -> SimTransport:
             return SimTransport(world.network, self.loop, secret.peer)
 
+        options.setdefault("bootstrap", [address_of(node.peer_id) for node in via])
         self.client: AnyClient = Client(
             NETWORK_ID,
             key=GROUP_KEY,
             machine=machine(),
             transport=transport,
-            **{"bootstrap": [address_of(node.peer_id) for node in via], **options},
+            **options,
         )
 
     def start(self, work: Callable[[AnyClient], Awaitable[T]]) -> asyncio.Task[T]:

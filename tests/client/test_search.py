@@ -31,6 +31,10 @@ async def add(client: AnyClient) -> Any:
     return (await client.execute(Counter.Increment(1))).result
 
 
+def nothing(*_: object) -> list[str]:
+    return []
+
+
 def land_on(node: SimNode, clients: Clients, balancer: str) -> ClientProcess:
     for _ in range(50):
         process = clients.new(bootstrap=[balancer])
@@ -60,29 +64,36 @@ def test_client_of_a_balancer_leaves_a_member_that_is_cut_off(balancer: str) -> 
 def test_client_leaves_a_cut_off_member_although_only_the_balancer_is_reachable(
     balancer: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(MemberSearch, "learn", lambda *_: None)
-    monkeypatch.setattr(router, "addresses_of", lambda _: [])
+    monkeypatch.setattr(MemberSearch, "learn", nothing)
+    monkeypatch.setattr(router, "addresses_of", nothing)
     test_client_of_a_balancer_leaves_a_member_that_is_cut_off(balancer)
 
 
 @pytest.mark.parametrize("balancer", BALANCERS[:2])
-def test_refusal_by_one_node_of_a_balancer_is_not_final(balancer: str) -> None:
+def test_refusal_by_some_nodes_of_a_balancer_is_not_final(balancer: str) -> None:
     with with_clients() as (cluster, clients):
-        restart(cluster, cluster.followers[0], join_gap=1000)
+        leader = cluster.leader
+        for node in cluster.followers:
+            restart(cluster, node, join_gap=1000)
         cluster.run_for(5)
-        assert [clients.new(bootstrap=[balancer]).run(add) for _ in range(9)] == [*range(1, 10)]
+        for _ in range(9):
+            process = clients.new(bootstrap=[balancer])
+            process.run(lambda client: client.connect())
+            assert process.client.member == leader.peer_id
 
 
 def test_operator_of_a_balancer_reaches_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(MemberSearch, "learn", lambda *_: None)
-    with with_clients() as (_, clients):
+    monkeypatch.setattr(MemberSearch, "learn", nothing)
+    with with_clients() as (cluster, clients):
 
-        async def ask(client: AnyClient) -> list[str]:
+        async def ask(client: AnyClient) -> str:
             options: Any = {"key": GROUP_KEY, "transport": client._make_transport}
             async with Operator(NETWORK_ID, bootstrap=[BALANCERS[1]], **options) as operator:
-                return [(await operator.status()).role for _ in range(3)]
+                return (await operator.status()).role
 
-        assert clients.new().run(ask) == ["leader"] * 3
+        for turn in range(3):
+            cluster.world.network._turn = turn
+            assert clients.new().run(ask) == "leader"
 
 
 def test_stale_addresses_do_not_delay_a_bootstrap_address_that_comes_back() -> None:
@@ -111,9 +122,9 @@ def test_client_of_a_failed_leader_waits_for_a_slow_handshake_instead_of_startin
         leader, network = cluster.leader, cluster.world.network
         process = clients.new(leader, *cluster.followers)
         process.run(add)
-        network.extra_delay[process.client.peer] = 0.1
+        network.extra_delay[process.client.peer] = 0.2
         leader.crash()
-        cluster.run_for(0.2)
+        cluster.run_for(0.3)
         contacted: set[object] = set()
 
         def is_connected() -> bool:
