@@ -55,7 +55,12 @@ def describe_schema(of: Any, version: int) -> dict[str, str]:
 def _schemas(of: Any) -> Callable[[int], list[tuple[str, str]]]:
     Codec[Any](of)
     root, marks = type_info(of), _Marks(of)
-    return lru_cache(lambda version: sorted(_Describer(marks, version).describe(root, "", {})))
+
+    @lru_cache
+    def describe(version: int) -> list[tuple[str, str]]:
+        return sorted(_Describer(marks, version).describe(root, "", {}))
+
+    return describe
 
 
 def required_version_of(of: Any) -> _Measure | None:
