@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
 
@@ -280,7 +281,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             definition.state.describe_types,
             self.__events.history,
             schedule=self.__timers,
-            set_query_context=lambda source: vars(self).update(_Machine__query_context=source),
+            set_query_context=partial(vars(self).__setitem__, "_Machine__query_context"),
         )
 
     def apply(self, command: Command[Any], context: ApplyContext) -> Any:

@@ -1,6 +1,7 @@
 """Tools for testing applications that use mosaik, including their crash recovery.
 
 - `MachineHarness` runs a state machine in a unit test, without a network.
+- `check_machine` searches for a sequence of commands that breaks a `Machine`.
 - `Cluster` runs real node processes that a test can kill, pause, partition and give failing disks.
   The pytest fixture `cluster` provides one.
 - `Recorder` records client operations, and `assert_nothing_lost` and `assert_replicas_agree` check
@@ -15,6 +16,7 @@ from mosaik.testing.checks.agreement import ReplicasDiffer, assert_replicas_agre
 from mosaik.testing.checks.durability import AcknowledgedCommandLost, assert_nothing_lost
 from mosaik.testing.checks.snapshots import SnapshotDiffers, assert_snapshot_equivalent
 from mosaik.testing.harness import MachineHarness, StateChanged
+from mosaik.testing.machines.check import check_machine
 from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.container import Container, containers
@@ -50,6 +52,7 @@ __all__ = [
     "assert_nothing_lost",
     "assert_replicas_agree",
     "assert_snapshot_equivalent",
+    "check_machine",
     "containers",
     "free_ports",
     "read_log",

@@ -16,7 +16,7 @@ from mosaik.machines.declarations.schedule import FireTimer, Schedule
 from mosaik.primitives.position import Cursor
 from mosaik.testing import MachineHarness, assert_snapshot_equivalent
 from tests.coordination.cluster import Cluster, simulated
-from tests.planting import edits
+from tests.planting import edits, returns
 
 
 class Bell(Machine, name="bell"):
@@ -214,7 +214,7 @@ def test_timers_fire_once_through_snapshots_and_leader_crashes() -> None:
 def test_quiescent_group_advances_query_time_and_wakes_for_a_timer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Quiescence, "_is_worthwhile", lambda _: True)  # as with several groups
+    returns(vars(Quiescence)["_is_worthwhile"], True).plant(monkeypatch)  # as with several groups
     with simulated(Bell) as cluster:
         start = execute(cluster, Bell.set("a", 5))
         cluster.run_for(2)

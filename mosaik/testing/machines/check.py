@@ -1,0 +1,62 @@
+"""The entry point, which can be imported without the optional dependencies of the search."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
+
+from mosaik.errors import ConfigError
+from mosaik.machines.calls import Command, Query
+from mosaik.machines.machine import Machine
+
+M = TypeVar("M", bound=Machine)
+
+
+def check_machine(
+    factory: Callable[[], M],
+    *,
+    invariant: Callable[[M], object] | None = None,
+    examples: int | Sequence[Command[Any] | Query[Any] | float] = 200,
+) -> None:
+    """Search for a sequence of commands, queries and delays that breaks a `Machine`.
+
+    Arguments come from the annotations, with awkward values, and from earlier arguments and results.
+    Delays fire timers. The same code gets the same sequences. A sequence fails if:
+
+    * a command raises anything but `Rejected`, or a query anything but that or a `LookupError`;
+    * a step takes two seconds of CPU time;
+    * a query or a rejected command changes the state;
+    * a replica that is restored from a snapshot differs;
+    * the state or a command's result depends on the wall clock, a random value or hash order;
+    * the invariant does not hold.
+
+    The check of hash order starts two processes with `multiprocessing`, which import the factory and
+    the main script. If they cannot, or if no valid arguments are found for a method, there is a warning.
+
+    Args:
+        factory: Returns a new machine on each call, such as its class. It runs at its newest version.
+        invariant: Gets the machine at the start and after each step. It fails by raising, or by
+            returning a false value other than None.
+        examples: The number of sequences to generate, each of up to 30 steps. Or the steps of one
+            sequence to run instead, in which a number is a delay in seconds.
+
+    Raises:
+        AssertionError: A sequence fails. The message has the shortest one found, as code to paste.
+        ConfigError: The extra `testing` is not installed, or an argument is invalid.
+    """
+    try:
+        from mosaik.testing.machines.replay import WORKER_VARIABLE
+        from mosaik.testing.machines.search import Search
+    except ModuleNotFoundError as error:
+        raise ConfigError(
+            f"check_machine needs {error.name}; to add it: pip install 'mosaik-raft[testing]'"
+        ) from error
+    if not callable(factory) or not isinstance(factory(), Machine):  # pyright: ignore[reportUnnecessaryIsInstance]  # untyped callers
+        raise ConfigError(
+            f"check_machine takes the class of a Machine or a function that creates one, not {factory!r}"
+        )
+    if isinstance(examples, int) and examples < 1:
+        raise ConfigError(f"examples must be at least 1, not {examples}")
+    if WORKER_VARIABLE not in os.environ:
+        Search(factory, invariant).check(examples)

@@ -1,0 +1,304 @@
+"""Generate, run and shrink sequences of commands, queries and delays.
+
+Theory of operation
+-------------------
+Each step is drawn after the previous one has run, so that it can reuse a result. `MachineHarness` checks each
+step. A finished sequence is replayed under other clocks. Replays under other hash seeds need processes, so
+they start only when every sequence has passed.
+
+Hypothesis simplifies the values of a failing sequence. It often cannot delete a step, because later steps
+refer to earlier values by position. So it gets a limited number of runs, and `_shorten` does the rest.
+
+The last failure is kept here, and Hypothesis' own report is dropped. A machine that is not deterministic may
+pass a sequence that has failed before, and Hypothesis would then report only that the test is flaky.
+"""
+
+from __future__ import annotations
+
+import signal
+import threading
+import warnings
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any, Final
+from unittest.mock import patch
+
+from hypothesis import HealthCheck, Phase, Verbosity, given, seed, settings
+from hypothesis import strategies as st
+from hypothesis.errors import Flaky, HypothesisException
+
+from mosaik.errors import Rejected
+from mosaik.machines.calls import Command, Query
+from mosaik.machines.declarations.schedule import FireTimer
+from mosaik.machines.state_machine import internals_of
+from mosaik.primitives.encoding.annotations import class_in, union_members
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.testing.harness import MachineHarness, StateChanged
+from mosaik.testing.machines.replay import Factory, Log, hash_seed_check, require_any_clock
+from mosaik.testing.machines.values import Source, Values
+
+_MAX_STEPS: Final = 30
+#: The draws for one request whose arguments violate their constraints.
+_ATTEMPTS: Final = 5
+#: In seconds. A delay ends early at the next timer, so that a periodic one does not fire a million times.
+_DELAYS: Final = (1.0, 0.001, 60.0, 3600.0, 86_400.0, 400 * 86_400.0)
+#: The CPU seconds for one step.
+_STEP_SECONDS: Final = 2.0
+#: The runs that Hypothesis gets for shrinking. A limit in time would make the report vary.
+_SHRINK_RUNS: Final = 250
+
+
+class _OutOfRuns(BaseException):
+    """Ends shrinking. Hypothesis would take an `Exception` for another failure."""
+
+
+class _Failed(Exception):
+    """Tells Hypothesis that a sequence has failed."""
+
+
+@contextmanager
+def _without_constants() -> Generator[None]:
+    """Keep Hypothesis from drawing the literals of loaded modules, for which it has no setting.
+
+    With them, the sequences would depend on which other tests were collected.
+    """
+    method = "hypothesis.internal.conjecture.providers.HypothesisProvider._maybe_draw_constant"
+    with ExitStack() as stack:
+        with suppress(AttributeError, ImportError):  # in another version of Hypothesis
+            stack.enter_context(patch(method, _no_constant))
+        yield
+
+
+def _no_constant(*_: object, **__: object) -> None:
+    pass
+
+
+@contextmanager
+def _time_limit() -> Generator[None]:
+    """Interrupt a step that loops. It counts CPU time, which leaves `SIGALRM` to the test runner."""
+
+    def interrupt(*_: object) -> None:
+        raise TimeoutError(f"a step ran for {_STEP_SECONDS:g} s, which would stall every member")
+
+    with ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread():
+            stack.callback(
+                signal.signal, signal.SIGVTALRM, signal.signal(signal.SIGVTALRM, interrupt)
+            )
+            stack.callback(signal.setitimer, signal.ITIMER_VIRTUAL, 0)
+            signal.setitimer(signal.ITIMER_VIRTUAL, _STEP_SECONDS)
+        yield
+
+
+class _Run(MachineHarness[Any, Any, Any]):
+    """One sequence: its steps, the log that they produced, and its values."""
+
+    def __init__(self, factory: Factory) -> None:
+        super().__init__(factory)
+        self.steps: Final[list[Any]] = []
+        self.log: Final[Log] = []
+        self.values: Final = Values()
+
+    def execute(self, command: Any) -> Any:
+        payload = self._codec.encode_checked(command)
+        try:
+            return super().execute(command)
+        finally:
+            self.log.append((payload, self._context()))
+
+    def take(self, step: Any) -> None:
+        self.steps.append(step)
+        if isinstance(step, int | float):
+            self.advance(step)
+            return
+        self.values.remember(step)
+        with suppress(Rejected):
+            if not issubclass(step.__class__, Query):
+                self.values.remember(self.execute(step))
+                return
+            with suppress(LookupError):
+                self.values.remember(self.query(step))
+
+    def until_timer(self, seconds: float) -> float:
+        schedule = internals_of(self.machine).schedule
+        if schedule is None or not schedule.queue:
+            return seconds
+        return min(seconds, (schedule.queue[0].due_ms - self.time_ms) / 1000)
+
+
+class Search:
+    """The check of one machine. See `check_machine`."""
+
+    def __init__(self, factory: Factory, invariant: Callable[[Any], object] | None) -> None:
+        self._factory, self._invariant = factory, invariant
+        machine = factory()
+        #: The codec of each type of request. A machine without queries has a placeholder for them.
+        self._codecs: dict[Any, Codec[Any]] = {
+            member: Codec(of, strict=True)
+            for of, base in ((machine.command_type, Command), (machine.query_type, Query))
+            for member in union_members(of)
+            if issubclass(class_in(member), base) and member is not FireTimer
+        }
+        self._refusals: dict[Any, Exception | None] = {}
+        self._passed: list[_Run] = []
+        self._failure: tuple[_Run, Exception] | None = None
+        self._check_hash_order: Callable[[Log], None] = lambda _: None
+
+    def check(self, examples: int | Iterable[Any]) -> None:
+        """Raise `AssertionError` for the shortest failing sequence."""
+        if isinstance(examples, int):
+            self._search(examples)
+        else:
+            self._fails(examples)
+        with ExitStack() as workers:
+            if self._failure is None:
+                self._search_hash_order(workers)
+            self._shorten()
+        if self._failure is not None:
+            run, error = self._failure
+            raise AssertionError(self._report(run, error)) from error
+        for of, refusal in self._refusals.items():
+            if refusal is not None:
+                remedy = "Pass a sequence of steps as examples= to check it"
+                _warn(f"generated no valid {class_in(of).__name__} ({refusal!s:.300}). {remedy}")
+
+    def _search_hash_order(self, workers: ExitStack) -> None:
+        try:
+            self._check_hash_order = workers.enter_context(hash_seed_check(self._factory))
+        except Exception as error:  # noqa: BLE001 - pickling and importing may raise anything
+            _warn(
+                "did not check hash order, because another process cannot load the machine "
+                f"({error}). Define the class or function at the top level of a module"
+            )
+            return
+        with suppress(_Failed):
+            for run in sorted(self._passed, key=lambda run: len(run.steps)):
+                with self._checking(run):
+                    self._check_hash_order(run.log)
+
+    def _fails(self, steps: Iterable[Any]) -> bool:
+        try:
+            self._run(_Run(self._factory), steps)
+        except _Failed:
+            return True
+        return False
+
+    def _shorten(self) -> None:
+        """Delete steps from the failure, if there is one, until each that is left is needed."""
+        while self._failure is not None:
+            steps = self._failure[0].steps
+            spans = [(at, at + size) for size in (8, 2, 1) for at in range(0, len(steps), size)]
+            if not any(self._fails(steps[:start] + steps[stop:]) for start, stop in spans):
+                return
+
+    def _search(self, examples: int) -> None:
+        runs_left = _SHRINK_RUNS
+
+        @seed(0)
+        @settings(
+            settings.get_profile("default"),
+            max_examples=examples,
+            database=None,
+            deadline=None,
+            phases=(Phase.generate, Phase.shrink),
+            report_multiple_bugs=False,
+            suppress_health_check=[
+                HealthCheck.too_slow,
+                HealthCheck.data_too_large,
+                HealthCheck.large_base_example,
+                HealthCheck.filter_too_much,
+            ],
+            verbosity=Verbosity.quiet,
+        )
+        @given(st.data())
+        def sequence(data: st.DataObject) -> None:
+            nonlocal runs_left
+            if self._failure is not None:
+                runs_left -= 1
+                if runs_left < 0 or isinstance(self._failure[1], TimeoutError):
+                    raise _OutOfRuns
+            run = _Run(self._factory)
+            self._run(run, self._generate(data, run))
+
+        with suppress(_Failed, _OutOfRuns, Flaky), _without_constants():
+            sequence()
+
+    def _generate(self, data: st.DataObject, run: _Run) -> Iterator[Any]:
+        kinds = [*self._codecs, *(of for of in self._codecs if issubclass(class_in(of), Command))]
+
+        # One strategy draws all of a step, so that Hypothesis can delete the step as a unit.
+        @st.composite
+        def steps(draw: st.DrawFn) -> list[Any] | None:
+            if not draw(st.integers(0, _MAX_STEPS)):
+                return None
+            if (of := draw(st.sampled_from([*kinds, float]))) is float:
+                return [run.until_timer(draw(st.sampled_from(_DELAYS)))]
+            for _ in range(_ATTEMPTS):
+                try:
+                    request = run.values.draw(draw, of)
+                    self._codecs[of].encode_checked(request)
+                except HypothesisException:
+                    raise
+                except Exception as error:  # noqa: BLE001 - a caller could not send it either
+                    self._refusals.setdefault(of, error)
+                else:
+                    self._refusals[of] = None
+                    return [request]
+            return []
+
+        for _ in range(_MAX_STEPS):
+            if (drawn := data.draw(steps())) is None:
+                return
+            yield from drawn
+
+    def _run(self, run: _Run, steps: Iterable[Any]) -> None:
+        with self._checking(run):
+            self._require_invariant(run)
+        for step in steps:
+            with self._checking(run), _time_limit():
+                try:
+                    run.take(step)
+                except AssertionError as error:
+                    if not isinstance(error, StateChanged):
+                        require_any_clock(self._factory, run.log)  # It names the cause.
+                    raise
+                self._require_invariant(run)
+        with self._checking(run):
+            require_any_clock(self._factory, run.log)
+            self._check_hash_order(run.log)
+        if self._failure is None:
+            self._passed.append(run)
+
+    def _require_invariant(self, run: _Run) -> None:
+        result = None if self._invariant is None else self._invariant(run.machine)
+        if result is not None and not result:
+            raise AssertionError("the invariant does not hold")
+
+    @contextmanager
+    def _checking(self, run: _Run) -> Generator[None]:
+        try:
+            yield
+        except Exception as error:  # Application code may raise anything.
+            if self._failure is None or len(run.steps) <= len(self._failure[0].steps):
+                self._failure = run, error
+            raise _Failed from error
+
+    def _report(self, run: _Run, error: Exception) -> str:
+        source = Source()
+        steps = "".join(
+            f"    {source.of(step)},{'  # seconds pass' * isinstance(step, int | float)}\n"
+            for step in run.steps
+        )
+        arguments = source.name(self._factory, "factory")
+        if self._invariant is not None:
+            arguments += f", invariant={source.name(self._invariant, 'invariant')}"
+        imports = "\n".join(sorted({"from mosaik.testing import check_machine", *source.imports}))
+        return (
+            f"{type(run.machine).__name__} fails with {type(error).__name__}: {error}\n"
+            f"To reproduce it:\n\n{imports}\n\nsteps = [\n{steps}]\n"
+            f"check_machine({arguments}, examples=steps)"
+        )
+
+
+def _warn(message: str) -> None:
+    warnings.warn(f"check_machine {message}", stacklevel=2)
