@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from mosaik.cli import main
-from mosaik.testing import Cluster, RequestFailed
-from tests.machines.test_machine import SeatsV2
+from mosaik.testing import Cluster
+from tests.machines.test_machine import Booking, SeatsV2, Taken
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -27,9 +27,9 @@ async def test_cluster_runs_a_machine_and_dump_shows_its_calls(
     ) as cluster:
         node = await cluster.leader()
         await node.execute(SeatsV2.reserve("A1", "ann", meal="fish"))
-        with pytest.raises(RequestFailed, match="Taken: A1 is taken"):
+        with pytest.raises(Taken, match="A1 is taken"):
             await node.execute(SeatsV2.reserve("A1", "bob"))
         await node.process.request("execute", value={"@": "reserve", "seat": "A2"})
-        assert await node.query(SeatsV2.booking("A1")) == {"who": "ann", "extras": ["fish"]}
+        assert await node.query(SeatsV2.booking("A1")) == Booking("ann", ["fish"])
     assert main(["log", "dump", "sqlite", "--data-dir", str(node.data_dir)]) == 0
     assert '{"@":"reserve","seat":"A2","who":"guest"}' in capsys.readouterr().out

@@ -49,7 +49,6 @@ async def prune(cluster: Cluster) -> None:
 @pytest.mark.asyncio
 @pytest.mark.mosaik(
     machine="observed:for_node",
-    result_type=Result,
     consensus={"bootstrap_delay": 0.2},
     snapshots={"entries": 20, "keep": 1},
 )

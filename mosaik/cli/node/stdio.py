@@ -7,7 +7,8 @@ groups, an event of a group has its name as ``group``.
 With ``--control``, it also reads one request per line from standard input, such as ``{"id": 1,
 "op": "query", "value": …}``. Each request gets a ``response`` event with the same id and a
 ``result`` or an ``error``. An invalid request gets a response with a null id. The node stops when
-standard input ends.
+standard input ends. The result or `Rejected` of a command or query is a pickle in Base64, so it
+keeps its classes. The node itself loads no pickle.
 """
 
 from __future__ import annotations
@@ -15,9 +16,11 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import pickle
 import select
 import sys
 import time
+from base64 import b64encode
 from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Thread
@@ -25,9 +28,10 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from mosaik.errors import Rejected
 from mosaik.groups import Consistency, Group
 from mosaik.machines import StateMachine
-from mosaik.primitives.encoding.codec import decode_json, to_json, to_plain
+from mosaik.primitives.encoding.codec import decode_json
 
 #: Seconds that a stopping node waits for its last events to be written.
 _CLOSE_TIMEOUT: Final = 2.0
@@ -94,7 +98,6 @@ class StdioRequest(msgspec.Struct, frozen=True, kw_only=True):
         value: The argument, in msgspec's JSON encoding.
         class_name: The class of ``value``, which selects a member of a union that has no tags.
         strong: Whether a query must be linearizable.
-        tagged: Whether the unions within the result get tags, so that the caller can restore them.
     """
 
     id: int
@@ -102,7 +105,6 @@ class StdioRequest(msgspec.Struct, frozen=True, kw_only=True):
     value: msgspec.Raw = msgspec.Raw(b"null")
     class_name: str = ""
     strong: bool = True
-    tagged: bool = False
 
 
 async def serve_requests(
@@ -137,15 +139,17 @@ async def _respond(
     report: ReportEvent,
 ) -> None:
     try:
-        result = await _perform(request, group, machine)
-        report("response", id=request.id, result=msgspec.to_builtins(result, enc_hook=to_plain))
-    except Exception as error:  # noqa: BLE001 - the application's query, or a result that JSON cannot write
+        try:
+            result = await _perform(request, group, machine)
+        except Rejected as rejection:
+            result = _pickled(rejection)
+        report("response", id=request.id, result=result)
+    except Exception as error:  # noqa: BLE001 - the application's query, or a result that cannot be pickled
         report("response", id=request.id, error=f"{type(error).__name__}: {error}")
 
 
-def _describe(result: object, request: StdioRequest) -> dict[str, Any]:
-    value = to_json(result) if request.tagged else result
-    return {"result": value, "class_name": type(result).__name__}
+def _pickled(outcome: object) -> str:
+    return b64encode(pickle.dumps(outcome)).decode()
 
 
 async def _perform(
@@ -155,12 +159,11 @@ async def _perform(
         case "execute":
             command = decode_json(request.value, machine.command_type, request.class_name)
             applied = await group.execute(command)
-            return {"index": int(applied), **_describe(applied.result, request)}
+            return _pickled((int(applied), applied.result))
         case "query":
             query = decode_json(request.value, machine.query_type, request.class_name)
             consistency = Consistency.STRONG if request.strong else Consistency.WEAK
-            result: Any = await group.query(query, consistency)
-            return _describe(result, request)
+            return _pickled((await group.query(query, consistency),))
         case "wait_applied":
             index = msgspec.json.decode(request.value, type=int)
             return int(await group.when().committed().reaches(index))

@@ -183,14 +183,6 @@ def decode_json(encoded: bytes | msgspec.Raw, of: Any, class_name: str = "") -> 
     return convert(value) if convert else value
 
 
-def convert_json(plain: Any, of: Any, class_name: str = "") -> Any:
-    """Convert parsed JSON to a type. The arguments are those of `decode_json`."""
-    wire = wire_type(union_member(of, class_name))
-    value = msgspec.convert(plain, wire, str_keys=True)
-    convert = from_wire(inspect.type_info(wire))
-    return convert(value) if convert else value
-
-
 def _chained(first: Convert | None, second: Convert | None) -> Convert:
     """Return a function that applies both functions. With only one, it adds no call."""
     if first is not None and second is not None:

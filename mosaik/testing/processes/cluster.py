@@ -71,10 +71,8 @@ class Cluster:
         consensus: `ConsensusConfig` options. `bootstrap_expect` defaults to the number of nodes.
         snapshots: `SnapshotPolicy` options, as in the `[snapshots]` section.
         machine: The state machine's class or factory, as `package.module:name`. The default is a
-            `Map` of strings. To mix versions, pass one for each node.
-        result_type: The type that results are converted to, such as `Balance | None`. By default
-            results keep their JSON form: a dict for a struct, a list for a tuple or set, a string
-            for bytes.
+            `Map` of strings. To mix versions, pass one for each node. This process must be able to
+            import the classes of its results and rejections.
         network: The network name.
         wrapper: A command prefix for each node, such as `strace -D` with a fault to inject.
         instrumented: Enable `partition`, `cut`, `disk` and `assert_replicas_agree`. The nodes then
@@ -104,7 +102,6 @@ class Cluster:
         consensus: Mapping[str, Any] | None = None,
         snapshots: Mapping[str, Any] | None = None,
         machine: str | Sequence[str] | None = None,
-        result_type: Any = Any,
         network: str = "mosaik-cluster",
         wrapper: Sequence[str] = (),
         instrumented: bool = False,
@@ -129,7 +126,6 @@ class Cluster:
             **(consensus or {}),
         }
         self.key: Final = self._load_or_create_key()
-        self._result_type: Final = result_type
         self.instrumented: Final = instrumented
         free = [f"127.0.0.1:{port}" for port in free_ports(2 * nodes)]
         self.addresses: Final[Sequence[str]] = (
@@ -192,16 +188,7 @@ class Cluster:
         python = [*wrapper, sys.executable] if host is None else host.python_command(wrapper)
         kill = os.kill if host is None else host.kill
         return ClusterNode(
-            name,
-            self.directory,
-            address,
-            url,
-            settings,
-            python,
-            options,
-            environ,
-            kill,
-            self._result_type,
+            name, self.directory, address, url, settings, python, options, environ, kill
         )
 
     def _make_proxy(self) -> ProxyThread:

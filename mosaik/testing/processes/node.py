@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import json
 import os
+import pickle
 import signal
 import sys
+from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from mosaik.errors import ConfigError
-from mosaik.primitives.encoding.codec import convert_json, to_json
+from mosaik.errors import ConfigError, Rejected
+from mosaik.primitives.encoding.codec import to_json
 from mosaik.primitives.ids import PeerId
 from mosaik.testing.faults.disks import (
     MAX_DELAY,
@@ -53,14 +55,12 @@ class ClusterNode:
         options: Sequence[str] = (),
         environ: Mapping[str, str] | None = None,
         kill: SignalSender = os.kill,
-        result_type: Any = Any,
     ) -> None:
         self.name: Final = name
         self.data_dir: Final = directory / name
         self.address: Final = address
         self.storage: Final = storage
         self.settings: Final = settings
-        self._result_type = result_type
         self._config_file = directory / f"{name}.toml"
         self._peer: PeerId | None = None
         command = [*python, "-m", "mosaik", "node", "--config", str(self._config_file)]
@@ -170,13 +170,13 @@ class ClusterNode:
             The command's log index and the state machine's result.
 
         Raises:
-            RequestFailed: The node replied with an error. `kind` is the name of the error's type.
+            Rejected: The state machine refused it. The error has the machine's own class.
+            RequestFailed: The node replied with another error. `kind` is the name of the error's type.
             ProcessEnded: The node exited, or the timeout expired. The command may have been
                 applied.
-            msgspec.ValidationError: The result does not match the cluster's `result_type`.
         """
-        reply = await self.process.request("execute", **self._describe(command), timeout=timeout)
-        return reply["index"], self._convert_result(reply)
+        index, result = await self._call("execute", command, timeout=timeout)
+        return index, result
 
     async def query(
         self, query: Any, *, strong: bool = True, timeout: float = DEFAULT_TIMEOUT
@@ -193,21 +193,19 @@ class ClusterNode:
             The state machine's result.
 
         Raises:
-            RequestFailed: The node replied with an error. `kind` is the name of the error's type.
+            Rejected: The state machine refused it. The error has the machine's own class.
+            RequestFailed: The node replied with another error. `kind` is the name of the error's type.
             ProcessEnded: The node exited, or the timeout expired.
-            msgspec.ValidationError: The result does not match the cluster's `result_type`.
         """
-        reply = await self.process.request(
-            "query", **self._describe(query), strong=strong, timeout=timeout
-        )
-        return self._convert_result(reply)
+        return (await self._call("query", query, strong=strong, timeout=timeout))[0]
 
-    def _describe(self, request: object) -> dict[str, Any]:
-        tagged = self._result_type is not Any
-        return {"value": to_json(request), "class_name": type(request).__name__, "tagged": tagged}
-
-    def _convert_result(self, reply: Any) -> Any:
-        return convert_json(reply["result"], self._result_type, reply["class_name"])
+    async def _call(self, op: str, request: object, **options: Any) -> Any:
+        value, name = to_json(request), type(request).__name__
+        reply = await self.process.request(op, value=value, class_name=name, **options)
+        outcome = pickle.loads(b64decode(reply))  # noqa: S301  # The test's own child wrote it.
+        if isinstance(outcome, Rejected):
+            raise outcome
+        return outcome
 
     async def wait_applied(self, index: int, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Wait until this node has applied the log up to `index`.

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
 from mosaik.errors import ConfigError
@@ -326,31 +325,6 @@ async def test_modifying_query_is_reported_even_if_client_ignored_error(tmp_path
         await ask_all()
     (note,) = error.value.__notes__
     assert re.match(text, note)
-
-
-@pytest.mark.slow
-async def test_results_are_converted_to_result_type(tmp_path: Path) -> None:
-    (tmp_path / "scale.py").write_text(
-        "import msgspec\n"
-        "from mosaik.machines import Counter\n"
-        "class Reading(msgspec.Struct):\n"
-        "    value: int\n"
-        "    parts: tuple[bytes, ...]\n"
-        "class Scale(Counter):\n"
-        "    result_type = Reading | int\n"
-        "    def query(self, query):\n"
-        "        return Reading(super().query(query), (b'a',))\n"
-    )
-
-    class Reading(msgspec.Struct):
-        value: int
-        parts: tuple[bytes, ...]
-
-    options: dict[str, Any] = {"nodes": 1, "machine": "scale:Scale", "path": [tmp_path]}
-    async with make_cluster(tmp_path, result_type=Reading | int, **options) as cluster:
-        node = await cluster.leader()
-        assert (await node.execute(Counter.Increment(7)))[1] == 7
-        assert await node.query(Counter.Value()) == Reading(7, (b"a",))
 
 
 @pytest.mark.slow

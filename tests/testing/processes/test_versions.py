@@ -14,7 +14,7 @@ from mosaik.primitives.position import Cursor
 from mosaik.testing import Cluster, ProcessEnded, RequestFailed, assert_replicas_agree
 from mosaik.testing.checks.agreement import first_difference
 from mosaik.testing.checks.apply_trace import read_traces, trace_machine
-from tests.testing.processes.shop import Basket, Buy, Item, Sell, Stock, StockV2, Trade
+from tests.testing.processes.shop import Basket, Buy, Item, Sell, Stock, StockV2
 
 SHOP = "tests.testing.processes.shop"
 V1, V2 = f"{SHOP}:Stock", f"{SHOP}:StockV2"
@@ -60,9 +60,7 @@ def test_traces_are_compared_within_a_version_and_not_across_a_migration(tmp_pat
 @pytest.mark.timeout(180)
 async def test_rolling_upgrade_of_a_mixed_cluster_migrates_every_node(tmp_path: Path) -> None:
     bolt = Item(name="bolt")
-    cluster = Cluster(
-        tmp_path, machine=[V1, V2, V2], result_type=Item | int, instrumented=True, **OPTIONS
-    )
+    cluster = Cluster(tmp_path, machine=[V1, V2, V2], instrumented=True, **OPTIONS)
     async with cluster:
         await cluster.wait_online()
         old, new, _ = cluster
@@ -88,7 +86,7 @@ async def test_rolling_upgrade_of_a_mixed_cluster_migrates_every_node(tmp_path: 
 @pytest.mark.slow
 @pytest.mark.timeout(120)
 async def test_requests_and_results_keep_their_class_in_a_union(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, nodes=1, machine=f"{SHOP}:Echo", result_type=Trade, **OPTIONS)
+    cluster = Cluster(tmp_path, nodes=1, machine=f"{SHOP}:Echo", **OPTIONS)
     async with cluster:
         node = await cluster.leader()
         for trade in Buy("a"), Sell("a"), Basket(trades=[Sell("b"), Buy("b")]):
