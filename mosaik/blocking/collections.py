@@ -1,4 +1,12 @@
-"""The blocking forms of the handles in `mosaik.collections`."""
+"""The blocking forms of the handles in `mosaik.collections`.
+
+The writers of `Dict`, `Vec` and `Set` are also Python's mutable collections. They override the inherited
+methods that read and then write, so that each is one atomic command. `clear`, `extend` and `discard` keep
+their results, although the abstract classes return None.
+"""
+
+# pyright: reportPrivateUsage=false, reportIncompatibleMethodOverride=false
+# mypy: disable-error-code="assignment"
 
 from __future__ import annotations
 
@@ -9,19 +17,24 @@ from collections.abc import (
     Iterable,
     Iterator,
     Mapping,
+    MutableMapping,
+    MutableSequence,
+    MutableSet,
     Sequence,
     ValuesView,
 )
 from collections.abc import Set as AbstractSet
 from functools import wraps
 from itertools import chain, islice
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, overload
 
 from mosaik import collections as aio
 from mosaik.blocking.group import Group
 from mosaik.blocking.handle import Attribute, Closing, Handle, call, read, reads, unwrap, waits
 from mosaik.blocking.network import Network
 from mosaik.collections import QueueEntry
+from mosaik.collections.replica import table, vector
+from mosaik.collections.replica.machine import Write
 from mosaik.network import Network as AsyncNetwork
 
 A = TypeVar("A")
@@ -38,6 +51,7 @@ _Sync = Callable[Concatenate[Network, Args], T]
 
 #: The elements that an iterator decodes in one turn of the loop.
 _BATCH: Final = 256
+_MISSING: Final[Any] = object()
 
 
 def _writes(
@@ -131,6 +145,9 @@ class Collection(Closing[A_co]):
     def __len__(self) -> int:
         return read(self, len)
 
+    def _write(self, command: Write[T]) -> T:
+        return call(self, lambda each: each._write(command))
+
 
 class DictReader(Collection[aio.DictReader[K, V]], Mapping[K, V], Generic[K, V]):
     """A read-only handle of a `Dict`."""
@@ -167,8 +184,8 @@ class _Items(ItemsView[K, V]):
         return _iterate(self._mapping, lambda each: iter(each.items()))
 
 
-class Dict(DictReader[K, V]):
-    """The blocking form of `mosaik.collections.Dict`."""
+class Dict(DictReader[K, V], MutableMapping[K, V]):
+    """The blocking form of `mosaik.collections.Dict`, and a `MutableMapping` with atomic writes."""
 
     writer = _opens(writer=aio.Dict.writer)
     reader = _opens(reader=aio.Dict.reader)
@@ -178,6 +195,32 @@ class Dict(DictReader[K, V]):
     remove_many = _writes(aio.Dict[K, V].remove_many)
     compare_exchange = _writes(aio.Dict[K, V].compare_exchange)
     clear = _writes(aio.Dict[K, V].clear)
+
+    def __setitem__(self, key: K, value: V) -> None:
+        self.insert(key, value)
+
+    def __delitem__(self, key: K) -> None:
+        self.pop(key)
+
+    def update(self, other: Any = (), /, **named: V) -> None:
+        self.extend(dict[Any, V](other, **named))
+
+    def pop(self, key: K, default: U = _MISSING) -> V | U:
+        value = self._write(table.Put(unwrap(self)._keys.probe(key), None))
+        if value is None and default is _MISSING:
+            raise KeyError(key)
+        return default if value is None else unwrap(self)._values.decode(value)
+
+    def popitem(self) -> tuple[K, V]:
+        if (item := self._write(table.PopLast())) is None:
+            raise KeyError(f"{self.name!r} is empty")
+        return unwrap(self)._keys.decode(item[0]), unwrap(self)._values.decode(item[1])
+
+    def setdefault(self, key: K, default: Any = None) -> V:
+        keys, values = unwrap(self)._keys, unwrap(self)._values
+        return values.decode(
+            self._write(table.SetDefault(keys.encode(key), values.encode(default)))
+        )
 
 
 class VecReader(Collection[aio.VecReader[T]], Sequence[T], Generic[T]):
@@ -210,8 +253,8 @@ class VecReader(Collection[aio.VecReader[T]], Sequence[T], Generic[T]):
         return _iterate(self, lambda each: each.__reversed__())
 
 
-class Vec(VecReader[T]):
-    """The blocking form of `mosaik.collections.Vec`."""
+class Vec(VecReader[T], MutableSequence[T]):
+    """The blocking form of `mosaik.collections.Vec`, and a `MutableSequence` with atomic writes."""
 
     writer = _opens(writer=aio.Vec.writer)
     reader = _opens(reader=aio.Vec.reader)
@@ -221,11 +264,37 @@ class Vec(VecReader[T]):
     insert = _writes(aio.Vec[T].insert)
     replace = _writes(aio.Vec[T].replace)
     swap = _writes(aio.Vec[T].swap)
-    remove = _writes(aio.Vec[T].remove)
+    pop = _writes(aio.Vec[T].pop)
     pop_front = _writes(aio.Vec[T].pop_front)
     pop_back = _writes(aio.Vec[T].pop_back)
     truncate = _writes(aio.Vec[T].truncate)
     clear = _writes(aio.Vec[T].clear)
+
+    def __setitem__(self, index: int | slice, value: Any) -> None:
+        if isinstance(index, slice):
+            self._splice(index, unwrap(self)._values.encode_all(value))
+        else:
+            self.replace(index, value)
+
+    def __delitem__(self, index: int | slice) -> None:
+        if isinstance(index, slice):
+            self._splice(index, None)
+        else:
+            self.pop(index)
+
+    def _splice(self, at: slice, values: list[bytes] | None) -> None:
+        if not self._write(vector.Splice((at.start, at.stop, at.step), values)):
+            raise ValueError(f"{at} of {self.name!r} has a step of 0, or another number of values")
+
+    def append(self, value: T) -> None:
+        self.push_back(value)
+
+    def remove(self, value: T) -> None:
+        if not self._write(vector.RemoveValue(unwrap(self)._values.probe(value))):
+            raise ValueError(f"{value!r} is not in {self.name!r}")
+
+    def reverse(self) -> None:
+        self._write(vector.Reverse())
 
 
 class SetReader(Collection[aio.SetReader[T]], AbstractSet[T], Generic[T]):
@@ -242,16 +311,44 @@ class SetReader(Collection[aio.SetReader[T]], AbstractSet[T], Generic[T]):
         return set(it)
 
 
-class Set(SetReader[T]):
-    """The blocking form of `mosaik.collections.Set`."""
+class Set(SetReader[T], MutableSet[T]):
+    """The blocking form of `mosaik.collections.Set`, and a `MutableSet` with atomic writes."""
 
     writer = _opens(writer=aio.Set.writer)
     reader = _opens(reader=aio.Set.reader)
     insert = _writes(aio.Set[T].insert)
     extend = _writes(aio.Set[T].extend)
-    remove = _writes(aio.Set[T].remove)
+    discard = _writes(aio.Set[T].discard)
     remove_many = _writes(aio.Set[T].remove_many)
     clear = _writes(aio.Set[T].clear)
+
+    def add(self, value: T) -> None:
+        self.insert(value)
+
+    def remove(self, value: T) -> None:
+        if not self.discard(value):
+            raise KeyError(value)
+
+    def pop(self) -> T:
+        if (item := self._write(table.PopLast())) is None:
+            raise KeyError(f"{self.name!r} is empty")
+        return unwrap(self)._values.decode(item[0])
+
+    def __ior__(self, values: AbstractSet[T]) -> Self:  # type: ignore[override, misc]
+        self.extend(values)
+        return self
+
+    def __isub__(self, values: AbstractSet[Any]) -> Self:
+        self._write(table.RemoveMany(list(map(unwrap(self)._values.probe, values))))
+        return self
+
+    def __iand__(self, values: AbstractSet[Any]) -> Self:
+        self._write(table.Combine(list(map(unwrap(self)._values.probe, values)), intersect=True))
+        return self
+
+    def __ixor__(self, values: AbstractSet[T]) -> Self:  # type: ignore[override, misc]
+        self._write(table.Combine(unwrap(self)._values.encode_all(values), intersect=False))
+        return self
 
 
 class CellReader(Collection[aio.CellReader[T]], Generic[T]):

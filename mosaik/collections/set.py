@@ -79,9 +79,9 @@ class Set(SetReader[T]):
         pairs = [(value, _PRESENT) for value in self._values.encode_all(values)]
         return await self._write(PutMany(pairs)) if pairs else 0
 
-    async def remove(self, value: T) -> bool:
+    async def discard(self, value: T) -> bool:
         """Remove a value. Return True if it was present."""
-        return await self._write(Put(self._values.encode(value), None)) is not None
+        return await self._write(Put(self._values.probe(value), None)) is not None
 
     async def remove_many(self, values: Iterable[T]) -> int:
         """Remove many values in one write. Return the number of values that were present."""

@@ -120,8 +120,8 @@ class Vec(VecReader[T]):
         return range(first, first + len(encoded))
 
     async def insert(self, index: int, value: T) -> None:
-        """Insert a value before an index. An index equal to the length appends."""
-        await self._write_at(Insert(index, self._values.encode(value)), f"index {index}")
+        """Insert a value before an index. As in a list, an index out of range means the nearer end."""
+        await self._write(Insert(index, self._values.encode(value)))
 
     async def replace(self, index: int, value: T) -> T:
         """Store a value at an index, and return the previous value."""
@@ -132,7 +132,7 @@ class Vec(VecReader[T]):
         """Exchange the values at two indices."""
         await self._write_at(Swap(first, second), f"index {first} or no index {second}")
 
-    async def remove(self, index: int) -> T:
+    async def pop(self, index: int = -1) -> T:
         """Remove the value at an index, and return it."""
         return self._values.decode(await self._write_at(Remove(index), f"index {index}"))
 

@@ -50,6 +50,9 @@ class SegmentedDict(MutableMapping[K, V]):
     def __iter__(self) -> Iterator[K]:
         return chain.from_iterable(self._segments.values())
 
+    def __reversed__(self) -> Iterator[K]:
+        return chain.from_iterable(map(reversed, reversed(self._segments.values())))
+
     def __getitem__(self, key: K) -> V:
         return self._segments[self._index[hash(key) % _INDEX_PARTS][key]][key]
 

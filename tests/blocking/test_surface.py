@@ -21,8 +21,14 @@ ONLY_ASYNC: Final = {
     "Groups": {"close", "join", "validators"},
     "Network": {"discovery", "register", "transport"},
 }
-#: Members that replace `asyncio.timeout`: new ones, and those that gain a ``timeout`` argument.
-ONLY_BLOCKING: Final = {"Watch": {"poll"}}
+#: Python's mutable collections, and a replacement for `asyncio.timeout`.
+ONLY_BLOCKING: Final = {
+    "Dict": {"pop", "popitem", "setdefault", "update"},
+    "Set": {"add", "pop", "remove"},
+    "Vec": {"append", "remove", "reverse"},
+    "Watch": {"poll"},
+}
+#: Members that gain a ``timeout`` argument.
 WITH_TIMEOUT: Final = {"when", "lost", "wait"}
 PROTOCOLS: Final = {
     "__aenter__": "__enter__",

@@ -84,13 +84,13 @@ class SetModel:
     def extend(self, values: list[str] | set[str]) -> int:
         return sum(map(self.insert, sorted(values) if isinstance(values, set) else values))
 
-    def remove(self, value: str) -> bool:
+    def discard(self, value: str) -> bool:
         if is_present := value in self.plain:
             self.plain.remove(value)
         return is_present
 
     def remove_many(self, values: list[str]) -> int:
-        return sum(map(self.remove, values))
+        return sum(map(self.discard, values))
 
     def clear(self) -> int:
         return self.remove_many(list(self.plain))
@@ -116,8 +116,6 @@ class VecModel:
         return range(len(self.plain) - len(values), len(self.plain))
 
     def insert(self, index: int, value: Any) -> None:
-        if abs(index) > len(self.plain):
-            raise IndexError
         self.plain.insert(index, value)
 
     def replace(self, index: int, value: Any) -> Any:
@@ -127,7 +125,7 @@ class VecModel:
     def swap(self, first: int, second: int) -> None:
         self.plain[first], self.plain[second] = self.plain[second], self.plain[first]
 
-    def remove(self, index: int) -> Any:
+    def pop(self, index: int) -> Any:
         return self.plain.pop(index)
 
     def pop_front(self) -> Any:
@@ -269,7 +267,7 @@ MAP: Writes = {
 SET: Writes = {
     "insert": (key,),
     "extend": (keys | st.sets(key),),
-    "remove": (key,),
+    "discard": (key,),
     "remove_many": (keys,),
     "clear": (),
 }
@@ -280,7 +278,7 @@ VEC: Writes = {
     "insert": (index, value),
     "replace": (index, value),
     "swap": (index, index),
-    "remove": (index,),
+    "pop": (index,),
     "pop_front": (),
     "pop_back": (),
     "truncate": (index,),

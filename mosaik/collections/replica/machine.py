@@ -30,7 +30,7 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
 
 #: The result of any command. Sessions store results in snapshots, so the type must be complete.
-Result = bool | int | bytes | tuple[bytes, bytes, bytes] | None
+Result = bool | int | bytes | tuple[bytes, ...] | None
 
 S = TypeVar("S", bound="Contents")
 R_co = TypeVar("R_co", covariant=True)

@@ -61,10 +61,41 @@ class Clear(Write[int], frozen=True, tag=5):
         return count
 
 
+class SetDefault(Write[bytes], frozen=True, tag=6):
+    """Store a value if the key is absent. The result is the key's value."""
+
+    key: bytes
+    value: bytes
+
+    def apply(self, table: Table, /) -> bytes:
+        table.put(self.key, table.items.get(self.key, self.value))
+        return table.items[self.key]
+
+
+class PopLast(Write[tuple[bytes, bytes] | None], frozen=True, tag=7):
+    """Remove the newest key. The result is the key and its value, or None if there is none."""
+
+    def apply(self, table: Table, /) -> tuple[bytes, bytes] | None:
+        key = next(reversed(table.items), None)
+        return None if key is None else (key, table.put(key, None) or b"")
+
+
+class Combine(Write[None], frozen=True, tag=8):
+    """Make a set the intersection with these keys, or else the symmetric difference."""
+
+    keys: list[bytes]
+    intersect: bool
+
+    def apply(self, table: Table, /) -> None:
+        keys = dict.fromkeys(self.keys)
+        for key in [it for it in table.items if it not in keys] if self.intersect else keys:
+            table.put(key, None if key in table.items else b"")
+
+
 class Table(Contents):
     """Encoded values by encoded key, in insertion order."""
 
-    command_type = Put | PutMany | RemoveMany | Exchange | Clear
+    command_type = Put | PutMany | RemoveMany | Exchange | Clear | SetDefault | PopLast | Combine
     row_type = tuple[bytes, bytes]
 
     def __init__(self) -> None:

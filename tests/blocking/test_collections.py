@@ -1,0 +1,89 @@
+"""The blocking collections behave as Python's own, with one command per operation."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, MutableMapping, MutableSequence, MutableSet
+from typing import Any, Final
+
+from mosaik.blocking import Dict, Network, Set, Vec
+from mosaik.collections import OpenOptions
+from tests.blocking.support import ALONE, KEY
+
+OPTIONS: Final[OpenOptions] = {"key": KEY, "consensus": ALONE}
+
+
+def outcome(target: Any, name: str, arguments: list[Any]) -> object:
+    try:
+        result = getattr(target, name)(*arguments)
+    except (KeyError, IndexError, ValueError) as error:
+        return next(it for it in (KeyError, IndexError, ValueError) if isinstance(error, it))
+    return "itself" if result is target else result
+
+
+def compare(ours: Any, plain: Any, view: Callable[[Any], Any], *steps: tuple[Any, ...]) -> None:
+    def submitted() -> int:
+        return int(ours.group.inspect().activity.counters.proposals_applied)
+
+    ours.clear()  # This opens the session.
+    for name, *arguments in steps:
+        before = submitted()
+        assert outcome(ours, name, arguments) == outcome(plain, name, arguments), name
+        assert (view(ours), submitted()) == (view(plain), before + 1), name
+
+
+def test_dict_matches_a_dict_also_with_none_as_a_value(network: Network) -> None:
+    with Dict.writer(network, "dict", str, int | None, **OPTIONS) as ours:
+        assert isinstance(ours, MutableMapping)
+        compare(
+            ours,
+            {},
+            lambda each: list(each.items()),
+            ("popitem",),
+            ("update", {"a": 1, "b": None, "c": 3}),
+            ("update", [("d", 4), ("a", 5)]),
+            *[("setdefault", key, 7) for key in "abe"],
+            ("__setitem__", "f", None),
+            *[("popitem",)] * 2,
+            *[("pop", "b")] * 2,
+            ("pop", 5, "absent"),
+            *[("__delitem__", "a")] * 2,
+        )
+
+
+def test_vec_matches_a_list(network: Network) -> None:
+    with Vec.writer(network, "vec", int, **OPTIONS) as ours:
+        assert isinstance(ours, MutableSequence)
+        compare(
+            ours,
+            [],
+            list,
+            ("pop",),
+            ("__iadd__", [5, 0, 5, 2, 9, 8]),
+            ("append", 7),
+            *[("insert", index, 1) for index in (-99, 2, 99)],
+            *[("remove", value) for value in (5, 3, "text")],
+            ("reverse",),
+            *[("__setitem__", index, 4) for index in (-1, 99)],
+            ("__setitem__", slice(1, 3), [6, 6, 6]),
+            *[("__setitem__", slice(None, None, -4), new) for new in ([1], [1, 2, 3])],
+            *[("__delitem__", at) for at in (0, 99, slice(1, None, 3), slice(0, 1, 0))],
+            ("pop", 1),
+            ("pop",),
+        )
+
+
+def test_set_matches_a_set(network: Network) -> None:
+    with Set.writer(network, "set", int, **OPTIONS) as ours:
+        assert isinstance(ours, MutableSet)
+        compare(
+            ours,
+            set[int](),
+            set,
+            ("add", 1),
+            ("__ior__", {2, 3, 4, 5}),
+            ("__isub__", {2, 9, "text"}),
+            ("__ixor__", {3, 6, 7}),
+            ("__iand__", {1, 6, 8, "text"}),
+            *[("remove", value) for value in (1, 1, "text")],
+            *[("pop",)] * 2,
+        )
