@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -110,3 +111,8 @@ async def run_to_completion(work: Awaitable[T]) -> T:
             future.exception()  # The cancellation replaces the error, so asyncio need not log it.
         raise cancellation
     return future.result()
+
+
+def is_interactive() -> bool:
+    """Return True at Python's prompt, in IPython and in Jupyter, where code is often run again."""
+    return hasattr(sys, "ps1")

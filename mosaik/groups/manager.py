@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Sequence
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
+from mosaik._util.loops import is_interactive
 from mosaik.config import ClientsSection
 from mosaik.errors import ConfigError, StoragePoisoned
 from mosaik.groups._host import HostNode
@@ -117,6 +119,10 @@ class Groups:
         running = self._active.get(config.group_id)
         if running is not None:
             running.release_dropped()
+            if is_interactive() and _is_redefined(type(running.machine), type(machine)):
+                message = "restarting the group, because its machine's class was redefined"
+                running.activity.record("redefined", message, logging.WARNING)
+                running.close_soon()
         if running is None or running.has_ended or running.closing:
             _require_unused(machine, running)
             if running is None:
@@ -175,6 +181,10 @@ class Groups:
         await self._clients.close()
 
 
+def _is_redefined(old: type, new: type) -> bool:
+    return old is not new and repr(old) == repr(new)
+
+
 def _require_unused(machine: StateMachine[Any, Any, Any], previous: RunningGroup | None) -> None:
     """Raise `ConfigError` if another replica in this process uses the machine instance.
 
@@ -200,8 +210,8 @@ def _require_same(
         raise ConfigError(
             f"the group {group} is running on this node with a "
             f"{type(running.machine).__name__} and cannot be joined with a "
-            f"{type(machine).__name__}, although their signatures are equal; use the same "
-            "class, or close the group first"
+            f"{type(machine).__name__}, which is another class with the same signature; use "
+            "the same class, or close the group first"
         )
     if not storage.same_as(running.storage):
         raise ConfigError(

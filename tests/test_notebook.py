@@ -1,0 +1,62 @@
+"""A cell that defines a machine, starts a node and joins a group can be run again."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik import ConfigError, ConsensusConfig, GroupKey, Machine, Network, command
+from mosaik.errors import GroupTerminated, NetworkError
+
+KEY = GroupKey(b"k" * 32)
+
+
+async def define_and_add(network: Network, factor: int) -> tuple[Any, int]:
+    class Tally(Machine, name="tally"):
+        calls: int = 0
+
+        @command
+        def add(self) -> int:
+            self.calls += 1
+            return self.calls * factor
+
+    alone = ConsensusConfig(bootstrap_delay=0.01, bootstrap_expect=1)
+    stage = network.groups().with_key(KEY).with_consensus_config(alone)
+    group = stage.with_state_machine(Tally()).with_log_storage("sqlite").join()
+    await group.when().online()
+    return group, (await group.execute(Tally.add())).result
+
+
+async def test_redefined_machine_replaces_the_running_one_only_at_a_prompt(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with Network("cell", data_dir=tmp_path) as network:
+        old, _ = await define_and_add(network, 1)
+        with pytest.raises(ConfigError, match="another class"):
+            await define_and_add(network, 10)
+        monkeypatch.setattr(sys, "ps1", ">>> ", raising=False)
+        _new, result = await define_and_add(network, 10)
+        assert result == 20
+        with pytest.raises(GroupTerminated):
+            await old.snapshot()
+
+
+async def test_node_takes_over_a_data_directory_only_at_a_prompt_and_in_its_network(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with Network("cell", data_dir=tmp_path) as old, Network("cell") as bystander:
+        _group = await define_and_add(old, 1)
+        with pytest.raises(ConfigError, match="close its other Network"):
+            await Network("cell", data_dir=tmp_path).start()
+        monkeypatch.setattr(sys, "ps1", ">>> ", raising=False)
+        with pytest.raises(ConfigError, match="in use"):
+            await Network("other", data_dir=tmp_path).start()
+        async with Network("cell") as _, Network("cell", data_dir=tmp_path) as new:
+            _new, result = await define_and_add(new, 1)
+            assert result == 2
+        with pytest.raises(NetworkError, match="is closed"):
+            old.groups()
+        assert bystander.addresses
