@@ -417,6 +417,12 @@ class ApplyError(GroupError):
         self.index = index
 
 
+SCHEMA_REMEDY = (
+    "Undo the change. An addition needs a new machine version, and a mark with it: since= on a "
+    "command, Since on an argument, a field or a Literal, and __since__ in an enum"
+)
+
+
 class GroupMismatch(GroupError):
     """This node or client does not fit the group. Correct its settings or its code.
 
@@ -445,8 +451,7 @@ class GroupMismatch(GroupError):
     def at(cls, version: int, difference: str) -> GroupMismatch:
         """Return the error for a difference between two schemas of machine version ``version``."""
         return cls(
-            f"the commands of machine version {version} were changed: {difference}. Undo the "
-            "change, or raise the machine's version and mark each addition with Since or since="
+            f"the commands of machine version {version} were changed: {difference}. {SCHEMA_REMEDY}"
         )
 
 

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from mosaik import ConfigError, ConsensusConfig, GroupKey, Machine, Network, command
-from mosaik.errors import GroupTerminated, NetworkError
+from mosaik.errors import CodecError, GroupTerminated, NetworkError
 
 KEY = GroupKey(b"k" * 32)
 
 
-async def define_and_add(network: Network, factor: int) -> tuple[Any, int]:
+def define(factor: int) -> Any:
     class Tally(Machine, name="tally"):
         calls: int = 0
 
@@ -23,11 +23,16 @@ async def define_and_add(network: Network, factor: int) -> tuple[Any, int]:
             self.calls += 1
             return self.calls * factor
 
+    return Tally
+
+
+async def define_and_add(network: Network, factor: int) -> tuple[Any, int]:
+    tally = define(factor)
     alone = ConsensusConfig(bootstrap_delay=0.01, bootstrap_expect=1)
     stage = network.groups().with_key(KEY).with_consensus_config(alone)
-    group = stage.with_state_machine(Tally()).with_log_storage("sqlite").join()
+    group = stage.with_state_machine(tally()).with_log_storage("sqlite").join()
     await group.when().online()
-    return group, (await group.execute(Tally.add())).result
+    return group, (await group.execute(tally.add())).result
 
 
 async def test_redefined_machine_replaces_the_running_one_only_at_a_prompt(
@@ -60,3 +65,11 @@ async def test_node_takes_over_a_data_directory_only_at_a_prompt_and_in_its_netw
         with pytest.raises(NetworkError, match="is closed"):
             old.groups()
         assert bystander.addresses
+
+
+async def test_call_of_a_redefined_machine_says_to_join_again(tmp_path: Path) -> None:
+    async with Network("cell", data_dir=tmp_path) as network:
+        group, _ = await define_and_add(network, 1)
+        with pytest.raises(CodecError, match="was redefined; join"):
+            await group.execute(define(1).add())
+        await group.close()

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol, TypeGuard, TypeVar, cast
 
-from mosaik.errors import CodecError, Compacted, ConfigError, QueryOffline
+from mosaik.errors import CodecError, Compacted, ConfigError, FrameTooLarge, QueryOffline
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.events import EventPage, EventRequest
 from mosaik.primitives.ids import short
@@ -18,7 +18,10 @@ R = TypeVar("R")
 RETRY_DELAY: Final = 0.05
 #: Seconds for which a request through a `Group` is retried. A client has its own timeout.
 _MEMBER_TIMEOUT: Final = 30.0
-_NEEDS_KEY_VALUE: Final = "KV, Lock and Election need a group whose machine is KeyValue."
+_NEEDS_KEY_VALUE: Final = (
+    "KV, Lock and Election need a group whose machine is KeyValue; run one beside your own, "
+    "with another key"
+)
 
 
 class _Cluster(Protocol):
@@ -95,7 +98,7 @@ async def execute(target: Target, command: Command[R]) -> R:
             return cast("R", (await target.execute(command, timeout=_MEMBER_TIMEOUT)).result)
         return cast("R", (await target.execute(command)).result)
     except CodecError as error:
-        error.add_note(_NEEDS_KEY_VALUE)
+        _explain(error)
         raise
 
 
@@ -106,8 +109,14 @@ async def query(target: Target, request: Query[R]) -> R:
             return cast("R", await _query_member(target, request))
         return cast("R", await target.query(request))
     except CodecError as error:
-        error.add_note(_NEEDS_KEY_VALUE)
+        _explain(error)
         raise
+
+
+def _explain(error: CodecError) -> None:
+    """Add the remedy, unless the error is about a value that `KeyValue` cannot take."""
+    if " of KeyValue: " not in str(error) and not isinstance(error, FrameTooLarge):
+        error.args = (f"{error}. {_NEEDS_KEY_VALUE}",)
 
 
 async def _query_member(member: _Member, request: object) -> Any:

@@ -179,7 +179,12 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         return self.__context or self.__require_command("context")
 
     def __require_command(self, member: str) -> ApplyContext:
-        if self.__context is None or self.__is_querying:
+        if self.__is_querying and member != "context":
+            raise ConfigError(
+                f"a query called {type(self).__name__}.{member}, which would change only this "
+                "replica; make the method a command"
+            )
+        if self.__context is None:
             raise ConfigError(
                 f"{type(self).__name__}.{member} works only while a command is applied. In a test, "
                 "run the command through mosaik.testing.MachineHarness"
@@ -316,7 +321,9 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     def query(self, query: Query[Any]) -> Any:
         handler = self.__definition.queries.get(type(query))
         if handler is None:
-            remedy = describe_misuse(query, Query) or "build it from that class"
+            remedy = describe_misuse(query, Query) or (
+                "build it from that class or, if the class was redefined, join or connect again"
+            )
             raise CodecError(f"{query!r} is not a query of {type(self).__name__}: {remedy}")
         # The round trip checks the arguments, and converts them as it does for a remote client.
         codec = self.__definition.query_codec

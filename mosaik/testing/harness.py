@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar, overload
 
-from mosaik.errors import ConfigError, Rejected, VersionNotInForce
+from mosaik.errors import SCHEMA_REMEDY, ConfigError, Rejected, VersionNotInForce
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.calls import Returning, preview
 from mosaik.machines.declarations.schedule import FireTimer
@@ -187,8 +187,7 @@ class MachineHarness(Generic[C, Q, R]):
         for version in range(1, min(old.version, new.version) + 1):
             if differing := _differing(dict(before.schema(version)), dict(after.schema(version))):
                 raise ConfigError(
-                    f"{name} changes {differing} in version {version}. Undo the change, or raise "
-                    "the machine's version and mark each addition with Since or since="
+                    f"{name} changes {differing} in version {version}. {SCHEMA_REMEDY}"
                 )
         defaults = before.state_defaults().items()
         if change := describe_changed_default(name, after.state_defaults(), defaults):

@@ -137,9 +137,8 @@ def test_handles_name_the_kind_of_target_that_they_need(client: AnyClient) -> No
 def test_kv_on_another_machine_says_that_it_needs_key_value(network: Network) -> None:
     with join(network, GroupKey.generate(), Tally()) as group:
         for use in (lambda: KV(group).get("k"), lambda: KV(group).put("k", b"")):
-            with pytest.raises(CodecError) as caught:
+            with pytest.raises(CodecError, match="whose machine is KeyValue"):
                 use()
-            assert "whose machine is KeyValue" in caught.value.__notes__[0]
 
 
 def test_threads_that_share_a_lock_exclude_each_other(client: AnyClient) -> None:
