@@ -2,8 +2,7 @@
 
 ```text
 MosaikError
-├── ConfigError                   a setting, an argument or the node's key cannot be used
-├── WrongContext                  a handle was used from another thread, event loop or process
+├── ConfigError                   a setting, an argument, a handle or the node's key cannot be used
 ├── CodecError                    bytes cannot be decoded, or a value cannot be encoded
 │   └── FrameTooLarge             a message or value exceeds its size limit
 ├── StorageError                  a storage operation failed
@@ -105,7 +104,6 @@ __all__ = [
     "UnexpectedStore",
     "UnknownMember",
     "VersionNotInForce",
-    "WrongContext",
     "WrongKey",
 ]
 
@@ -126,12 +124,8 @@ class ConfigError(MosaikError, ValueError):
     """A setting or an argument cannot be used, and repeating the call will not help.
 
     The message names it. This includes a key file or data directory that is missing, readable by other
-    users or owned by another node.
+    users or owned by another node, and a handle that is used outside its thread, event loop or process.
     """
-
-
-class WrongContext(MosaikError, RuntimeError):
-    """A handle was used from another thread, event loop or process than the one that opened it."""
 
 
 class CodecError(MosaikError, ValueError):

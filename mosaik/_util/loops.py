@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, ParamSpec, TypeVar
 
-from mosaik.errors import WrongContext
+from mosaik.errors import ConfigError
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -25,7 +25,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
 
 
 def require_loop(loop: asyncio.AbstractEventLoop, handle: object) -> None:
-    """Raise `WrongContext` unless the caller may touch objects of `loop`.
+    """Raise `ConfigError` unless the caller may touch objects of `loop`.
 
     The caller may do so while it runs on that loop, or while neither it nor the loop is running one,
     as in ``loop.run_until_complete(group.execute(command))``.
@@ -36,7 +36,7 @@ def require_loop(loop: asyncio.AbstractEventLoop, handle: object) -> None:
     except RuntimeError:
         if not loop.is_running():
             return
-    raise WrongContext(
+    raise ConfigError(
         f"{handle!r} was used outside the event loop that opened it, and nothing was done. From "
         "another thread, make the call inside an 'async def' function, and pass that coroutine to "
         "asyncio.run_coroutine_threadsafe() with the handle's loop. Or open a handle on each loop"

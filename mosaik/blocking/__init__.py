@@ -5,11 +5,11 @@ thread. Arguments, results and errors are the same. In addition:
 
 * Any number of threads may share a handle.
 * A `Client`, and a `KV`, `Lock` or `Election` on it, can be created before a fork and used on both
-  sides. Nodes, leases and watches stay with the parent; the child gets `WrongContext` or `LeaseLost`.
+  sides. Nodes, leases and watches stay with the parent; the child gets `ConfigError` or `LeaseLost`.
 * Ctrl-C interrupts a call, and leaves no lock or waiter behind. An interrupted command may still be
   applied.
 * When the interpreter exits, leases are released, and clients and nodes are closed.
-* A call from mosaik's own thread, as from a state machine, raises `WrongContext`.
+* A call from mosaik's own thread, as from a state machine, raises `ConfigError`.
 """
 
 from mosaik.blocking.client import Client

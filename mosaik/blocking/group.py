@@ -67,7 +67,7 @@ class Group(Closing[aio.Group[C, Q, R]], Generic[C, Q, R]):
     """A group that runs in this process. It has the methods and errors of `mosaik.Group`.
 
     The builder's ``join()`` returns it. The state machine runs on mosaik's thread, so read it through
-    `query`. In a forked child, `close` does nothing and everything else raises `WrongContext`.
+    `query`. In a forked child, `close` does nothing and everything else raises `ConfigError`.
     """
 
     id = Attribute[Digest]()

@@ -13,7 +13,7 @@ from functools import wraps
 from typing import Any, Concatenate, Final, Generic, Never, ParamSpec, Protocol, Self, TypeVar, cast
 
 from mosaik.blocking.loop import current
-from mosaik.errors import ConfigError, WrongContext
+from mosaik.errors import ConfigError
 
 A = TypeVar("A")
 A_co = TypeVar("A_co", covariant=True)
@@ -49,7 +49,7 @@ class Handle(Generic[A_co]):
     def _unwrap(self) -> A_co:
         if self._is_inherited:
             if self._recreate is None:
-                raise WrongContext(
+                raise ConfigError(
                     f"this {type(self).__name__} was opened or closed before a fork, and belongs to "
                     "the parent process. Create it after the fork, or use a Client, which works in both"
                 )
@@ -90,8 +90,7 @@ def unwrap(handle: Handle[A]) -> A:
     """Return the asynchronous object of a handle in this process.
 
     Raises:
-        ConfigError: `handle` is not a blocking handle.
-        WrongContext: The handle belongs to the parent of this process.
+        ConfigError: `handle` is not a blocking handle, or belongs to the parent of this process.
     """
     if not isinstance(handle, Handle):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
         raise ConfigError(

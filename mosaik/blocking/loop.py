@@ -33,7 +33,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from mosaik._util.descriptors import track_loop
 from mosaik._util.loops import LastingExecutor, new_event_loop
-from mosaik.errors import GroupTerminated, WrongContext
+from mosaik.errors import ConfigError, GroupTerminated
 
 T = TypeVar("T")
 
@@ -73,7 +73,7 @@ class LoopThread:
             undo: Called with the result if the caller was interrupted too late to cancel `work`.
 
         Raises:
-            WrongContext: The caller runs on this loop, and would wait for itself.
+            ConfigError: The caller runs on this loop, and would wait for itself.
             GroupTerminated: The interpreter is exiting. A daemon thread gets `SystemExit` instead,
                 which ends it silently.
         """
@@ -112,7 +112,7 @@ class LoopThread:
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         if threading.get_ident() == self._thread.ident:
-            raise WrongContext(
+            raise ConfigError(
                 "a blocking handle was used on mosaik's own event loop, for example in a state "
                 "machine or a ticket function, where it would wait forever. Call it from another thread"
             )

@@ -44,7 +44,7 @@ class Network(Closing[aio.Network]):
     """A node that runs in this process. It has the arguments and errors of `mosaik.Network`.
 
     Use it in a ``with`` block, or call `start`. It runs until `close` or the interpreter's exit. A
-    forked child cannot use a node that its parent has created, and gets `WrongContext`.
+    forked child cannot use a node that its parent has created, and gets `ConfigError`.
 
     The node shares the interpreter lock with the application. Code that holds the lock for an election
     timeout, as some C extensions do, makes the node look dead to its peers.

@@ -115,7 +115,7 @@ class Collection(Generic[S]):
     * `GroupTerminated`: the handle is closed, or the group has ended on this node.
 
     Keys and values are equal if their encodings are. Use a handle on the event loop that opened it;
-    elsewhere, awaiting one of its methods raises `WrongContext`.
+    elsewhere, awaiting one of its methods raises `ConfigError`.
 
     Attributes:
         name: The collection's name.

@@ -55,7 +55,7 @@ class Group(Generic[C, Q, R]):
     Several handles may share one running group, and they compare equal. Closing the last one stops
     the group on this node. A handle that is garbage collected counts as closed and emits a
     `ResourceWarning`. Use a handle on the event loop that joined the group. From another thread or
-    loop, its operations raise `WrongContext`.
+    loop, its operations raise `ConfigError`.
     """
 
     def __init__(self, running: RunningGroup) -> None:

@@ -11,7 +11,7 @@ import pytest
 from mosaik import Client, Network
 from mosaik._util.loops import require_loop
 from mosaik.collections import Cell
-from mosaik.errors import WrongContext
+from mosaik.errors import ConfigError
 from mosaik.machines import Counter
 from mosaik.transport import MemoryHub
 from tests.groups.fakes import KEY, fast
@@ -49,7 +49,7 @@ async def test_calls_from_another_thread_are_refused_and_leave_the_handles_usabl
             calls: list[Callable[[], object]] = [*at_once]
             calls += (partial(run_on_new_loop, call) for call in at_once + when_awaited)
             for call in calls:
-                with pytest.raises(WrongContext, match="run_coroutine_threadsafe"):
+                with pytest.raises(ConfigError, match="run_coroutine_threadsafe"):
                     await asyncio.to_thread(call)
 
             assert (await group.execute(ADD)).result == 1
@@ -73,7 +73,7 @@ async def test_client_refuses_calls_from_another_thread() -> None:
                 lambda: run_on_new_loop(client.close),
             ]
             for call in calls:
-                with pytest.raises(WrongContext):
+                with pytest.raises(ConfigError, match="outside the event loop"):
                     await asyncio.to_thread(call)
             assert (await client.execute(ADD)).result == 1
 

@@ -15,7 +15,7 @@ from typing import Any, cast
 
 from mosaik.blocking import KV, Client, Lock, Network
 from mosaik.blocking.loop import current
-from mosaik.errors import LeaseLost, WrongContext
+from mosaik.errors import ConfigError, LeaseLost
 from mosaik.machines import KeyValue
 from tests.blocking.support import ALONE, KEY, join, until
 
@@ -64,7 +64,7 @@ def fork_with_node(directory: str) -> None:
         wait_for(child)
         if (child := os.fork()) == 0:
             for use in (network.groups, group.inspect, kv.revision):
-                with suppress(WrongContext):
+                with suppress(ConfigError):
                     use()
                     raise AssertionError("the child used the node")
             with connect(address) as client:

@@ -37,7 +37,6 @@ from mosaik.errors import (
     GroupTerminated,
     LeaseLost,
     LockUnavailable,
-    WrongContext,
 )
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Revoke
@@ -229,7 +228,7 @@ def test_call_from_the_loop_raises_instead_of_waiting(client: AnyClient) -> None
     async def on_the_loop() -> int:
         return KV(client).revision()
 
-    with pytest.raises(WrongContext, match="own event loop"):
+    with pytest.raises(ConfigError, match="own event loop"):
         current().run(on_the_loop)
 
 

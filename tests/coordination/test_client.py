@@ -9,7 +9,7 @@ import pytest
 from mosaik import Client, ConsensusConfig, GroupKey, Network
 from mosaik.config import ClientsSection
 from mosaik.coordination import KV, Election, Event, Holder, Item, Lock, Put
-from mosaik.errors import Compacted, LockUnavailable, Rejected, WrongContext
+from mosaik.errors import Compacted, ConfigError, LockUnavailable, Rejected
 from mosaik.machines import KeyValue
 from mosaik.machines.events import MAX_SCANNED, EventHistory, EventPage, EventRequest
 from tests.client.member import member
@@ -95,7 +95,7 @@ async def test_acquisition_cancelled_in_any_turn_of_the_loop_leaves_nothing(
 async def test_lease_used_on_another_loop_raises_and_stays_held() -> None:
     async with member(KeyValue()) as node, Lock(node.group, "job", ttl=600) as lease:
         for call in (lease.release, lease.lost):
-            with pytest.raises(WrongContext):
+            with pytest.raises(ConfigError, match="outside the event loop"):
                 await asyncio.to_thread(asyncio.run, call())
         assert lease.is_held
 
