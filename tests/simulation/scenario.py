@@ -35,6 +35,7 @@ FAULTS: Final[Mapping[str, float]] = {
     "clock drift": 30.0,
     "clock jump": 30.0,
     "slow disk": 20.0,
+    "slow leader disk": 20.0,
     "sync failure": 20.0,
     "disk full": 30.0,
     "bit flip": 40.0,
@@ -64,7 +65,7 @@ _COORDINATION_FAULTS: Final = ("crash leader", "isolate leader", "pause leader",
 _OPTIONAL_COORDINATION_FAULTS: Final = (
     *("crash", "power failure", "shutdown", "pause", "clock drift", "slow disk"),
     *("partition", "one-way partition", "slow network", "connection reset"),
-    *("leadership transfer", "join"),
+    *("leadership transfer", "join", "slow leader disk"),
 )
 
 #: A node count that is larger than any simulated group.

@@ -11,6 +11,7 @@ import time
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Sequence
+from math import inf
 from typing import Final
 
 import msgspec
@@ -134,6 +135,8 @@ class IndexTimer:
         self._latencies = latencies
         self._started: deque[tuple[int, float]] = deque()
         self._target = 0
+        #: The seconds that the latest batch took. Infinite until one has finished.
+        self.latest = inf
 
     def start(self, index: int) -> None:
         """Start timing the entries up to ``index``, unless they are timed already."""
@@ -145,12 +148,13 @@ class IndexTimer:
         """Record the duration of each batch that ends at or before ``index``."""
         started = self._started
         while started and started[0][0] <= index:
-            self._latencies.observe(time.monotonic() - started.popleft()[1])
+            self.latest = time.monotonic() - started.popleft()[1]
+            self._latencies.observe(self.latest)
 
     def reset(self) -> None:
         """Forget the batches being timed, because their indices may be reused."""
         self._started.clear()
-        self._target = 0
+        self._target, self.latest = 0, inf
 
 
 class Activity:

@@ -92,6 +92,8 @@ log = logging.getLogger("mosaik.groups")
 
 #: The bytes of entries to verify in one turn, which is what four of the largest regular messages hold.
 _STEP_BYTES: Final = 128 * 1024
+#: A leader whose write takes this many times as long as the followers' commit hands over.
+_SLOWER: Final = 3
 
 
 class Driver:
@@ -150,6 +152,8 @@ class Driver:
             on_refused=lambda sequence: port.push(WriteRefused(sequence)),
             free_space=self._snapshots.free_space,
             on_blocked=self._on_write_blocked,
+            on_slow=self._on_write_slow,
+            election_timeout=lambda: port.settings.election_timeout,
             on_error=self._on_storage_error,
         )
         port.inbox = [Bonded(bond.remote) for bond in port.bonds]
@@ -342,6 +346,17 @@ class Driver:
 
     def _on_fetched(self, fetch: Fetch, entries: Sequence[Entry[Any]]) -> None:
         self._port.push(Fetched(fetch.first, entries))
+
+    def _on_write_slow(self, seconds: float) -> None:
+        """Transfer leadership if the followers commit without this node's disk, and much faster.
+
+        Their time counts from the append, so it is never less than their disks take. Equally slow
+        disks therefore cause no transfer, whichever of them happens to finish first.
+        """
+        view, followers = self.view, self._port.publisher.commit_timer.latest
+        is_ahead = view is not None and view.commit_index > view.applicable_index
+        if is_ahead and seconds > _SLOWER * followers:
+            self._port.resign()
 
     def _on_write_blocked(self, blocker: str) -> None:
         """Go offline and transfer leadership, because the store accepts no writes.

@@ -83,6 +83,7 @@ class CorePort:
         self.housekeeping_due = -inf
         self._reply_handlers: dict[int, Callable[[Reply], None]] = {}
         self._next_token = 1
+        self._resign_token = 0
 
     def push(self, item: Input) -> None:
         """Pass an input to the core in the next turn."""
@@ -91,8 +92,11 @@ class CorePort:
 
     def resign(self) -> None:
         """Hand leadership to another voter, if this node is the leader."""
-        if self.view is not None and self.view.is_leader:
-            self.push(TransferLeadership(self.expect(lambda reply: None)))
+        # A second request would restart the transfer, which would then never try another target.
+        is_resigning = self._resign_token in self._reply_handlers
+        if self.view is not None and self.view.is_leader and not is_resigning:
+            self._resign_token = self.expect(lambda reply: None)
+            self.push(TransferLeadership(self._resign_token))
 
     def on_request(self) -> None:
         """Schedule a turn for a command or query that was just queued."""

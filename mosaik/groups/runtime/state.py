@@ -121,7 +121,7 @@ class StatePublisher:
         self._campaign_term = 0
         #: The cluster that the node belonged to at its start, or has joined since.
         self._cluster_id: bytes | None = None
-        self._commit_timer = IndexTimer(activity.commit_latency)
+        self.commit_timer = IndexTimer(activity.commit_latency)
         self._apply_timer = IndexTimer(activity.apply_latency)
 
     def publish(self, view: View, *, write_blocker: str = "") -> None:
@@ -151,8 +151,8 @@ class StatePublisher:
         if state.log.value != (view.last_term, view.last_index):
             state.log.set(Cursor(view.last_term, view.last_index))
         if view.is_leader:
-            self._commit_timer.start(view.last_index)
-            self._commit_timer.finish(view.commit_index)
+            self.commit_timer.start(view.last_index)
+            self.commit_timer.finish(view.commit_index)
         # A core that was rebuilt from the store relearns the commit index; do not regress meanwhile.
         if view.commit_index > state.commit_index:
             state.commit_index = view.commit_index
@@ -174,7 +174,7 @@ class StatePublisher:
 
     def _record_leader(self, view: View) -> None:
         (previous, previous_term), self._leadership = self._leadership, (view.leader, view.term)
-        self._commit_timer.reset()
+        self.commit_timer.reset()
         if view.leader is not None:
             leader = short(view.leader.peer)
             name = f"this node ({leader})" if view.is_leader else leader

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from mosaik.consensus import View
 from mosaik.groups.bonds.bootstrap_guard import format_some
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.log.io import slow_write_timeout
 from mosaik.groups.runtime.state import LAG_SECONDS
 from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
 from mosaik.primitives.ids import short
@@ -88,6 +89,11 @@ CATALOG: Final = {
         "A write to this node's store failed, and the store may not survive a failed sync. Commands "
         "are committed only when a voter with a trusted store has them too.",
         "Move the log to a new store with `mosaik log copy`. The node's log has the details.",
+    ),
+    "store_slow": (
+        "warning",
+        "The latest write to the store took more than {seconds:g} s.",
+        "Check the disk or the database server. A leader hands over if the others are much faster.",
     ),
     "snapshot_failed": (
         "warning",
@@ -167,6 +173,8 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         return
     if blocker := running.state.write_blocker:
         yield problem(blocker)
+    elif running.port.log_io is not None and running.port.log_io.is_slow:
+        yield problem("store_slow", seconds=slow_write_timeout(running.settings.election_timeout))
     if view.quarantined:
         yield problem("quarantined")
     if view.lost:

@@ -16,6 +16,7 @@ from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.group import Group
 from mosaik.groups.results import AppliedRange, Consistency, Pending
+from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.io import LogIO, WriteOutcome
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.machine import apply as applier
@@ -352,10 +353,10 @@ def repair_requests_are_ignored(patch: pytest.MonkeyPatch) -> None:
 def leader_with_hung_disk_does_not_step_down(patch: pytest.MonkeyPatch) -> None:
     """The followers commit without it, while its unwritten entries pile up in memory."""
 
-    def on_stall(log_io: LogIO) -> None:
+    def on_write_slow(driver: Driver, seconds: float) -> None:
         """Keep waiting for the write."""
 
-    patch.setattr(LogIO, "_on_stall", on_stall)
+    patch.setattr(Driver, "_on_write_slow", on_write_slow)
 
 
 @bug(

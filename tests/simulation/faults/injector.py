@@ -70,6 +70,7 @@ class FaultInjector:
             "clock drift": lambda record: self._clock_drift(world.random_node(), record),
             "clock jump": lambda record: self._clock_jump(world.random_node(), record),
             "slow disk": self._slow_disk,
+            "slow leader disk": self._slow_leader_disk,
             "sync failure": self._sync_failure,
             "disk full": self._disk_full,
             "bit flip": self._bit_flip,
@@ -334,10 +335,16 @@ class FaultInjector:
     # -- disks --------------------------------------------------------------------------------------
 
     def _slow_disk(self, record: _Record) -> None:
-        node = self._world.random_node()
+        self._slow_down(self._world.random_node(), record, 0.05)
+
+    def _slow_leader_disk(self, record: _Record) -> None:
+        """Make the leader's writes slow enough that it hands over."""
+        self._slow_down(self._world.random_leader(), record, 0.6)
+
+    def _slow_down(self, node: SimNode | None, record: _Record, least: float) -> None:
         if node is not None:
             record()
-            node.disk.commit_seconds = (0.05, self._rng.uniform(0.1, 1.0))
+            node.disk.commit_seconds = (least, least + self._rng.uniform(0.05, 0.95))
 
             def recover() -> None:
                 node.disk.commit_seconds = NORMAL_COMMIT_SECONDS

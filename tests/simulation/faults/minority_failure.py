@@ -111,4 +111,4 @@ def _hang_disks(_: World, nodes: Sequence[SimNode]) -> _Undo:
 
 
 #: For failures that the leader's process survives: virtual seconds from the failover to its step-down.
-_STEP_DOWN_TIMEOUTS: Final = {_isolate: 0.75, _hang_disks: 1.5 * WRITE_STALL_TIMEOUT}
+_STEP_DOWN_TIMEOUTS: Final = {_isolate: 0.75, _hang_disks: 2.0}

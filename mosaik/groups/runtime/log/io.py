@@ -1,11 +1,19 @@
-"""The driver's reads and writes on an open log, including the handling of a full or stalled disk."""
+"""The driver's reads and writes on an open log, including the handling of a full or slow disk.
+
+Theory of operation
+-------------------
+A node applies only what its own store holds, so a leader with a slow disk delays all its callers even
+while the followers commit. A write is *slow* after `slow_write_timeout`. The node reports that, and the
+driver hands leadership over if the followers are much faster. A write is *stalled* after
+`WRITE_STALL_TIMEOUT`. The node then refuses commands.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Any, Final, Protocol
 
 from mosaik._util.pacing import Backoff
@@ -24,6 +32,15 @@ _MAX_BACKOFF: Final = 5.0
 #: reports no error for that. Without this limit, the leader would stay in office while its log
 #: grows in memory and its own callers wait forever.
 WRITE_STALL_TIMEOUT: Final = 10.0
+#: Seconds that a healthy disk may take for a sync under load.
+_MIN_SLOW_WRITE: Final = 0.5
+#: Seconds for which a slow write is reported if no other write follows.
+_SLOW_REPORT: Final = 60.0
+
+
+def slow_write_timeout(election_timeout: float) -> float:
+    """Return when a write is slow: so early that a handover ends before an election would have."""
+    return min(max(election_timeout / 2, _MIN_SLOW_WRITE), WRITE_STALL_TIMEOUT)
 
 
 class AsyncLog(Protocol):
@@ -50,6 +67,7 @@ class LogIO:
             The write then counts as slow, and blocks the node only after `WRITE_STALL_TIMEOUT`.
         on_blocked: Called with `blocker` each time a write finds the disk full otherwise, and
             periodically while one is stalled.
+        on_slow: Called with the age of a write in seconds, periodically while it is slow.
     """
 
     def __init__(
@@ -62,6 +80,8 @@ class LogIO:
         on_refused: Callable[[int], None],
         free_space: Callable[[], bool],
         on_blocked: Callable[[str], None],
+        on_slow: Callable[[float], None],
+        election_timeout: Callable[[], float],
         on_error: Callable[[StorageError], None],
     ) -> None:
         self._activity = activity
@@ -71,11 +91,15 @@ class LogIO:
         self._on_refused = on_refused
         self._free_space = free_space
         self._on_blocked = on_blocked
+        self._on_slow = on_slow
+        self._election_timeout = election_timeout
         self._on_error = on_error
         self._detached = False
-        #: The loop time at which the write in progress counts as stalled; None if there is no write.
-        self._stalls_at: float | None = None
-        self._stall_timer: asyncio.TimerHandle | None = None
+        #: The loop time at which the write in progress began; None if there is no write.
+        self._started_at: float | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        #: The loop time at which the latest slow write began, and until which it is reported.
+        self._slow_write, self._slow_until = -inf, -inf
         #: The sequence number of the refused write, and the timer for its retry.
         self._retry: tuple[int, asyncio.TimerHandle] | None = None
         self._backoff = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
@@ -85,29 +109,33 @@ class LogIO:
         #: The same as the code of a `Problem`: ``disk_full`` or ``store_stalled``.
         self.blocker = ""
 
+    @property
+    def is_slow(self) -> bool:
+        """True from a slow write until a fast one completes."""
+        return self._loop.time() < self._slow_until
+
     def detach(self) -> None:
         self._detached = True
-        if self._stall_timer is not None:
-            self._stall_timer.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
 
     def write(self, write: Persist) -> None:
         """Make a step's batch durable. If the disk is full, have the core retry after a pause."""
         if self._detached:
             return
         # One timer serves all writes: setting and cancelling one for each would cost more.
-        self._stalls_at = self._loop.time() + WRITE_STALL_TIMEOUT
-        if self._stall_timer is None:
-            self._stall_timer = self._loop.call_at(
-                self._stalls_at, self._on_stall_timer, self._stalls_at
-            )
-        started_at = time.monotonic()
+        self._started_at = started_at = self._loop.time()
+        if self._timer is None:
+            self._watch(started_at, started_at)
 
         def done(error: WriteOutcome) -> None:
-            self._stalls_at = None
+            self._started_at = None
             if self._detached:
                 return
             if error is None:
-                self._activity.sync_latency.observe(time.monotonic() - started_at)
+                self._activity.sync_latency.observe(self._loop.time() - started_at)
+                if started_at != self._slow_write:
+                    self._slow_until = -inf
                 self._full_since = None
                 self._backoff.reset()
                 if self.write_error:
@@ -138,23 +166,27 @@ class LogIO:
             timer.cancel()
             self._on_refused(sequence)
 
-    def _on_stall_timer(self, set_for: float) -> None:
-        self._stall_timer = None
-        if self._stalls_at is None:
-            return
-        is_stalled = self._stalls_at <= set_for
-        if is_stalled:
-            self._stalls_at = self._loop.time() + WRITE_STALL_TIMEOUT
-        self._stall_timer = self._loop.call_at(
-            self._stalls_at, self._on_stall_timer, self._stalls_at
-        )
-        if is_stalled:
-            self._on_stall()
+    def _watch(self, started_at: float, since: float) -> None:
+        due = since + slow_write_timeout(self._election_timeout())
+        self._timer = self._loop.call_at(due, self._on_timer, started_at)
 
-    def _on_stall(self) -> None:
-        self._set_blocked(
-            "store_stalled", f"a write has not returned for {WRITE_STALL_TIMEOUT:g} s"
-        )
+    def _on_timer(self, watched: float) -> None:
+        self._timer, started_at, now = None, self._started_at, self._loop.time()
+        if started_at is None:
+            return
+        if started_at != watched:
+            self._watch(started_at, started_at)
+            return
+        self._watch(started_at, now)
+        if not self.is_slow:
+            message = f"a write to the store has taken more than {now - started_at:.1f} s"
+            self._activity.record("store_slow", message, logging.WARNING)
+        self._slow_write, self._slow_until = started_at, now + _SLOW_REPORT
+        if now - started_at >= WRITE_STALL_TIMEOUT:
+            reason = f"a write has not returned for {WRITE_STALL_TIMEOUT:g} s"
+            self._set_blocked("store_stalled", reason)
+        else:
+            self._on_slow(now - started_at)
 
     def _set_blocked(self, blocker: str, reason: str) -> None:
         if not self.write_error:

@@ -48,6 +48,8 @@ def test_write_stalls_a_whole_timeout_after_its_own_start() -> None:
         on_refused=lambda _: None,
         free_space=lambda: False,
         on_blocked=blocked.append,
+        on_slow=lambda _: None,
+        election_timeout=lambda: 2 * WRITE_STALL_TIMEOUT,
         on_error=lambda _: None,
     )
     log_io.write(Persist(1, WriteBatch()))
