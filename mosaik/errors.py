@@ -43,7 +43,6 @@ MosaikError
 │   └── GroupTerminated           the group has stopped on this node
 ├── Rejected                      the state machine refused a command or query; the group continues
 │   ├── IdempotencyConflict       the idempotency key was used for a different command
-│   ├── IdempotencyKeysFull       the group cannot remember another idempotency key yet
 │   └── OutOfRange                a collection has no such index, or nothing to pop
 └── InternalError                 an invariant is broken: a bug in mosaik
 ```
@@ -75,7 +74,6 @@ __all__ = [
     "GroupMismatch",
     "GroupTerminated",
     "IdempotencyConflict",
-    "IdempotencyKeysFull",
     "InternalError",
     "InvalidBatch",
     "InvalidSnapshot",
@@ -485,10 +483,6 @@ class Rejected(MosaikError):
 
 class IdempotencyConflict(Rejected):
     """The idempotency key was used for a different command. This command was not applied."""
-
-
-class IdempotencyKeysFull(Rejected):
-    """The group remembers as many idempotency keys as it can. The command was not applied."""
 
 
 class OutOfRange(Rejected, IndexError):

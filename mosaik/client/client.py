@@ -249,6 +249,7 @@ class Client(Generic[C, Q, R]):
             timeout: The time after which to give up. Defaults to the client's timeout.
             idempotency_key: Makes the call safe to repeat, also from another process. For 24 hours,
                 a repeat is not applied, and gets the first index and result, or its rejection.
+                While the group remembers 500,000 keys, a new one raises `Offline`.
 
         Returns:
             The command's log index, with the state machine's result as ``.result``.
@@ -256,7 +257,6 @@ class Client(Generic[C, Q, R]):
         Raises:
             Rejected: The state machine refused the command.
             IdempotencyConflict: The key was used for a different command.
-            IdempotencyKeysFull: The key is new, and the group already remembers 500,000.
             VersionNotInForce: The command needs a newer machine version. It was not applied.
             CodecError: The command is not of the machine's command type, or is too large.
             Offline: The command was not applied. Retrying is safe. The call itself raises it if

@@ -393,6 +393,8 @@ class Dispatcher:
                 f"the command was applied at index {reply.index}; do not repeat it. But {error}",
                 index=reply.index,
             )
+        elif isinstance(error, Offline):
+            error.commands = [call.value]
         elif call.is_in_doubt and not reply.index:
             # This member refused the command, but another may have accepted an earlier attempt.
             error = self._failure(call, str(error))

@@ -99,21 +99,29 @@ def check_log(
     """Check a stored log.
 
     Each acknowledged command must appear exactly once, at the acknowledged index. A command with an
-    unknown outcome may appear at most once. Pruned commands are left to `check_state` and
-    `check_results`.
+    unknown outcome may appear at most once. A retry under the same sequence number does not count.
+    Pruned commands are left to `check_state` and `check_results`.
     """
     commands = [entry for entry in log if entry.kind is EntryKind.COMMAND]
-    counts = Counter(entry.command.key for entry in commands)
-    indices = {entry.command.key: entry.index for entry in commands}
+    keys = {entry.index: entry.command.key for entry in commands}
+    numbered = {(keys[entry.index], _number(entry)) for entry in commands}
+    counts = Counter(key for key, _ in numbered)
     pruned = _pruned_index(log)
-    missing = {key for key, at in ledger.acknowledged.items() if counts[key] != int(at > pruned)}
+    retried = {
+        keys[entry.index] for entry in commands if entry.session
+    }  # Perhaps of a pruned entry.
+    missing = {
+        key
+        for key, at in ledger.acknowledged.items()
+        if counts[key] != int(at > pruned or key in retried)
+    }
     findings.add(
         f"{where}, log", "acknowledged commands not present exactly once", missing, lost=True
     )
     moved = {
         key
-        for key, index in ledger.acknowledged.items()
-        if key in indices and indices[key] != index
+        for key, at in ledger.acknowledged.items()
+        if counts[key] and at > pruned and keys.get(at) != key
     }
     findings.add(f"{where}, log", "acknowledged commands at another index", moved, lost=True)
     duplicated = {key for key in ledger.unknown if counts[key] > 1}
@@ -121,8 +129,13 @@ def check_log(
         f"{where}, log", "commands with unknown outcome present more than once", duplicated
     )
     findings.add(
-        f"{where}, log", "commands that were never sent", indices.keys() - ledger.sent.keys()
+        f"{where}, log", "commands that were never sent", counts.keys() - ledger.sent.keys()
     )
+
+
+def _number(entry: Entry[Any]) -> object:
+    header = entry.session
+    return entry.index if header is None else (header.session, header.sequence)
 
 
 def _pruned_index(log: Sequence[Entry[Any]]) -> int:

@@ -170,6 +170,7 @@ class Group(Generic[C, Q, R]):
             timeout: The time after which to give up. Defaults to five times ``forward_timeout``.
             idempotency_key: Makes the call safe to repeat, also from another process. For 24 hours,
                 a repeat is not applied, and gets the first index and result, or its rejection.
+                While the group remembers 500,000 keys, a new one raises `Offline`.
 
         Returns:
             The command's log index, with the state machine's result as ``.result``.
@@ -177,7 +178,6 @@ class Group(Generic[C, Q, R]):
         Raises:
             Rejected: The state machine refused the command.
             IdempotencyConflict: The key was used for a different command.
-            IdempotencyKeysFull: The key is new, and the group already remembers 500,000.
             VersionNotInForce: The command needs a newer machine version. It was not applied.
             CodecError: The command is not of the machine's command type, is too large, or is nested
                 too deeply.

@@ -211,7 +211,8 @@ class StateMachine(ABC, Generic[C, Q, R]):
 
         Returns:
             One result per command, in the same order. The result of a refused command is its
-            `Rejected`. Raising it would leave the rest of the batch unapplied, and stops the node.
+            `Rejected`. Raising it would leave the rest of the batch unapplied, and stops the node. A
+            later command must not modify a result, which is cached for retries after the whole batch.
         """
         results: list[R | Rejected] = []
         for command, context in commands:
@@ -292,8 +293,8 @@ class StateMachine(ABC, Generic[C, Q, R]):
 
         * It continues after that command.
         * It rebuilds the machine with `restore` or `reset` and a replay. That happens if the newest
-          snapshot is ahead of the machine, if that snapshot or the log's tail is corrupt, or if a session
-          has not acknowledged the result of a command that followed the snapshot.
+          snapshot is ahead of the machine, if that snapshot or the log's tail is corrupt, or if a client
+          or an idempotency key may still need the result of a command that followed the snapshot.
         * It stops the group with `StorageMismatch` and leaves the machine untouched, if the log ends
           before that command or has a different entry in its place.
 

@@ -159,14 +159,14 @@ async def test_isolated_leader_serves_no_command_and_no_strong_query(world: Worl
         await pending
     assert unknown.value.commands == [Counter.Increment(100)]
     with pytest.raises(Offline):
-        await old.execute(Counter.Increment(1000))
+        await old.execute(Counter.Increment(1000), timeout=0.5)
     world.hub.heal()
     await old.when().committed().reaches(rest[0].committed)
     assert await old.query(Counter.Value(), Consistency.STRONG) == 1
     await close_all(groups)
 
 
-async def test_truncated_command_fails_with_offline(world: World) -> None:
+async def test_truncated_command_is_retried(world: World) -> None:
     nodes, groups = await formed(world)
     leader = next(i for i, node in enumerate(nodes) if node.peer == groups[0].leader)
     rest = [group for i, group in enumerate(groups) if i != leader]
@@ -177,9 +177,7 @@ async def test_truncated_command_fails_with_offline(world: World) -> None:
     await changed
     await settle(rest)
     world.hub.heal()
-    with pytest.raises(Offline):
-        await pending
-    assert await old.query(Counter.Value(), Consistency.STRONG) == 0
+    assert (await pending).result == await old.query(Counter.Value(), Consistency.STRONG) == 100
     await close_all(groups)
 
 

@@ -8,8 +8,15 @@ from typing import Any
 
 import pytest
 
-from mosaik import ConfigError, Consistency, IdempotencyConflict, Offline, OutcomeUnknown
-from mosaik.groups.runtime.machine import session_table
+from mosaik import (
+    ConfigError,
+    Consistency,
+    IdempotencyConflict,
+    Offline,
+    OutcomeUnknown,
+)
+from mosaik.errors import ResultUnavailable
+from mosaik.groups.runtime.machine import idempotency, session_table
 from mosaik.machines import Counter
 from tests.client.processes import with_clients
 from tests.coordination.cluster import AnyGroup, Cluster, simulated
@@ -146,6 +153,27 @@ def test_idempotency_key_holds_across_handles_and_restarts() -> None:
         with pytest.raises(ConfigError, match="idempotency_key"):
             add(cluster, node, 1, idempotency_key="")
         assert process.run(lambda client: client.execute(ADD(1))).result == 6
+
+
+def test_new_key_in_a_full_table_is_offline_and_a_dropped_result_is_unavailable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for name, limit in (("MAX_KEYS", 2), ("MAX_RESULT_BYTES", 1), ("_SMALL_RESULT", 0)):
+        monkeypatch.setattr(idempotency, name, limit)
+    with with_clients() as (cluster, clients):
+        node, process = cluster.followers[0], clients.new()
+        calls: list[Callable[[str], Any]] = [
+            lambda key: cluster.finish(add(cluster, node, 1, idempotency_key=key)),
+            lambda key: process.run(lambda client: client.execute(ADD(1), idempotency_key=key)),
+        ]
+        assert [calls[0]("a").result, calls[1]("b").result] == [1, 2]
+        for call in calls:
+            with pytest.raises(Offline, match="already remembers 2") as full:
+                call("c")
+            assert full.value.commands == [ADD(1)]
+            with pytest.raises(ResultUnavailable, match="do not repeat"):
+                call("a")
+        assert value(cluster, node) == 2
 
 
 @pytest.mark.parametrize("consistency", Consistency)

@@ -78,7 +78,7 @@ async def test_problems_escalate_as_voters_crash(world: World) -> None:
     with pytest.raises(OutcomeUnknown):
         await uncommitted
     with pytest.raises(Offline):
-        await leader.execute_many([ONE, ONE])
+        await leader.execute_many([ONE, ONE], timeout=0.5)
     counters = (await leader.inspect()).activity.counters
     assert (counters.proposals_unknown, counters.proposals_rejected) == (1, 2)
     await close_all([group for _, _, group in replicas])

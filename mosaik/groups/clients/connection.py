@@ -65,6 +65,7 @@ from mosaik.groups.clients.wire import (
 )
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.machine.idempotency import KeysFull
 from mosaik.groups.runtime.machine.session_table import CachedResult, Skipped
 from mosaik.groups.runtime.requests.request import Outcomes
 from mosaik.machines.events import EventPage
@@ -274,6 +275,9 @@ class ClientConnection:
             result, index = result.result, result.applied_at
         if isinstance(result, UnavailableResult):
             self._reply(id_, Outcome.NO_RESULT, b"", index)
+        elif isinstance(result, KeysFull):
+            error = self._group.outcomes.encode_error(Offline(str(result)))
+            self._reply(id_, Outcome.ERROR, error, index)
         elif result is Skipped.NO_SESSION:
             self._reply(id_, Outcome.NO_SESSION, self._host.applier.sessions.epoch.to_bytes(8))
         elif result is Skipped.OUT_OF_ORDER:

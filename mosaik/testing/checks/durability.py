@@ -142,6 +142,6 @@ def _describe(entry: Entry[Any]) -> str:
 
 
 def _is_command(entry: Entry[Any]) -> bool:
-    """Return True for an application command. Session open and close entries have the same kind."""
+    """Return True for an application command. An entry that closes a session has the same kind."""
     header = entry.session
     return entry.kind is EntryKind.COMMAND and (header is None or header.op is SessionOp.COMMAND)

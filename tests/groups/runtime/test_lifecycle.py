@@ -260,7 +260,7 @@ async def test_commands_fail_with_reason_while_disk_is_full(world: World) -> Non
     with pytest.raises(OutcomeUnknown, match="this node's store cannot be written"):
         await taken
     with pytest.raises(Offline, match="this node's store cannot be written: planted by the test"):
-        await group.execute(Counter.Increment(1))
+        await group.execute(Counter.Increment(1), timeout=0.5)
     full.left = 0
     await group.when().online()
     assert (await group.execute(Counter.Increment(1))).result == 2  # The unknown one was applied.

@@ -108,5 +108,5 @@ async def test_new_command_without_a_leader_is_offline(nodes: Nodes) -> None:
     group = node.start(V2(), bootstrap_expect=2)
     group._running.requests._reads.timeout = 0.05
     with pytest.raises(Offline):
-        await group.execute(Clear())
+        await group.execute(Clear(), timeout=0.2)
     assert group._running.requests.commands_pending == 0

@@ -15,7 +15,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from mosaik.errors import IdempotencyConflict, IdempotencyKeysFull, Rejected
+from mosaik.errors import IdempotencyConflict, Rejected
 from mosaik.primitives.session_header import KEY_SIZE
 
 #: How long a key or an unused session is kept, in milliseconds of log time: one day.
@@ -26,6 +26,10 @@ MAX_RESULT_BYTES: Final = 4 * 1024 * 1024
 #: A result up to this size is exempt from that limit, and stays as long as its key.
 _SMALL_RESULT: Final = 256
 _EXPIRED_AT_ONCE: Final = 16
+
+
+class KeysFull(Rejected):
+    """The refusal of a new key. It is cached as a rejection, and its caller gets `Offline`."""
 
 
 class KeyRecord(Struct, frozen=True, array_like=True, tag=2, gc=False):
@@ -58,7 +62,7 @@ class KeyTable:
             self._remove(hashes[:KEY_SIZE])
             return None
         if record is None and len(self._records) >= MAX_KEYS:
-            return IdempotencyKeysFull(
+            return KeysFull(
                 f"not applied: the group already remembers {MAX_KEYS} idempotency keys of the last "
                 "24 hours. Retry when older keys have expired, or execute the command without a key"
             )

@@ -44,7 +44,6 @@ from math import inf
 from typing import Any, Final
 
 from mosaik.errors import MosaikError
-from mosaik.groups.runtime.activity import Counters
 from mosaik.groups.runtime.port import LeaderTerm
 from mosaik.groups.runtime.requests.queue import Batch, CommandQueue, Span
 from mosaik.groups.runtime.requests.request import Request
@@ -66,9 +65,8 @@ class InFlight:
     is in commands, ``size`` in bytes, and ``size_unanswered`` is the part that awaits a reply.
     """
 
-    def __init__(self, queue: CommandQueue, timeout: float, counters: Counters) -> None:
+    def __init__(self, queue: CommandQueue, timeout: float) -> None:
         self._queue = queue
-        self._counters = counters
         self.timeout = timeout
         self.count = self.size = self.size_unanswered = 0
         #: The batches that await a reply, and the accepted ones. Both are in the order of sending.
@@ -153,6 +151,8 @@ class InFlight:
             self._release(batch)
             self._queue.take_back(batch, reason)
         else:
+            for request, _ in batch.spans:
+                request.is_refused = not retry
             self._reject_batches([batch], reason)
             self._fail_later(batch, "an earlier command failed")
 
@@ -220,7 +220,6 @@ class InFlight:
             if at < 0 or not is_own_term:
                 self._fail_superseded(0)
                 return
-            self._counters.proposals_applied += min(high - at, batch.count - batch.applied_count)
             spans = batch.spans
             while spans and at < high:
                 request, commands = spans[0]
@@ -310,7 +309,6 @@ class InFlight:
         """Reject the queued commands, and so also the batches that were sent after a returned one."""
         for batch in self._sent:
             batch.must_fail = batch.must_fail or self._queue.has_returned_before(batch)
-        self._counters.proposals_rejected += self._queue.count
         for request in self._queue.take_all():
             request.reject(reason)
 
@@ -323,14 +321,12 @@ class InFlight:
         remaining = [span for batch in batches for span in batch.spans]
         for request, count in remaining:
             request.rejected += count
-            self._counters.proposals_rejected += count
         for request, _ in remaining:
             request.reject(reason)
         for batch in batches:
             self._release(batch)
 
     def _mark_unknown(self, batch: Batch, reason: str) -> None:
-        self._counters.proposals_unknown += batch.count - batch.applied_count
         self._release(batch)
         for request, _ in batch.spans:
             request.mark_unknown(reason)

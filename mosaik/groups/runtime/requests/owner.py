@@ -45,9 +45,8 @@ class Requests:
         self._gate = host.gate
         self._loop = asyncio.get_running_loop()
         self.codec: Final = CommandCodec(host.machine)
-        counters = port.activity.counters
-        self._queue = CommandQueue(counters)
-        self._in_flight = InFlight(self._queue, port.settings.forward_timeout, counters)
+        self._queue = CommandQueue(port.activity.counters)
+        self._in_flight = InFlight(self._queue, port.settings.forward_timeout)
         self._batcher = Batcher(self._queue, self._in_flight, self._dispatch)
         self._session = OwnSession(host.applier.sessions, self._enqueue, port.on_request)
         self._reads = ReadQueue(host.gate.query, port.settings.query_timeout, self._loop.call_soon)
@@ -237,6 +236,7 @@ class Requests:
             session.retry()
         if session.executions:
             session.advance(now, self._queue.hold_reason)
+            self._queue.drop_withdrawn()
             if not self._applier.sessions.epoch and not self._in_flight.count:
                 leadership = (
                     None  # No session can begin before the cluster's first entry is applied.

@@ -108,7 +108,7 @@ class CommandQueue:
 
         It raises if the queue is full, because a failed future would not stop a caller that never awaits.
         """
-        count = len(request.payloads)
+        count, request.counters = len(request.payloads), self._counters
         if self.count >= MAX_QUEUED_COMMANDS or self.size >= MAX_QUEUED_BYTES:
             self._counters.proposals_rejected += count
             raise Offline(
@@ -120,7 +120,6 @@ class CommandQueue:
             # The request's own size is not considered. Otherwise a small request could overtake a
             # large one that was rejected.
             if self._held >= MAX_HELD or self._held_bytes >= MAX_HELD_BYTES:
-                self._counters.proposals_rejected += count
                 request.reject(f"too many commands are waiting for a leader ({self.hold_reason})")
                 return False
             self._held += count

@@ -29,6 +29,7 @@ from mosaik.errors import (
     VersionNotInForce,
 )
 from mosaik.groups.results import Pending, resolve_batch
+from mosaik.groups.runtime.activity import Counters
 from mosaik.primitives.position import Applied, Index, IndexRange
 
 #: The most commands in a batch. A leader can append this many in one turn without stalling its loop.
@@ -38,7 +39,7 @@ MAX_BATCH_BYTES: Final = 512 * 1024
 #: Commands to validate in one turn of the event loop. This takes less than half a millisecond.
 VALIDATED_PER_TURN: Final = 1024
 #: The results that a call raises.
-_REFUSALS: Final = (Rejected, VersionNotInForce, ResultUnavailable)
+_REFUSALS: Final = (Rejected, VersionNotInForce, ResultUnavailable, Offline)
 
 
 def count_fitting(payloads: Sequence[bytes], start: int, commands: int, size: int) -> int:
@@ -83,6 +84,11 @@ class Request:
     wrap: Callable[[int, list[bytes]], list[bytes]] | None = None
     #: True if the queue must send no more of it.
     is_withdrawn = False
+    #: True if the leader has refused it for a reason that does not pass.
+    is_refused = False
+    #: Counts the outcomes, and how many it has counted. The attempts of a session have none.
+    counters: Counters | None = None
+    _counted = 0
     #: Why the request was rejected, or has an unknown outcome.
     reason = ""
 
@@ -156,6 +162,9 @@ class Request:
 
     def on_applied(self, first: int, results: Sequence[Any]) -> None:
         """Record that this node's state machine applied the next commands from index ``first`` on."""
+        if self.counters is not None and self._counted < len(self.payloads):
+            self.counters.proposals_applied += len(results)
+            self._counted += len(results)
         if not self.is_feed:
             self.first = self.first or first
             self._settle(Outcomes(self.settled, self.settled + len(results), first, results))
@@ -166,15 +175,23 @@ class Request:
             # Some commands may be in the log, so `Offline` would be false for the request as a whole.
             self.mark_unknown(f"only a part of the batch was rejected ({reason})")
         else:
+            if self.counters is not None:
+                self.counters.proposals_rejected += self._count_rest()
             self.reason, message = reason, f"not applied: {reason}. Retrying is safe"
             self._fail(lambda commands: Offline(message, commands))
 
     def mark_unknown(self, reason: str) -> None:
+        if self.counters is not None:
+            self.counters.proposals_unknown += self._count_rest()
         self.reason = reason
         message = (
             f"outcome unknown: {reason}. The command may have been applied; check before retrying"
         )
         self._fail(lambda commands: OutcomeUnknown(message, commands))
+
+    def _count_rest(self) -> int:
+        counted, self._counted = self._counted, len(self.payloads)
+        return self._counted - counted
 
     def fail(self, error: Callable[[], MosaikError]) -> None:
         self._fail(lambda _: error())

@@ -27,6 +27,7 @@ from typing import Any, Final
 
 from mosaik.errors import MosaikError, Offline, OutcomeUnknown
 from mosaik.groups.results import result_unavailable
+from mosaik.groups.runtime.machine.idempotency import KeysFull
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable, Skipped
 from mosaik.groups.runtime.requests.request import Outcomes, Request
 from mosaik.machines.values.result_codec import UnavailableResult
@@ -171,6 +172,8 @@ class OwnSession:
             error = outcomes.error(())
             if isinstance(error, Offline | OutcomeUnknown):
                 self._on_failure(execution, attempt.reason, isinstance(error, OutcomeUnknown))
+                if attempt.is_refused:
+                    self._give_up(execution, attempt.reason)
             else:
                 request.fail(partial(outcomes.error, ()))
         skip = max(0, request.settled - offset - outcomes.start)
@@ -180,6 +183,8 @@ class OwnSession:
                 break
             if not isinstance(outcome, CachedResult):
                 request.on_applied(index, [outcome])
+            elif isinstance(outcome.result, KeysFull):
+                request.on_applied(index, [Offline(str(outcome.result), request.commands)])
             elif isinstance(outcome.result, UnavailableResult):
                 request.on_applied(outcome.applied_at, [result_unavailable(outcome.applied_at)])
             else:

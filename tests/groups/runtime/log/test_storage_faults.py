@@ -95,7 +95,7 @@ async def test_leader_reopens_store_after_failed_write_and_keeps_bonds(world: Wo
     await close_all(groups)
 
 
-async def test_command_in_failed_write_is_not_acknowledged(world: World) -> None:
+async def test_command_in_failed_write_is_acknowledged_only_after_its_retry(world: World) -> None:
     node = await world.node()
     store = FakeStore()
     group = join(node, store)
@@ -103,11 +103,9 @@ async def test_command_in_failed_write_is_not_acknowledged(world: World) -> None
     fault = Fault(store, StoragePoisoned)
     lost = group.execute(Counter.Increment(100))
     await fault.hit.wait()
-    with pytest.raises(Offline):  # The next term's first entry takes its index.
-        await lost
-    await group.when().online()
+    assert (await lost).result == 100  # The retry, after the store was reopened.
     assert store.openings == 2
-    assert (await group.execute(Counter.Increment(1))).result == 1  # Without the failed write.
+    assert (await group.execute(Counter.Increment(1))).result == 101
     await group.close()
 
 
@@ -179,9 +177,7 @@ async def test_planted_bug_retrying_permanent_error_serves_on_mismatched_store(
     group = join(node, store)
     await group.when().online()
     Fault(store, StorageMismatch)
-    with pytest.raises(Offline):  # Decided after the store is reopened.
-        await asyncio.wait_for(group.execute(Counter.Increment(1)), 10)
-    await asyncio.wait_for(group.when().online(), 10)
+    await group.execute(Counter.Increment(1), timeout=10)  # Retried after the store is reopened.
     assert store.openings == 2
     await group.close()
 
@@ -281,12 +277,12 @@ async def test_leader_with_stalled_disk_transfers_leadership(
     stores[leader].gate.clear()
     try:
         changed = groups[leader].when().leader_changed()
-        pending = groups[leader].execute(Counter.Increment(1))
+        pending = groups[leader]._requests.execute(Counter.Increment(1))  # One attempt.
         with pytest.raises(OutcomeUnknown, match="has not returned"):
             await pending
         await asyncio.wait_for(changed, 5)
         with pytest.raises(Offline, match="has not returned"):
-            await groups[leader].execute(Counter.Increment(1))
+            await groups[leader].execute(Counter.Increment(1), timeout=0.5)
         await groups[leader - 1].execute(Counter.Increment(1))
     finally:
         stores[leader].gate.set()
@@ -311,7 +307,7 @@ async def test_leader_with_full_disk_refuses_forwarded_commands(world: World) ->
         return_exceptions=True,
     )
     with pytest.raises(Offline, match="cannot write"):
-        await observer.execute(Counter.Increment(100))
+        await observer.execute(Counter.Increment(100), timeout=0.5)
     full.left = 0
     await group.when().online()
     assert await group.query(Counter.Value()) < 100
@@ -365,11 +361,8 @@ async def test_unreachable_store_is_retried_beyond_failure_limit(
     await group.when().online()
     monkeypatch.setattr(store, "log", unavailable)
     Fault(store, StoragePoisoned)
-    with pytest.raises((Offline, OutcomeUnknown)):
-        await group.execute(Counter.Increment(1))
-    await back.wait()
-    await group.when().online()
-    assert (await group.execute(Counter.Increment(1))).result >= 1
+    assert (await group.execute(Counter.Increment(1), timeout=30)).result == 1
+    assert back.is_set()
     await group.close()
 
 
@@ -439,7 +432,7 @@ async def test_accepted_command_is_outcome_unknown_when_new_member_loses_its_log
     store.fail = fail
     second = join(newcomer, store, config)
     await until(lambda: second.leader is not None)
-    pending = second.execute(Counter.Increment(100))
+    pending = second._requests.execute(Counter.Increment(100))  # A session would wait for the log.
     await until(writing.is_set)
     await until(lambda: first._running.machine.query(Counter.Value()) == 100)
     world.hub.separate(leader.peer, newcomer.peer)

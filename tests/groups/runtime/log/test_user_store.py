@@ -12,8 +12,6 @@ from mosaik import Consistency, GroupKey, Network
 from mosaik.errors import (
     ConfigError,
     GroupTerminated,
-    Offline,
-    OutcomeUnknown,
 )
 from mosaik.groups import Group
 from mosaik.machines import Counter
@@ -53,10 +51,8 @@ async def test_group_reopens_its_store_after_a_failed_write(tmp_path: Path) -> N
         await increment(group)
         store.calls.clear()
         store.failures.append(ConnectionError("the server went away"))
-        with pytest.raises((Offline, OutcomeUnknown)):
-            await group.execute(Counter.Increment(100))
-        await group.when().online()
-        assert await group.query(Counter.Value(), Consistency.STRONG) == 1
+        await group.execute(Counter.Increment(100))
+        assert await group.query(Counter.Value(), Consistency.STRONG) == 101
     assert store.calls == ["close", "open", "close"]
 
 

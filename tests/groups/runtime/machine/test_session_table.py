@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from mosaik.errors import CodecError, IdempotencyConflict, IdempotencyKeysFull
+from mosaik.errors import CodecError, IdempotencyConflict
 from mosaik.groups.runtime.machine import idempotency, session_table
 from mosaik.groups.runtime.machine.apply import _Commands, _Executor
-from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeyRecord
+from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeyRecord, KeysFull
 from mosaik.groups.runtime.machine.session_table import CachedResult, Session, SessionTable, Skipped
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.machines import Machine, command
@@ -128,7 +128,7 @@ def test_full_table_refuses_new_keys_and_drops_only_large_results(
     monkeypatch.setattr(idempotency, "MAX_RESULT_BYTES", 1000)
     calls = [("a", 1), ("b", 1000), ("c", 1000), ("d", 1)]
     *_, refused = (replica.send(1, n, size, key=key) for n, (key, size) in enumerate(calls, 1))
-    assert isinstance(refused.result, IdempotencyKeysFull)
+    assert isinstance(refused.result, KeysFull)
     repeats = [replica.send(2, n, size, key=key) for n, (key, size) in enumerate(calls[:3], 1)]
     assert [each.result for each in repeats] == [bytes(1), UnavailableResult(b""), bytes(1000)]
     replica.time_ms = SESSION_MS + 1

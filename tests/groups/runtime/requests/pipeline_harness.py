@@ -53,7 +53,7 @@ class PipelineHarness:
         self.leader = FakeLeader()
         self.activity = Activity(Digest("group"))
         self.queue = CommandQueue(self.activity.counters)
-        self.in_flight = kind(self.queue, 2.0, self.activity.counters)
+        self.in_flight = kind(self.queue, 2.0)
         self.batcher = Batcher(self.queue, self.in_flight, self.leader.dispatch)
 
     @property
