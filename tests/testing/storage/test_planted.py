@@ -14,6 +14,7 @@ from mosaik.testing.storage import (
     run_rule,
 )
 from tests.storage.stores import require
+from tests.testing.storage import test_unsafe_stores
 from tests.testing.storage.planted import BUGS, StorageBug
 from tests.testing.storage.test_mutants import ALSO_CAUGHT_BY, CAUGHT_BY, KILLED_SERVER
 
@@ -67,4 +68,5 @@ def test_rule_passes_without_planted_bug(id_: str) -> None:
 def test_every_rule_has_a_bug_or_mutant() -> None:
     covered = {bug.rule for bug in BUGS} | {id_ for id_, _ in CAUGHT_BY.values()}
     covered |= {id_ for _, id_, _ in ALSO_CAUGHT_BY} | {KILLED_SERVER}
+    covered |= {id_ for id_, _ in test_unsafe_stores.CAUGHT_BY.values()}
     assert RULES.keys() - covered == SERVERS

@@ -32,6 +32,7 @@ CAUGHT_BY: Final[dict[type[Any], tuple[str, str]]] = {
     stores.DeletesWithoutSync: ("POWER-01", r"step 10 was acknowledged after write\(log\) without"),
     stores.RetriesSync: ("ERR-01", r"expected StoragePoisoned, observed ack 9"),
     stores.CompressesAndNeverFrees: ("SPACE-01", r"were pruned, the files take \d+ MiB"),
+    stores.CreatesInPlace: ("CREATE-01", r"the store was new, but .*unknown format"),
     stores.SqliteOff: ("POWER-01", r"step 1 was acknowledged after .*store-wal.* without"),
     stores.SqliteWal: ("ERR-02", r"power lost before"),
 }
@@ -61,7 +62,12 @@ def test_unsafe_store_fails_intended_rule(store: type[Any]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("store", "id_"), [(stores.Compacts, "POWER-05"), (stores.SqliteWal, "POWER-01")]
+    ("store", "id_"),
+    [
+        (stores.Compacts, "POWER-05"),
+        (stores.CreatesInPlace, "POWER-03"),
+        (stores.SqliteWal, "POWER-01"),
+    ],
 )
 def test_store_that_syncs_passes_power_rule(store: type[Any], id_: str) -> None:
     result = run(store, id_)

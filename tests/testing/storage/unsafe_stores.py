@@ -249,6 +249,18 @@ class CompressesAndNeverFrees(Journal):
         return zlib.decompress(value)
 
 
+class CreatesInPlace(Journal):
+    """LevelDB's first manifest: it has its final name before it is synced, and is refused if empty."""
+
+    def open(self) -> None:
+        make_directory(self.path)
+        if not (self.path / "format").exists():
+            append(self.path / "format", b"1", sync=True)
+        if (self.path / "format").read_bytes() != b"1":
+            raise ValueError("unknown format")
+        super().open()
+
+
 class SqliteWal:
     """Real SQLite in WAL mode. It syncs every commit, but trusts the page cache after a failed sync."""
 
