@@ -130,7 +130,7 @@ Step = Mapping[int, BatchSpec]
 class Workload:
     """The steps and states for one seed, computed on demand.
 
-    A seed that starts with `long` or `heavy` selects that workload.
+    A seed that starts with `long`, `heavy` or `power` selects that workload.
     """
 
     def __init__(self, seed: int | str) -> None:
@@ -262,7 +262,14 @@ _HEAVY_STEPS: Final[_StepTable] = (
 )
 #: The length of the heavy workload. Its last step takes as long to trace as all the others.
 HEAVY_STEPS: Final = len(_HEAVY_STEPS)
-_WORKLOADS: Final = {"long": _LONG_STEPS, "heavy": _HEAVY_STEPS, "": _STEP_CYCLE}
+#: One cycle, then an entry that engines store apart from the small ones, then a vote.
+_POWER_STEPS: Final[_StepTable] = (*_STEP_CYCLE, _HEAVY_STEPS[0], {_A: Workload.vote})
+_WORKLOADS: Final = {
+    "long": _LONG_STEPS,
+    "heavy": _HEAVY_STEPS,
+    "power": _POWER_STEPS,
+    "": _STEP_CYCLE,
+}
 
 
 _SUMMARIES: Final = {

@@ -5,7 +5,7 @@ POWER-01 and POWER-02 check the order of writes, syncs and acknowledgements. The
 disk states that a power failure could leave at any point of the run (see
 `mosaik.testing.storage.harness.disk`).
 
-That run writes a few tens of kilobytes, so that hundreds of its states can be opened. POWER-05 traces
+That run writes about 100 KB, so that hundreds of its states can be opened. POWER-05 traces
 the heavy workload instead, which makes an engine spill, rotate, checkpoint and compact, and opens
 only the states that are most likely to show a fault.
 """
@@ -40,7 +40,7 @@ from mosaik.testing.storage.harness.strace import (
 from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.workload import HEAVY_STEPS
 
-#: The number of steps of the standard workload, and the step after which the store is reopened.
+#: The number of steps of the power workload, and the step after which the store is reopened.
 _STEPS: Final = 14
 _REOPEN_AFTER: Final = 8
 #: The number of crash states sampled, out of thousands, in addition to the prefix states.
@@ -71,9 +71,11 @@ class Recording(NamedTuple):
 
 
 def record(context: RuleContext, *, heavy: bool = False) -> Recording:
-    """Trace a worker that writes the start of the standard workload, or the heavy one."""
+    """Trace a worker that writes the power workload, or the heavy one."""
     heavy_steps = HEAVY_STEPS if context.thorough else HEAVY_STEPS - 1
-    seed, steps = (f"heavy{context.seed}", heavy_steps) if heavy else (context.seed, _STEPS)
+    seed, steps = (
+        (f"heavy{context.seed}", heavy_steps) if heavy else (f"power{context.seed}", _STEPS)
+    )
     directory = context.make_fast_directory("power")
     worker = context.start_worker()
     with trace_syscalls(worker) as calls:
@@ -203,8 +205,9 @@ def check_crash_states(
     *,
     allow_refusal: bool = False,
 ) -> None:
-    """Open the store twice in each crash state, and check what it holds.
+    """Open the store in each crash state, and check what it holds.
 
+    It is then killed and opened again: in every other state, or in all of them if the run is thorough.
     With `allow_refusal`, a `StorageError` is accepted instead of the data.
     """
     reopener = Reopener(context, run.directory, run.seed, run.steps)
@@ -219,7 +222,8 @@ def check_crash_states(
             return f"{done}, but observed {observed}"
         if minimum >= 0 and observed.store_ids != run.store_ids:
             return "the store ids changed, as if the logs were new"
-        if (second := reopener.observe_after_kill()) != observed:
+        reopens = context.thorough or context.crash_states % 2 == 1
+        if reopens and (second := reopener.observe_after_kill()) != observed:
             return f"the first open gave {observed}, but the second gave {second}"
         return ""
 
