@@ -11,6 +11,7 @@ import argparse
 import logging
 import os
 import platform
+import shutil
 import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -50,6 +51,8 @@ BACKENDS: Final[Mapping[str, str]] = {
     "rocksdb": "rocksdb://{dir}/store",
     "file": example_plugin.URL,
 }
+#: The guarantees that can be verified only by tracing system calls.
+NEED_TRACING: Final = (Guarantee.POWER_SAFE, Guarantee.SYNC_FAILURE_SAFE)
 #: The server kind of each backend that needs one.
 SERVERS: Final[Mapping[str, Kind]] = {kind.scheme: kind for kind in KINDS.values()}
 
@@ -83,7 +86,8 @@ def card_of(name: str) -> ReportCard | str:
     if problem := problems.get(name, "not installed"):
         return problem
     if name in BACKENDS:
-        return check_backend(BackendUnderTest(BACKENDS[name]))
+        waived = () if shutil.which("strace") else NEED_TRACING
+        return check_backend(BackendUnderTest(BACKENDS[name]), waive=waived)
     kind = SERVERS[name]
     own: PrivateServer | None = None
     try:
@@ -95,7 +99,7 @@ def card_of(name: str) -> ReportCard | str:
             return f"{kind.variable} is not set; {reason}"
     backend = ServerUnderTest(kind, url, own)
     # The server's system calls are not traced, and a shared server cannot be killed.
-    waive = {Guarantee.POWER_SAFE, Guarantee.SYNC_FAILURE_SAFE}
+    waive = set(NEED_TRACING)
     if own is None:
         waive.add(Guarantee.KILL_SAFE)
     try:

@@ -95,7 +95,7 @@ CAUGHT_BY = {
         "a batch with a second vote should raise InvalidBatch, but succeeded",
     ),
     "tidies-quietly": (
-        "ERR-01",
+        "ERR-10",
         "after fsync:error=EIO:when=1: expected StoragePoisoned, observed ack 9",
     ),
     "tidies-up": (
@@ -203,7 +203,7 @@ def run_by_id(scheme: str, id_: str, seed: int = 0) -> RuleResult:
 
 def skip_without_strace(id_: str) -> None:
     """Skip the test if the rule needs strace and strace is unavailable."""
-    if id_.startswith(("POWER", "CREATE", "BATCH-05", "ERR-0", "KILL-03")):
+    if id_.startswith(("POWER", "CREATE", "BATCH-05", "ERR-0", "ERR-10", "KILL-03")):
         try:
             require_strace()
         except NotVerifiable as reason:

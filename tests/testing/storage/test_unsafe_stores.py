@@ -67,6 +67,7 @@ def test_unsafe_store_fails_intended_rule(store: type[Any]) -> None:
         (stores.Compacts, "POWER-05"),
         (stores.CreatesInPlace, "POWER-03"),
         (stores.SqliteWal, "POWER-01"),
+        (stores.SqliteWal, "ERR-01"),
     ],
 )
 def test_store_that_syncs_passes_power_rule(store: type[Any], id_: str) -> None:

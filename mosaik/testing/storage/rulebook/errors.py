@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import chain, count
+from itertools import count
 from typing import Final
 
 from mosaik.testing.storage.context import RuleContext
@@ -61,10 +61,14 @@ def sync_fails(context: RuleContext) -> None:
     """A failed sync poisons the store: neither that batch nor any later one is acknowledged. After
     reopening, the batch is wholly present or wholly absent.
     """
-    for commit in chain(
-        inject_faults(context, FAILING_SYNCS, "EIO"),
-        inject_faults(context, FAILING_SYNCS, "EIO", large=True),
-    ):
+    for commit in inject_faults(context, FAILING_SYNCS, "EIO"):
+        _require_poisoned_commit(context, commit)
+
+
+@rule("ERR-10", Guarantee.SYNC_FAILURE_SAFE)
+def deferred_sync_fails(context: RuleContext) -> None:
+    """ERR-01 also holds for the syncs of deferred work, such as the checkpoint after a large commit."""
+    for commit in inject_faults(context, FAILING_SYNCS, "EIO", large=True):
         _require_poisoned_commit(context, commit)
 
 
