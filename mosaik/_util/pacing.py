@@ -1,4 +1,4 @@
-"""The pace of retries, and of work that unauthenticated peers can cause."""
+"""The pace of retries, of bulk data, and of work that unauthenticated peers can cause."""
 
 from __future__ import annotations
 
@@ -10,6 +10,10 @@ from typing import Any, Final
 
 #: After each piece of work that unverified peers control, pause for this multiple of its duration.
 IDLE_FACTOR: Final = 9
+#: Seconds that the data within a `Window` should take to be confirmed.
+_WINDOW_SECONDS: Final = 1.0
+#: The factor by which a window may exceed what was measured. A link may let a short burst through.
+_WINDOW_GROWTH: Final = 8
 
 
 class Backoff:
@@ -26,6 +30,28 @@ class Backoff:
 
     def reset(self) -> None:
         self._pause = self._first
+
+
+class Window:
+    """A limit on unconfirmed bytes that follows a path's speed. It bounds the wait behind them in time."""
+
+    def __init__(self, least: int, most: int) -> None:
+        self._least = self._limit = least
+        self._most = most
+        self._valid_until = 0.0
+
+    def limit(self, now: float) -> int:
+        """Return the limit. Without a recent measurement, the path is assumed to be slow."""
+        return self._limit if now < self._valid_until else self._least
+
+    def measure(self, size: int, sent_at: float, now: float) -> None:
+        """Record that data is confirmed which made ``size`` bytes unconfirmed when it was sent."""
+        factor = _WINDOW_SECONDS / max(now - sent_at, _WINDOW_SECONDS / _WINDOW_GROWTH)
+        # That a little data was on time does not show that more would be late.
+        least = self.limit(now) if factor >= 1 else self._least
+        self._limit = min(max(int(size * factor), least), self._most)
+        if size * _WINDOW_GROWTH >= self._limit:
+            self._valid_until = now + 2 * _WINDOW_SECONDS
 
 
 def jittered(seconds: float) -> float:

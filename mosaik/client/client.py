@@ -319,6 +319,11 @@ class Client(Generic[C, Q, R]):
         ]
         return combine(commands, parts)
 
+    def _execute_urgent(self, command: Any) -> Pending[Applied[Any]]:
+        """See `mosaik.coordination.target.execute_urgent`."""
+        payload = self._commands.encode_checked(command)
+        return self._dispatcher().submit(Kind.URGENT, command, payload, 1, self._timeout)
+
     @overload
     def query(
         self,

@@ -20,6 +20,7 @@ from mosaik.errors import (
     MosaikError,
     WrongKey,
 )
+from mosaik.groups.clients.lanes import Lanes
 from mosaik.groups.clients.wire import (
     IDLE_TIMEOUT,
     KEY_NOT_YET_KNOWN,
@@ -120,7 +121,8 @@ class Connection:
         self._interval = min(max(interval, _MIN_CHECK_INTERVAL), _MAX_CHECK_INTERVAL)
         self._timer: asyncio.TimerHandle | None = None
         self._silent_checks = 0
-        self._progress = (0, 0)
+        self._progress = (0.0, 0)
+        self.lanes: Lanes  # Set by `start`.
         self._pinged_at = self._loop.time()
 
     @property
@@ -141,7 +143,6 @@ class Connection:
 
         def on_frame(frame: bytes) -> None:
             replies = replies_codec.decode(frame)
-            self._silent_checks = -1  # The current interval was not silent.
             self.status = replies.status or self.status
             on_replies(replies)
 
@@ -155,7 +156,8 @@ class Connection:
             self._check(is_waiting=is_waiting())
 
         self._timer = self._loop.call_later(self._interval, check)
-        self.link.on_frame = on_frame
+        self.lanes = Lanes(self.link, on_frame)
+        self._progress = (self.lanes.heard_at, 0)
         self.link.on_close = on_link_close
 
     def _check(self, *, is_waiting: bool) -> None:
@@ -165,9 +167,9 @@ class Connection:
         for a failure of the member.
         """
         link, now = self.link, self._loop.time()
-        progress = (link.missing_bytes, link.backlog)
-        if progress[0] != self._progress[0] or progress[1] < self._progress[1]:
-            self._silent_checks = -1  # A large frame is in transit.
+        progress = (self.lanes.heard_at, link.missing_bytes)
+        if progress != self._progress:
+            self._silent_checks = -1  # The last interval was not silent.
         self._progress = progress
         if is_waiting or self._silent_checks != 0:
             self._silent_checks += 1
@@ -178,7 +180,7 @@ class Connection:
         elif self._silent_checks > 0 or now - self._pinged_at > IDLE_TIMEOUT / 4:
             self._silent_checks = max(self._silent_checks, 1)
             self._pinged_at = now
-            link.send(_PING)
+            self.lanes.send_urgent(_PING)
 
 
 async def connect(

@@ -19,6 +19,9 @@ The first command begins the session, so a client that only reads writes nothing
 **Order.** The replicas refuse a command while an earlier one is missing. So after a command has returned
 to the queue, no command is sent until all the others have been answered, and are back in their places.
 
+**Urgent commands** renew leases. They are outside the session, the order and the limits, and have a third
+queue and their own frames. Repeating one is harmless, so they are retried and fail as reads do.
+
 **Monotonic reads.** Every frame carries the highest index of any reply. A member that is behind that
 index catches up before it runs a query.
 """
@@ -56,6 +59,7 @@ from mosaik.groups.clients.wire import (
     BATCH_BYTES,
     MAX_BATCH,
     MAX_LOCK_WAITS,
+    MAX_URGENT,
     Kind,
     Outcome,
     Replies,
@@ -81,6 +85,7 @@ _CLOSE_SESSION_TIMEOUT: Final = 0.5
 # Python 3.11 is slow to look up the member of an enum.
 _COMMAND: Final = Kind.COMMAND
 _EVENTS: Final = Kind.EVENTS
+_URGENT: Final = Kind.URGENT
 _RESULT: Final = Outcome.RESULT
 
 
@@ -105,6 +110,7 @@ class Dispatcher:
         #: The ids of queued calls in ascending order. Some of these calls may have finished.
         self._commands: deque[int] = deque()
         self._reads: deque[int] = deque()
+        self._urgent: deque[int] = deque()
         #: The queues take turns to be the first in a frame, so that neither starves the other.
         self._sources = [self._take_commands, self._take_reads]
         #: The requests that the member has not answered, and the total size of their payloads.
@@ -149,7 +155,8 @@ class Dispatcher:
         id_, now = next(self._ids), self._loop.time()
         pending: Pending[Any] = Pending(loop=self._loop)
         call = Call(id_, kind, value, payload, version, pending, now, timeout, key, with_index)
-        if len(self._calls) >= MAX_CALLS or self._call_bytes >= MAX_CALL_BYTES:
+        is_full = len(self._calls) >= MAX_CALLS or self._call_bytes >= MAX_CALL_BYTES
+        if is_full and kind is not _URGENT:
             raise self._failure(
                 call,
                 f"{len(self._calls)} calls of {self._call_bytes} bytes are already waiting in this "
@@ -157,7 +164,7 @@ class Dispatcher:
             )
         self._calls[id_] = call
         self._call_bytes += len(payload)
-        (self._commands if kind is _COMMAND else self._reads).append(id_)
+        (self._commands if kind is _COMMAND else self._queue_of(kind)).append(id_)
         if kind is _EVENTS:
             pending.add_done_callback(partial(self._cancel_poll, call))
         if now + timeout < self._deadlines.due:
@@ -182,8 +189,13 @@ class Dispatcher:
         """Return True if the application is waiting for a member."""
         return bool(self._calls or self._connecting)
 
+    def _queue_of(self, kind: Kind) -> deque[int]:
+        return (
+            self._urgent if kind is _URGENT else self._commands if kind is _COMMAND else self._reads
+        )
+
     def _enqueue(self, call: Call) -> None:
-        insort(self._commands if call.kind is Kind.COMMAND else self._reads, call.id)
+        insort(self._queue_of(call.kind), call.id)
         self._flush_soon()
 
     def _finish(self, call: Call, outcome: object) -> None:
@@ -246,6 +258,8 @@ class Dispatcher:
         connection = self.connection
         if connection is None or connection.link.closed:
             return
+        if self._urgent and not connection.status.problem:
+            self._send_urgent(connection)
         items, self._cancels = self._cancels[:MAX_BATCH], self._cancels[MAX_BATCH:]
         limits, sent = connection.welcome, self._sent
         room = min(MAX_BATCH - len(items), limits.max_requests - len(sent) + len(self._lock_waits))
@@ -262,9 +276,20 @@ class Dispatcher:
         if items:
             self._sources.reverse()
             frame = Requests(self.cluster.value, self._seen, items)
-            connection.link.send(requests_codec.encode(frame))
+            connection.lanes.send(requests_codec.encode(frame))
             if self._commands or self._reads or self._cancels:
                 self._flush_soon()
+
+    def _send_urgent(self, connection: Connection) -> None:
+        queue, sent, items = self._urgent, self._sent, list[Request]()
+        room = min(MAX_BATCH, connection.welcome.max_requests + MAX_URGENT - len(sent))
+        while queue and len(items) < room:
+            if (call := self._calls.get(queue.popleft())) is not None:
+                items.append(sent.setdefault(call.id, Request(call.id, _URGENT, call.payload)))
+                self._sent_bytes += len(call.payload)
+        if items:
+            connection.lanes.send_urgent(requests_codec.encode(Requests(b"", 0, items)))
+            self._flush_soon()
 
     def _take_reads(self, connection: Connection) -> Iterator[Request]:
         """Remove queued reads one by one, and yield their requests."""
@@ -345,7 +370,7 @@ class Dispatcher:
                 self._seen = max(self._seen, seen)
         for polls in filter(None, (self._polls, self._lock_waits)):
             polls.difference_update(reply.id for reply in replies.items)
-        if self._commands or self._reads:
+        if self._commands or self._reads or self._urgent:
             self._flush_soon()
         self._notify()
 
@@ -360,7 +385,7 @@ class Dispatcher:
         except CodecError as error:
             self._on_error(call, reply, error)
             return
-        if kind is _COMMAND and not isinstance(result, Rejected):
+        if (kind is _COMMAND or kind is _URGENT) and not isinstance(result, Rejected):
             result = Applied(reply.index, result)
         elif call.with_index and not isinstance(result, Rejected):
             result = QueryResultAt(result, Index(reply.index))

@@ -8,6 +8,8 @@ the TTL from then. The margin covers a leader whose clock runs faster than the h
 
 The deadline is compared with the clock on every access. A process that was paused therefore sees the
 loss before any of its timers has run. A loss is final, even if a late renewal succeeds.
+
+A renewal overtakes the holder's other calls, and needs no session: a late copy only prolongs the lease.
 """
 
 from __future__ import annotations
@@ -19,8 +21,8 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from mosaik._util.loops import require_loop
-from mosaik.coordination.target import RETRY_DELAY, Target, cluster_of, execute
-from mosaik.errors import LeaseLost, MosaikError, Offline, OutcomeUnknown
+from mosaik.coordination.target import RETRY_DELAY, Target, cluster_of, execute, execute_urgent
+from mosaik.errors import LeaseLost, MosaikError, Offline, OutcomeUnknown, QueryOffline
 from mosaik.machines.key_value import Renew, Revoke
 from mosaik.machines.key_value.requests import Withdraw
 
@@ -130,8 +132,8 @@ class Lease:
     async def _renew(self) -> None:
         sent_at = self._loop.time()
         try:
-            is_alive = await execute(self._target, Renew(self.id))
-        except (Offline, OutcomeUnknown):
+            is_alive = await execute_urgent(self._target, Renew(self.id))
+        except (Offline, OutcomeUnknown, QueryOffline):
             await asyncio.sleep(RETRY_DELAY)
             return
         if not is_alive:

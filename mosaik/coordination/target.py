@@ -38,6 +38,8 @@ class Target(Protocol):
     @property
     def _cluster(self) -> _Cluster: ...
 
+    def _execute_urgent(self, command: Any, /) -> Awaitable[Applied[Any]]: ...
+
     def execute(self, command: Any, /) -> Awaitable[Applied[Any]]:
         """Replicate a command exactly once."""
         ...
@@ -100,6 +102,11 @@ async def execute(target: Target, command: Command[R]) -> R:
     except CodecError as error:
         _explain(error)
         raise
+
+
+async def execute_urgent(target: Target, command: Command[R]) -> R:
+    """Replicate a small command ahead of the target's other calls. It may be applied more than once."""
+    return cast("R", (await target._execute_urgent(command)).result)  # pyright: ignore[reportPrivateUsage]
 
 
 async def query(target: Target, request: Query[R]) -> R:

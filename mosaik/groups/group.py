@@ -254,6 +254,11 @@ class Group(Generic[C, Q, R]):
         """
         return self._propose(commands, many=True, feed=True)
 
+    def _execute_urgent(self, command: Any) -> Pending[Applied[Any]]:
+        """See `mosaik.coordination.target.execute_urgent`."""
+        self._require_writable()
+        return self._requests.execute(command, is_urgent=True)
+
     def _propose(
         self, commands: Sequence[C], timeout: float | None = None, *, many: bool, feed: bool
     ) -> Pending[Any]:

@@ -15,7 +15,7 @@ from mosaik.client.connection import connect
 from mosaik.config import ClientsSection, Config
 from mosaik.coordination import KV
 from mosaik.errors import ConfigError, DialError, LinkClosed, Offline
-from mosaik.groups.clients import connection
+from mosaik.groups.clients import connection, lanes
 from mosaik.groups.clients.wire import (
     PROTOCOL,
     Kind,
@@ -39,8 +39,15 @@ ADD = Counter.Increment(1)
 LIMITS = ClientsSection(max_requests=4, max_bytes=1000)
 
 
+HEADER = lanes._HEADER
+
+
 def frame(*items: Request) -> bytes:
-    return requests_codec.encode(Requests(b"", 0, list(items)))
+    return HEADER.pack(0, 0) + requests_codec.encode(Requests(b"", 0, list(items)))
+
+
+async def receive(link: Link) -> list[Reply]:
+    return replies_codec.decode((await link.receive(20))[HEADER.size :]).items
 
 
 async def raw_link(node: Member, machine: StateMachine[Any, Any, Any] | None = None) -> Link:
@@ -59,7 +66,14 @@ async def close_code(link: Link) -> int:
 
 
 ATTACKS = {
-    "garbage": [b"\xc1 not a frame"],
+    "garbage": [HEADER.pack(0, 0) + b"\xc1 not a frame"],
+    "no header": [b"\x00"],
+    "empty piece": [HEADER.pack(0, 0)],
+    "tiny piece": [HEADER.pack(lanes._MORE, 0) + b"x"],
+    "endless frame": [HEADER.pack(lanes._MORE, 0) + bytes(1 << 20)] * 21,
+    "false confirmation": [HEADER.pack(0, 1 << 40)],
+    "large urgent command": [frame(Request(1, Kind.URGENT, bytes(65)))],
+    "invalid urgent command": [frame(Request(1, Kind.URGENT, b"\xa3bad"))],
     "too many requests": [frame(*(Request(n, Kind.STRONG_QUERY) for n in range(5)))],
     "too many bytes": [frame(*(Request(n, Kind.COMMAND, bytes(600)) for n in range(3)))],
     "repeated id": [frame(Request(1, Kind.WEAK_QUERY), Request(1, Kind.WEAK_QUERY))],
@@ -101,7 +115,7 @@ async def test_undecodable_command_never_enters_the_log() -> None:
     async with member(Counter()) as node:
         link, before = await raw_link(node), node.group.log_position
         link.send(frame(Request(1, Kind.COMMAND, b"\xa3bad")))
-        (reply,) = replies_codec.decode(await link.receive(20)).items
+        (reply,) = await receive(link)
         assert reply.outcome is Outcome.ERROR
         assert node.group.log_position == before
 
@@ -115,7 +129,7 @@ async def test_commands_of_one_frame_have_their_own_outcomes() -> None:
         link.send(frame(*requests, Request(5, Kind.COMMAND, add, version=2)))
         replies: dict[int, Reply] = {}
         while len(replies) < 6:
-            replies |= {it.id: it for it in replies_codec.decode(await link.receive(20)).items}
+            replies |= {it.id: it for it in await receive(link)}
         outcomes = [replies[n].outcome.name for n in range(6)]
         assert outcomes == ["RESULT", "ERROR", "NO_SESSION", "ERROR", "RESULT", "ERROR"]
         assert (replies[0].data, replies[4].data) == (b"\x01", b"\x02")
@@ -160,11 +174,12 @@ async def test_client_that_reads_nothing_gets_no_more_results_and_is_dropped(
         link = await raw_link(node, Map(str, bytes))
         (accepted,) = [each for each in node.hub.links if not each.initiator]
         query = Codec[object](machine.query_type).encode(Map.Get("k"))
+        (served,) = node.network.groups()._clients._services[node.group._running]._connections
         accepted.frame_received(frame(*(Request(n, Kind.WEAK_QUERY, query) for n in range(100))))
         node.hub.separate(link.remote, accepted.remote)
         monkeypatch.setattr(connection, "IDLE_TIMEOUT", 0.2)
         await until(lambda: accepted.closed)
-        assert 1_000_000 < accepted.backlog < 2_000_000
+        assert 1_000_000 < served._lanes.backlog < 2_000_000
 
 
 async def test_clients_of_one_loop_take_turns_to_shake_hands(

@@ -9,7 +9,7 @@ from functools import cache
 from typing import Any, Final
 
 from mosaik.client.connection import connect
-from mosaik.groups.clients import operator_protocol, wire
+from mosaik.groups.clients import lanes, operator_protocol, wire
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.machines import Counter
 from mosaik.machines.events import EventRequest
@@ -55,9 +55,10 @@ def requests() -> Iterator[bytes]:
         wire.Request(5, wire.Kind.WEAK_QUERY, query),
         wire.Request(6, wire.Kind.EVENTS, wire.event_request_codec.encode(EventRequest())),
         wire.Request(6, wire.Kind.CANCEL),
+        wire.Request(7, wire.Kind.URGENT, command),
     ]
     for part in (items, *([each] for each in items)):
-        yield wire.requests_codec.encode(wire.Requests(b"", 0, part))
+        yield lanes._HEADER.pack(0, 0) + wire.requests_codec.encode(wire.Requests(b"", 0, part))
 
 
 def discard(_: bytes) -> None:

@@ -57,6 +57,7 @@ CLIENT_FAULTS: Final[Mapping[str, float]] = {
     "client pause": 5.0,
     "client partition": 4.0,
     "client in minority": 12.0,
+    "client slow link": 12.0,
     "client clock drift": 15.0,
     "client clock jump": 6.0,
 }

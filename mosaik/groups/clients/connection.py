@@ -9,7 +9,7 @@ proposed together and in that order, and its replies are sent in one frame.
 
 Memory is bounded in both directions. A client that exceeds its limit of unanswered requests is
 disconnected. No step runs while the client has more than `_MAX_BACKLOG` bytes to read, so results
-are not produced faster than the client takes them.
+are not produced faster than the client takes them. Urgent commands need no step, and so never wait.
 
 A strong query waits for a read barrier (thesis §6.4) and then reads the local state. A weak query
 does the same if this member is behind the state that the client has already seen. That is why a
@@ -44,6 +44,7 @@ from mosaik.errors import (
     VersionNotInForce,
 )
 from mosaik.groups.bonds.admission import NO_TICKET
+from mosaik.groups.clients.lanes import Lanes
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import (
     ALL_ANSWERED,
@@ -51,6 +52,8 @@ from mosaik.groups.clients.wire import (
     IDLE_TIMEOUT,
     MAX_BATCH,
     MAX_LOCK_WAITS,
+    MAX_URGENT,
+    MAX_URGENT_BYTES,
     Kind,
     Outcome,
     Replies,
@@ -85,6 +88,7 @@ _MAX_EMPTY_FRAMES: Final = 1000
 # Python 3.11 is slow to look up the member of an enum.
 _CANCEL: Final = Kind.CANCEL
 _LOCK_WAIT: Final = Kind.LOCK_WAIT
+_URGENT: Final = Kind.URGENT
 _RESULT: Final = Outcome.RESULT
 _PONG: Final = replies_codec.encode(Replies(b"", []))
 
@@ -128,22 +132,26 @@ class ClientConnection:
         #: The task of each request for events, or None until its first step has run.
         self._polls: dict[int, asyncio.Task[EventPage] | None] = {}
         self._lock_waits: set[int] = set()
+        self._unanswered_urgent = 0
         self._replies: list[Reply] = []
         self._reply_bytes = 0
         self._status: Status | None = None
         #: The frames without a request since the last `supervise`.
         self._empty_frames = 0
-        self._heard_at = self._read_at = self._loop.time()
+        self._read_at = self._loop.time()
         self._backlog_timer: asyncio.TimerHandle | None = None
+        self._lanes = Lanes(link, self._on_frame)
 
     # -- receiving ----------------------------------------------------------------------------------
 
-    def on_frame(self, frame: bytes) -> None:
+    def _on_frame(self, frame: bytes) -> None:
         """Queue the steps for a frame of requests. An error closes the link."""
         requests = requests_codec.decode(frame)
-        self._heard_at = self._loop.time()
         if all(each.kind is _CANCEL and each.id not in self._polls for each in requests.items):
             self._on_ping()
+            return
+        if requests.items[0].kind is _URGENT:
+            self._submit_urgent(requests.items)
             return
         version = self._group.running.machine.version
         after_barrier: list[Request] = []
@@ -192,7 +200,7 @@ class ClientConnection:
         if self._empty_frames > _MAX_EMPTY_FRAMES:
             raise ProtocolViolation("the client floods the member with empty frames")
         if self.link.backlog < _MAX_BACKLOG:
-            self.link.send(_PONG)
+            self._lanes.send_urgent(_PONG)
 
     def _admit(self, requests: list[Request]) -> None:
         limits, unanswered = self._group.limits, self._unanswered
@@ -287,6 +295,31 @@ class ClientConnection:
         else:
             self._succeed(id_, result, index)
 
+    def _submit_urgent(self, requests: list[Request]) -> None:
+        payloads = list(map(_payload, requests))
+        self._unanswered_urgent += len(requests)
+        if (
+            self._unanswered_urgent > self._group.limits.max_requests + MAX_URGENT
+            or max(map(len, payloads)) > MAX_URGENT_BYTES
+        ):
+            raise ProtocolViolation("the client sent too many or too large urgent commands")
+        self._requests.codec.check_all(payloads)
+        if self._is_authorized():
+            report = partial(self._finish_urgent, list(map(_id, requests)))
+            self._requests.submit_each(payloads, report, is_urgent=True)
+
+    def _finish_urgent(self, ids: list[int], outcomes: Outcomes) -> None:
+        ids = ids[outcomes.start : outcomes.stop]
+        self._unanswered_urgent -= len(ids)
+        if outcomes.error is not None:
+            reason = _reason(outcomes.error(()))
+            replies = [Reply(id_, Outcome.UNKNOWN, reason) for id_ in ids]
+        elif (encoded := self._group.outcomes.encode_small(outcomes.results)) is None:
+            replies = [Reply(id_, Outcome.NO_RESULT, b"", outcomes.first) for id_ in ids]
+        else:
+            replies = list(map(Reply, ids, repeat(_RESULT), encoded, count(outcomes.first)))
+        self._lanes.send_urgent(self._encode(replies))
+
     # -- queries and events -------------------------------------------------------------------------
 
     def _start_barrier(self, requests: list[Request]) -> None:
@@ -376,7 +409,7 @@ class ClientConnection:
         """Run steps until the ``perf_counter`` time ``until``, and reply. Return True if more are ready."""
         if self.link.closed or not self._is_authorized():
             return False
-        if self.link.backlog >= _MAX_BACKLOG:
+        if self._lanes.backlog >= _MAX_BACKLOG:
             if self._backlog_timer is None:  # Poll, because a link does not report its progress.
                 self._backlog_timer = self._loop.call_later(_BACKLOG_POLL, self._on_backlog_timer)
             return False
@@ -390,12 +423,15 @@ class ClientConnection:
         if self._checked:
             self._propose_checked()
         if self._replies or self._status is not None:
-            view = self._group.running.view
-            frame = Replies(b"" if view is None else view.cluster_id, self._replies, self._status)
-            self.link.send(replies_codec.encode(frame))
+            self._lanes.send(self._encode(self._replies, self._status))
             self._replies, self._reply_bytes = [], 0
             self._status = None
         return bool(steps)
+
+    def _encode(self, replies: list[Reply], status: Status | None = None) -> bytes:
+        view = self._group.running.view
+        cluster = b"" if view is None else view.cluster_id
+        return replies_codec.encode(Replies(cluster, replies, status))
 
     def _on_backlog_timer(self) -> None:
         self._backlog_timer = None
@@ -417,11 +453,11 @@ class ClientConnection:
     def supervise(self) -> None:
         """Disconnect the client if it has stalled or its tickets have expired."""
         self._empty_frames = 0
-        oldest = self._loop.time() - IDLE_TIMEOUT
-        if self.link.backlog < _MAX_BACKLOG:
+        lanes, oldest = self._lanes, self._loop.time() - IDLE_TIMEOUT
+        if lanes.backlog < _MAX_BACKLOG:
             self._read_at = self._loop.time()
-        if self._heard_at < oldest or self._read_at < oldest:
-            verb = "sent" if self._heard_at < self._read_at else "read"
+        if lanes.heard_at < oldest or max(self._read_at, lanes.confirmed_at) < oldest:
+            verb = "sent" if lanes.heard_at < self._read_at else "read"
             reason = f"the client {verb} nothing for {IDLE_TIMEOUT:g} s"
             self._drop(CloseReason.TIMEOUT, reason, reason)
         elif time.time() >= self.expires:
@@ -436,6 +472,7 @@ class ClientConnection:
         """Send the outcomes that are known and close the link, because the group has ended."""
         while self.run(float("inf")):
             pass
+        self._lanes.flush(is_closing=True)
         code = CloseReason.GRACEFUL_SHUTDOWN if self._unanswered else ALL_ANSWERED
         self.link.close(code, "the group has ended on the member")
 

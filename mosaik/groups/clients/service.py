@@ -83,7 +83,6 @@ class ClientService:
             running.state.clients -= 1
             connection.release()
 
-        link.on_frame = connection.on_frame
         link.on_close = on_close
 
     def _schedule(self, connection: ClientConnection) -> None:

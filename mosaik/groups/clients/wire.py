@@ -10,7 +10,7 @@ know. The key and the machine's signature select the group.
 
 After the handshake, the client sends `Requests` and the member sends `Replies`. Each frame holds
 everything that became ready in one turn of the event loop. The member answers every request exactly
-once, in any order, and answers an empty frame with a possibly empty frame.
+once, in any order, and answers an empty frame with a possibly empty frame. These frames travel in `Lanes`.
 
 The version is part of the protocol's name. Within a version, a message may gain trailing fields with
 defaults, which older code ignores.
@@ -38,6 +38,9 @@ BATCH_BYTES: Final = 256 * 1024
 MAX_BATCH: Final = 512
 #: The most locks that one client may wait for at once.
 MAX_LOCK_WAITS: Final = 16 * 1024
+#: The most unanswered ``URGENT`` requests beyond ``max_requests``, and the largest payload of one.
+MAX_URGENT: Final = 2 * MAX_LOCK_WAITS
+MAX_URGENT_BYTES: Final = 64
 #: The largest query or result, in bytes.
 MAX_PAYLOAD: Final = 16 * 1024 * 1024
 #: Seconds after which a member disconnects a client that sends nothing, or reads nothing.
@@ -171,6 +174,9 @@ class Kind(IntEnum):
     CANCEL = 4
     #: ``EVENTS`` for the grant of a lock. It counts towards `MAX_LOCK_WAITS`, not ``max_requests``.
     LOCK_WAIT = 5
+    #: A small command that may be repeated and reordered: the renewal of a lease. It has no session.
+    #: It shares a frame only with its own kind, and it and its reply overtake all other requests.
+    URGENT = 6
 
 
 class Request(msgspec.Struct, array_like=True, gc=False):

@@ -90,6 +90,7 @@ class FaultInjector:
             "client pause": lambda record: self._pause(world.random_client(), record),
             "client partition": lambda record: self._run_script(self._client_partition(record)),
             "client in minority": lambda record: self._run_script(self._client_in_minority(record)),
+            "client slow link": self._client_slow_link,
             "client clock drift": lambda record: self._clock_drift(world.random_client(), record),
             "client clock jump": lambda record: self._clock_jump(world.random_client(), record),
         }
@@ -109,6 +110,7 @@ class FaultInjector:
         world.trace("faults stop")
         world.network.quality = RELIABLE
         world.network.extra_delay.clear()
+        world.network.rates.clear()
         world.network.heal()
         for node in world.nodes:
             node.disk.commit_seconds = NORMAL_COMMIT_SECONDS
@@ -320,6 +322,13 @@ class FaultInjector:
         sides = [[client.peer], rng.choice((nodes, nodes, rng.sample(nodes, len(nodes) // 2)))]
         rng.shuffle(sides)
         self._later(0.5, 4.0, network.partition(sides[0], sides[1], one_way=rng.random() < 0.3))
+
+    def _client_slow_link(self, record: _Record) -> None:
+        client, rates = self._world.random_client(), self._world.network.rates
+        if client is not None:
+            record()
+            rates[client.peer] = self._rng.uniform(500, 5000)
+            self._later(2.0, 8.0, lambda: rates.pop(client.peer, None))
 
     def _client_in_minority(self, record: _Record) -> Iterator[float]:
         """Isolate a node. When it has fallen behind, let a client reach only that node."""

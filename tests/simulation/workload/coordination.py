@@ -194,7 +194,12 @@ class _ObservedClient:
         return cluster_of(self._client)
 
     async def execute(self, command: Any, /) -> Applied[Any]:
-        pending: asyncio.Future[Applied[Any]] = self._client.execute(command)
+        return await self._observe(command, self._client.execute(command))
+
+    async def _execute_urgent(self, command: Any, /) -> Applied[Any]:
+        return await self._observe(command, self._client._execute_urgent(command))
+
+    async def _observe(self, command: Any, pending: asyncio.Future[Applied[Any]]) -> Applied[Any]:
         pending.add_done_callback(partial(self._on_reply, command, self._world.now))
         # A confirmation binds the group even if the holder has stopped waiting for it.
         return await asyncio.shield(pending)

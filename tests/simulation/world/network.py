@@ -57,6 +57,8 @@ class SimNetwork:
         listening: The transports that accept connections, by address.
         blocked: The `(sender, receiver)` pairs that a partition separates.
         extra_delay: By peer: seconds that are added to every frame from or to it.
+        rates: By peer: the bytes per second of its uplink and of its downlink. Each has one buffer of
+            unlimited depth, which all the peer's links share and no sender can see.
         links: All open link ends. It is a dictionary because iteration order must be deterministic.
     """
 
@@ -68,6 +70,8 @@ class SimNetwork:
         self.blocked: set[tuple[bytes, bytes]] = set()
         self._partitions: dict[int, set[tuple[bytes, bytes]]] = {}
         self.extra_delay: dict[bytes, float] = {}
+        self.rates: dict[bytes, float] = {}
+        self._busy_until: dict[tuple[bytes, bool], float] = {}
         self.links: dict[SimLink, None] = {}
         self.serial = 0
         self._turn = 0
@@ -121,6 +125,15 @@ class SimNetwork:
         low, high = self.quality.delay_seconds
         extra = self.extra_delay.get(sender, 0.0) + self.extra_delay.get(receiver, 0.0)
         return low + (high - low) * self.rng.random() + extra
+
+    def transmit(self, sender: bytes, receiver: bytes, size: int) -> float:
+        """Queue a frame on the slow links of its path, and return the time at which it has passed."""
+        done = self.scheduler.now
+        for peer, is_uplink in ((sender, True), (receiver, False)):
+            if (rate := self.rates.get(peer)) is not None:
+                done = max(done, self._busy_until.get((peer, is_uplink), 0.0)) + size / rate
+                self._busy_until[peer, is_uplink] = done
+        return done
 
     def drop(self, link: SimLink) -> None:
         """Forget a link end that has nothing left to deliver."""
@@ -203,7 +216,8 @@ class SimLink(BaseLink):
             return
         while self._buffer:
             item = self._buffer.popleft()
-            arrival = network.scheduler.now + network.delay(self._transport.peer, self.remote)
+            path, size = (self._transport.peer, self.remote), len(item)
+            arrival = network.transmit(*path, size) + network.delay(*path)
             self._last_arrival = max(arrival, self._last_arrival)
             network.scheduler.at(self._last_arrival, partial(self._arrive, item))
         if self._end is not None:

@@ -17,6 +17,7 @@ from typing import Any, Final
 from mosaik.consensus import Consensus
 from mosaik.coordination import lock
 from mosaik.groups.bonds import quiescence
+from mosaik.groups.clients import lanes
 from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.log import open as log_open
 from mosaik.groups.runtime.snapshots import download
@@ -35,6 +36,8 @@ EPOCH_MS: Final = 1_790_000_000_000
 _MAX_CPU_SECONDS: Final = 0.0008
 #: The initial window of a snapshot download in bytes. It is smaller than a simulated snapshot.
 _DOWNLOAD_WINDOW: Final = 256
+#: The least window of a client's link in bytes. Ordinary frames then travel in pieces, and wait.
+_CLIENT_WINDOW: Final = 256
 #: The size of a stream's fragments in bytes. Most Raft messages are smaller, and so can be lost.
 FRAGMENT: Final = 2048
 #: A leader tries to become quiescent at almost every opportunity, even between two requests.
@@ -83,6 +86,7 @@ def patch_system(
         (log_open, "open_unrecorded", open_store),
         (log_open, "_NEWEST_ENTRIES", context.scenario.tail_entries),
         (download, "_MIN_WINDOW", _DOWNLOAD_WINDOW),
+        (lanes, "_MIN_WINDOW", _CLIENT_WINDOW),
         (multiplex, "FRAGMENT", FRAGMENT),
         (multiplex, "WINDOW", 2 * FRAGMENT),
         (quiescence, "_IDLE_HEARTBEATS", _IDLE_HEARTBEATS),

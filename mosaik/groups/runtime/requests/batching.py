@@ -6,7 +6,8 @@ batches ever smaller. While at least `BUSY_COMMANDS` are in flight, the queue th
 holds as many commands or `FILLED_COMMANDS`, for `MAX_FILL_DELAY` at most. Batches still overlap.
 
 **Little is sent ahead of the replies.** The acknowledgements that keep the leader in office queue
-behind the batches on a link, so only about a megabyte is unanswered at any time.
+behind the batches on a link, so only about a megabyte is unanswered at any time. A lease's renewal goes to
+the front of the queue, but follows what is in flight through the log. A `Window` bounds that in time.
 
 **Held commands are retried** at once with a new leader, and after a pause with the same one. They
 fail with `Offline` when they have been held for the timeout.
@@ -18,6 +19,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final
 
+from mosaik._util.pacing import Window
 from mosaik.groups.runtime.port import LeaderTerm
 from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.groups.runtime.requests.queue import CommandQueue, RetrySchedule
@@ -26,6 +28,9 @@ from mosaik.groups.runtime.requests.request import MAX_BATCH_BYTES
 #: Limits on one node's commands in flight. The excess waits in this node's memory, not the leader's.
 MAX_INFLIGHT_COMMANDS: Final = 16 * 1024
 MAX_INFLIGHT_BYTES: Final = 16 * 1024 * 1024
+#: The least bytes that may be in flight, and that a batch may hold, however slow the group is.
+_MIN_INFLIGHT_BYTES: Final = 256 * 1024
+_MIN_BATCH_BYTES: Final = 16 * 1024
 #: No batch is sent while this many bytes await the leader's reply.
 _MAX_BYTES_UNANSWERED: Final = MAX_BATCH_BYTES
 
@@ -50,6 +55,7 @@ class Batcher:
         self._in_flight = in_flight
         self._dispatch = dispatch
         self._retries = RetrySchedule(in_flight.timeout)
+        self._window = Window(_MIN_INFLIGHT_BYTES, MAX_INFLIGHT_BYTES)
         #: When the queued commands are next considered.
         self._retry_at = inf
         #: When the wait for a fuller batch ends; None if it has not begun.
@@ -70,6 +76,9 @@ class Batcher:
         reason = write_error or "no leader is known"
         if write_error:
             leadership = None
+        if (batch := in_flight.last_applied) is not None:
+            in_flight.last_applied = None
+            self._window.measure(batch.size_in_flight, batch.sent_at, now)
         if in_flight.count:
             in_flight.check_timeouts(leadership, now, reason)
             if not in_flight.may_follow(leadership):
@@ -87,7 +96,7 @@ class Batcher:
         if (queue.hold_reason and self._must_hold(leadership, now)) or leadership is None:
             return False
         first = queue.requests[0]
-        if first.is_paused or self._is_window_full():
+        if first.is_paused or (self._is_window_full(now) and not first.is_urgent):
             return False
         if in_flight.count >= BUSY_COMMANDS and self._must_fill(now):
             return False
@@ -97,11 +106,11 @@ class Batcher:
             self._send(leadership, now)
         return queue.count > 0
 
-    def _is_window_full(self) -> bool:
+    def _is_window_full(self, now: float) -> bool:
         in_flight = self._in_flight
         return (
             in_flight.count >= MAX_INFLIGHT_COMMANDS
-            or in_flight.size >= MAX_INFLIGHT_BYTES
+            or in_flight.size >= self._window.limit(now)
             or in_flight.size_unanswered >= _MAX_BYTES_UNANSWERED
         )
 
@@ -138,7 +147,8 @@ class Batcher:
 
     def _send(self, leadership: LeaderTerm, now: float) -> None:
         self._filling_until = None
-        batch, payloads = self._queue.take_batch()
+        room = max(self._window.limit(now) - self._in_flight.size, _MIN_BATCH_BYTES)
+        batch, payloads = self._queue.take_batch(min(room, MAX_BATCH_BYTES))
         self._retries.record_attempt(leadership, now)
         if self._dispatch(leadership, batch.token, payloads):
             self._in_flight.on_sent(batch, leadership, now)

@@ -69,6 +69,8 @@ class InFlight:
         self._queue = queue
         self.timeout = timeout
         self.count = self.size = self.size_unanswered = 0
+        #: The batch that was last applied in full, until the batcher has timed it.
+        self.last_applied: Batch | None = None
         #: The batches that await a reply, and the accepted ones. Both are in the order of sending.
         self._sent: deque[Batch] = deque()
         self._accepted: deque[Batch] = deque()
@@ -106,7 +108,8 @@ class InFlight:
         self.size += batch.size
         self.size_unanswered += batch.size
         self._recipient, self._stale_since = leadership, inf
-        batch.awaited_since = now
+        batch.awaited_since = batch.sent_at = now
+        batch.size_in_flight = self.size
         if not self._sent:
             self._awaited_token = batch.token
         self._sent.append(batch)
@@ -232,7 +235,7 @@ class InFlight:
                 else:
                     spans.popleft()
             if not spans:
-                self._accepted.popleft()
+                self.last_applied = self._accepted.popleft()
                 self._release(batch)
 
     def _fail_superseded(self, term: int) -> None:

@@ -22,6 +22,7 @@ from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.groups.runtime.requests.queue import CommandQueue
 from mosaik.groups.runtime.requests.reads import ReadQueue
 from mosaik.groups.runtime.requests.request import (
+    MAX_BATCH_BYTES,
     VALIDATED_PER_TURN,
     Outcomes,
     Request,
@@ -66,12 +67,14 @@ class Requests:
 
     # -- the kinds of request -----------------------------------------------------------------------
 
-    def execute(self, command: Any, payload: bytes | None = None) -> Pending[Any]:
+    def execute(
+        self, command: Any, payload: bytes | None = None, *, is_urgent: bool = False
+    ) -> Pending[Any]:
         """Submit one command without a session or retries, with its payload if that is validated."""
         if payload is None:
             payload = self.codec.encode_checked(command)
         pending: Pending[Any] = Pending(loop=self._loop)
-        self._submit(Request([command], [payload], [pending], resolve_each))
+        self._submit(Request([command], [payload], [pending], resolve_each), is_urgent=is_urgent)
         return pending
 
     def execute_in_session(
@@ -113,7 +116,9 @@ class Requests:
             self._session.submit(request, b"", default if timeout is None else timeout)
         return pending
 
-    def submit_each(self, payloads: list[bytes], report: Callable[[Outcomes], None]) -> None:
+    def submit_each(
+        self, payloads: list[bytes], report: Callable[[Outcomes], None], *, is_urgent: bool = False
+    ) -> None:
         """Submit valid commands that each have their own outcome, without a future per command.
 
         ``report`` receives every outcome once, possibly before this method returns. It is called
@@ -131,16 +136,20 @@ class Requests:
         start = 0
         try:
             while start < len(payloads):
-                stop = start + (1 if is_suspect else count_fitting(payloads, start, 0, 0))
+                stop = start + (
+                    1 if is_suspect else count_fitting(payloads, start, 0, MAX_BATCH_BYTES)
+                )
                 done: Pending[Any] = Pending(loop=self._loop)
-                self._submit(Request([], payloads[start:stop], [done], partial(report_from, start)))
+                request = Request([], payloads[start:stop], [done], partial(report_from, start))
+                self._submit(request, is_urgent=is_urgent)
                 start = stop
         except Offline as error:
             full = error  # Python unbinds `error` after this block.
             rest = Request([], payloads[start:], [Pending()], partial(report_from, start))
             rest.fail(lambda: full)
 
-    def _submit(self, request: Request) -> None:
+    def _submit(self, request: Request, *, is_urgent: bool = False) -> None:
+        request.is_urgent = is_urgent
         if self._admit(request):
             self._enqueue(request)
 

@@ -74,6 +74,8 @@ class Batch:
         #: The number of commands that were sent, and their bytes.
         self.count = count
         self.size = size
+        #: When it was sent, and the bytes that were then in flight with it.
+        self.sent_at, self.size_in_flight = inf, 0
         #: When the reply timeout started: at sending, at the previous reply, or at the last extension.
         self.awaited_since = inf
         #: The index of the first command, or 0 until the batch is accepted.
@@ -109,6 +111,8 @@ class CommandQueue:
         It raises if the queue is full, because a failed future would not stop a caller that never awaits.
         """
         count, request.counters = len(request.payloads), self._counters
+        if request.is_urgent:
+            return True
         if self.count >= MAX_QUEUED_COMMANDS or self.size >= MAX_QUEUED_BYTES:
             self._counters.proposals_rejected += count
             raise Offline(
@@ -127,7 +131,7 @@ class CommandQueue:
         return True
 
     def append(self, request: Request) -> None:
-        self.requests.append(request)
+        (self.requests.appendleft if request.is_urgent else self.requests.append)(request)
         self.count += len(request.payloads)
         self.size += request.size
 
@@ -158,8 +162,8 @@ class CommandQueue:
             if not self.count:
                 self.end_hold()
 
-    def take_batch(self) -> tuple[Batch, list[bytes]]:
-        """Dequeue one batch. A request that fits into one batch is never split across two."""
+    def take_batch(self, room: int) -> tuple[Batch, list[bytes]]:
+        """Dequeue a batch of about ``room`` bytes. A request that fits into one batch is never split across two."""
         queue = self.requests
         spans: deque[Span] = deque()
         payloads: list[bytes] = []
@@ -170,11 +174,11 @@ class CommandQueue:
                 break
             part, part_size = request.payloads, request.size
             if request.sent or len(part) > MAX_BATCH_COMMANDS or part_size > MAX_BATCH_BYTES:
-                count = count_fitting(part, request.sent, len(payloads), size)
+                count = count_fitting(part, request.sent, len(payloads), room - size)
                 part = part[request.sent : request.sent + count]
                 part_size = sum(map(len, part))
-            elif (
-                len(payloads) + len(part) > MAX_BATCH_COMMANDS or size + part_size > MAX_BATCH_BYTES
+            elif payloads and (
+                len(payloads) + len(part) > MAX_BATCH_COMMANDS or size + part_size > room
             ):
                 break
             if part:
@@ -206,10 +210,10 @@ class CommandQueue:
 
     def requeue(self) -> None:
         """Put the requests of the returned batches back at the front of the queue, in order."""
-        for batch in sorted(self.returned, key=attrgetter("token"), reverse=True):
-            for request, _ in reversed(batch.spans):
-                if not self.requests or self.requests[0] is not request:
-                    self.requests.appendleft(request)
+        batches = sorted(self.returned, key=attrgetter("token"))
+        returned = [request for batch in batches for request, _ in batch.spans]
+        # A request may span batches and the queue, with urgent ones in between.
+        self.requests = deque(dict.fromkeys((*returned, *self.requests)))
         self.returned = []
 
     def end_hold(self) -> None:

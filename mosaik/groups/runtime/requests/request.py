@@ -36,16 +36,18 @@ from mosaik.primitives.position import Applied, Index, IndexRange
 MAX_BATCH_COMMANDS: Final = 512
 #: The most bytes in a batch, unless a single command is larger.
 MAX_BATCH_BYTES: Final = 512 * 1024
+#: The most bytes of calls that share a request. It is never split, and a renewal may be behind it.
+_MAX_JOINED_BYTES: Final = 128 * 1024
 #: Commands to validate in one turn of the event loop. This takes less than half a millisecond.
 VALIDATED_PER_TURN: Final = 1024
 #: The results that a call raises.
 _REFUSALS: Final = (Rejected, VersionNotInForce, ResultUnavailable, Offline)
 
 
-def count_fitting(payloads: Sequence[bytes], start: int, commands: int, size: int) -> int:
-    """Return how many payloads from ``start`` on fit a batch of ``commands`` and ``size`` bytes."""
+def count_fitting(payloads: Sequence[bytes], start: int, commands: int, room: int) -> int:
+    """Return how many payloads from ``start`` on fit a batch that has ``commands``, and ``room`` in bytes."""
     ends = list(accumulate(map(len, payloads[start : start + MAX_BATCH_COMMANDS - commands])))
-    return max(bisect_right(ends, MAX_BATCH_BYTES - size), 0 if commands else 1)
+    return max(bisect_right(ends, room), 0 if commands else 1)
 
 
 class Outcomes(NamedTuple):
@@ -89,6 +91,8 @@ class Request:
     #: Counts the outcomes, and how many it has counted. The attempts of a session have none.
     counters: Counters | None = None
     _counted = 0
+    #: True if it goes ahead of the queue and past all limits. It has no place in any order.
+    is_urgent = False
     #: Why the request was rejected, or has an unknown outcome.
     reason = ""
 
@@ -130,7 +134,7 @@ class Request:
     def add(self, command: Any, payload: bytes, pending: Pending[Any]) -> bool:
         """Add a call to a request that has not been sent. Return False if it is closed or full."""
         size = self.size + len(payload)
-        if not self.is_open or size > MAX_BATCH_BYTES or len(self.payloads) == MAX_BATCH_COMMANDS:
+        if not self.is_open or size > _MAX_JOINED_BYTES or len(self.payloads) == MAX_BATCH_COMMANDS:
             return False
         self.size = size
         self.commands.append(command)

@@ -7,8 +7,10 @@ import socket
 import time
 from typing import Any
 
+from mosaik._util.pacing import Window
 from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.groups.results import Pending
+from mosaik.groups.runtime.requests.batching import MAX_INFLIGHT_BYTES
 from mosaik.groups.runtime.requests.request import MAX_BATCH_BYTES
 from mosaik.primitives.position import IndexRange
 from tests.groups.fakes import World
@@ -93,6 +95,7 @@ async def test_timeout_extensions_are_limited() -> None:
 async def test_unanswered_bytes_on_link_are_limited() -> None:
     """Otherwise acknowledgements and heartbeats would queue behind them."""
     harness = PipelineHarness()
+    harness.batcher._window = Window(MAX_INFLIGHT_BYTES, MAX_INFLIGHT_BYTES)  # As on a fast link.
     for _ in range(40):
         harness.submit("x" * 64 * 1024)
     for answered in range(5):

@@ -15,7 +15,7 @@ from mosaik.groups.runtime.requests.batching import (
     MAX_FILL_DELAY,
 )
 from mosaik.groups.runtime.requests.request import (
-    MAX_BATCH_BYTES,
+    _MAX_JOINED_BYTES,
     MAX_BATCH_COMMANDS,
     Outcomes,
     Request,
@@ -23,7 +23,7 @@ from mosaik.groups.runtime.requests.request import (
 )
 from mosaik.machines import Counter
 from tests.groups.fakes import World
-from tests.groups.runtime.requests.pipeline_harness import PipelineHarness, outcome
+from tests.groups.runtime.requests.pipeline_harness import A1, PipelineHarness, outcome
 from tests.groups.test_group import join
 
 
@@ -105,7 +105,7 @@ async def test_calls_that_share_a_request_have_their_own_outcomes() -> None:
     assert harness.pending == 0
 
 
-@pytest.mark.parametrize(("size", "count"), [(1, MAX_BATCH_COMMANDS), (MAX_BATCH_BYTES // 2, 2)])
+@pytest.mark.parametrize(("size", "count"), [(1, MAX_BATCH_COMMANDS), (_MAX_JOINED_BYTES // 2, 2)])
 async def test_calls_share_a_request_only_up_to_one_batch(size: int, count: int) -> None:
     harness = PipelineHarness()
     for _ in range(count + 1):
@@ -120,6 +120,21 @@ async def test_call_does_not_overtake_a_later_request() -> None:
     execute(harness, b"four")
     harness.send()
     assert harness.leader.batches[0][2] == [b"one", b"two", b"three", b"four"]
+
+
+async def test_urgent_request_passes_a_full_window_and_refused_commands_are_resent_once() -> None:
+    harness = PipelineHarness()
+    harness.submit(*(letter * 128 * 1024 for letter in "abcd"), "e")
+    first = harness.send()
+    urgent = Request(["u"], [b"u"], [Pending()], resolve_each)
+    urgent.is_urgent = True
+    harness.enqueue(urgent)
+    second = harness.send()
+    assert harness.leader.batches[1][2] == [b"u"]
+    for token in (first, second):
+        harness.in_flight.on_refused(A1.peer, token, "not now", retry=True)
+    harness.queue.requeue()
+    assert [len(each.payloads) for each in harness.queue.requests] == [5, 1]
 
 
 def busy_harness(inflight: int = BUSY_COMMANDS) -> PipelineHarness:

@@ -1,0 +1,116 @@
+"""A holder keeps its lock, and a client its connection, while their own bulk data fills a slow link."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+from mosaik._util.pacing import Window
+from mosaik.coordination import KV, Lock
+from mosaik.groups.clients import connection
+from mosaik.groups.runtime.requests.request import Request
+from mosaik.machines import KeyValue
+from mosaik.machines.events import EventRequest
+from mosaik.machines.key_value import Put
+from tests.client.processes import with_clients
+
+#: Each load takes longer than a TTL of 10 s at these bytes per second.
+CLIENT_RATE, MEMBER_RATE = 50_000, 250_000
+HUGE = bytes(700_000)
+Load = Callable[[Any], Awaitable[object]]
+
+
+async def many_writes(target: Any, count: int = 12) -> None:
+    await target.execute_many([Put("row", bytes(64 << 10))] * count, timeout=60)
+
+
+async def huge_write(target: Any) -> None:
+    await target.execute(Put("row", HUGE))
+
+
+async def huge_reads(target: Any) -> None:
+    items = await asyncio.gather(*(KV(target).get("huge") for _ in range(3)))
+    assert [item and item.value for item in items] == [HUGE] * 3
+
+
+async def huge_event(target: Any) -> None:
+    page = await target.read_events(EventRequest("huge", False, 0))
+    assert len(page.events) == 1
+
+
+async def batch_of_member(target: Any) -> None:
+    await many_writes(target, 60)
+
+
+async def calls_of_member(target: Any) -> None:
+    put = Put("row", bytes(64 << 10))
+    await asyncio.gather(*(target.execute(put, timeout=60) for _ in range(60)))
+
+
+async def is_held_through(load: Load, target: Any) -> bool:
+    lease, clock = await Lock(target, "job").acquire(), asyncio.get_running_loop().time
+    began = clock()
+    await load(target)
+    assert clock() - began > lease.ttl
+    return lease.is_held
+
+
+def client_keeps_lock(load: Load) -> bool:
+    with with_clients(KeyValue) as (cluster, clients):
+        leader = cluster.leader
+        if load in (huge_reads, huge_event):
+            cluster.run(leader, KV(cluster.group(leader)).put("huge", HUGE))
+        process = clients.new(leader, timeout=60)
+        process.run(lambda client: client.connect())
+        first = process.client._running and process.client._running[1].connection
+        cluster.world.network.rates[process.client.peer] = CLIENT_RATE
+        is_held = process.run(lambda client: is_held_through(load, client))
+        return is_held and first is not None and not first.link.closed
+
+
+def follower_keeps_lock(load: Load) -> bool:
+    with with_clients(KeyValue) as (cluster, _):
+        follower = cluster.followers[0]
+        cluster.world.network.rates[follower.peer] = MEMBER_RATE
+        return cluster.run(follower, is_held_through(load, cluster.group(follower)))
+
+
+def slow(load: Load) -> object:
+    return pytest.param(load, marks=pytest.mark.slow)
+
+
+@pytest.mark.parametrize("load", [many_writes, huge_write, huge_event, slow(huge_reads)])
+def test_client_keeps_lock_and_connection_through_its_own_bulk(
+    load: Load, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection, "IDLE_TIMEOUT", 10.0)  # Less than one huge frame takes.
+    assert client_keeps_lock(load)
+
+
+@pytest.mark.parametrize("load", [batch_of_member, slow(calls_of_member)])
+def test_follower_keeps_lock_through_its_own_bulk(load: Load) -> None:
+    assert follower_keeps_lock(load)
+
+
+def no_limit(*_: object) -> int:
+    return 16 << 20
+
+
+NEVER = property(lambda _: False, lambda _self, _value: None)
+BUGS = {
+    "link is not paced": (Window, "limit", no_limit, client_keeps_lock, many_writes),
+    "log is not paced": (Window, "limit", no_limit, follower_keeps_lock, batch_of_member),
+    "renewal joins the queue": (Request, "is_urgent", NEVER, follower_keeps_lock, batch_of_member),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", BUGS)
+def test_planted_bug_is_detected(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    cls, name, replacement, scenario, load = BUGS[bug]
+    monkeypatch.setattr(cls, name, replacement)
+    with pytest.raises(AssertionError):  # The lock is lost, or the client reconnects forever.
+        assert scenario(load)
