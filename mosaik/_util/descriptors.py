@@ -26,7 +26,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import select
 import signal
 import socket
 from collections.abc import Callable, Collection
@@ -35,6 +34,8 @@ from pathlib import Path
 from threading import RLock
 from typing import Any, Final
 from weakref import WeakSet
+
+from mosaik._util.gevent import unpatched
 
 #: Held while a socket is created and registered, and during a fork. Do nothing under it that can block.
 #: Reentrant, because a signal handler may fork.
@@ -52,7 +53,7 @@ def new_socket(family: int, *, protocol: int = 0) -> socket.socket:
     Pass `IPPROTO_TCP` as the protocol of a TCP socket. Only then does asyncio disable Nagle's algorithm.
     """
     with tracking:
-        made = socket.socket(family, socket.SOCK_STREAM, protocol)
+        made: socket.socket = unpatched(socket, "socket")(family, socket.SOCK_STREAM, protocol)
         track_socket(made.fileno())
     made.setblocking(False)
     return made
@@ -120,8 +121,9 @@ def _unshare(loop: Any) -> None:
     asyncio has no public API for this. Other loops are left unchanged.
     """
     poller = getattr(getattr(loop, "_selector", None), "_selector", None)
-    if isinstance(poller, select.epoll) and not poller.closed:
-        with select.epoll() as private:
+    # gevent removes `select.epoll`.
+    if poller is not None and type(poller).__name__ == "epoll" and not poller.closed:
+        with type(poller)() as private:
             os.dup2(private.fileno(), poller.fileno(), inheritable=False)
         # Python 3.11 leaves signals directed at the old socket, whose number is about to be reused.
         other = signal.set_wakeup_fd(-1)

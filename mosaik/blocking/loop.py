@@ -21,6 +21,7 @@ resources are closed, newest first.
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import atexit
 import ctypes
@@ -28,10 +29,12 @@ import logging
 import os
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
 from mosaik._util.descriptors import track_loop
+from mosaik._util.gevent import Latch, unpatched
 from mosaik._util.loops import LastingExecutor, new_event_loop
 from mosaik.errors import ConfigError, GroupTerminated
 
@@ -55,9 +58,11 @@ class LoopThread:
     def __init__(self) -> None:
         self.at_exit: Final[dict[object, Callable[[], Awaitable[object]]]] = {}
         #: For each thread that is forking, the event that ends its pause of the loop.
-        self._pauses: Final[dict[int, threading.Event]] = {}
-        self._thread: Final = threading.Thread(target=self._serve, name="mosaik", daemon=True)
-        self._starting: Final = threading.RLock()
+        self._pauses: Final[dict[int, Latch]] = {}
+        #: The native id of the loop's thread, while it runs.
+        self._thread: int | None = None
+        self._ended: Final = Latch()
+        self._starting: Final = unpatched(_thread, "RLock")()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: Final[set[asyncio.Task[Any]]] = set()
         self._is_exiting = False
@@ -80,12 +85,11 @@ class LoopThread:
         loop, call = self._running_loop(), _Call(work, self.spawn)
         try:
             loop.call_soon_threadsafe(call.start)
-            call.finished.acquire()
+            call.finished.wait()
         except BaseException:
             if not self._is_exiting:
-                cleanup = asyncio.run_coroutine_threadsafe(call.abandon(undo), loop)
                 with suppress(Exception):
-                    cleanup.result(_CLEANUP_WAIT)
+                    _complete(call.abandon(undo), loop, _CLEANUP_WAIT)
             raise
         assert call.task is not None
         if self._is_exiting:
@@ -100,8 +104,8 @@ class LoopThread:
         async def complete() -> None:
             await work()
 
-        future = asyncio.run_coroutine_threadsafe(complete(), self._running_loop())
-        future.result()
+        loop = self._running_loop()
+        _complete(complete(), loop).result()
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task that is cancelled when the interpreter exits. Call this on the loop."""
@@ -111,7 +115,7 @@ class LoopThread:
         return task
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
-        if threading.get_ident() == self._thread.ident:
+        if threading.get_native_id() == self._thread:
             raise ConfigError(
                 "a blocking handle was used on mosaik's own event loop, for example in a state "
                 "machine or a ticket function, where it would wait forever. Call it from another thread"
@@ -124,40 +128,44 @@ class LoopThread:
                 loop.set_default_executor(LastingExecutor(thread_name_prefix="mosaik"))
                 track_loop(loop)
                 self._loop = loop
-                self._thread.start()
+                unpatched(_thread, "start_new_thread")(self._serve, (loop,))
             return self._loop
 
-    def _serve(self) -> None:
-        assert self._loop is not None
-        self._loop.run_forever()
-        self._loop.close()
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._thread, threading.current_thread().name = threading.get_native_id(), "mosaik"
+        try:
+            loop.run_forever()
+        finally:
+            loop.close()
+            self._thread = None
+            self._ended.set()
 
     def pause(self) -> None:
         """Hold the loop between two callbacks, until the calling thread calls `resume`."""
-        caller = threading.get_ident()
-        if self._loop is None or not self._thread.is_alive() or caller == self._thread.ident:
+        caller = threading.get_native_id()
+        if self._loop is None or caller == self._thread:
             return
-        paused, resumed = threading.Event(), self._pauses.setdefault(caller, threading.Event())
+        paused, resumed = Latch(), self._pauses.setdefault(caller, Latch())
 
         def hold() -> None:
             paused.set()
-            resumed.wait()
+            resumed.block()
 
         with suppress(RuntimeError):  # The loop has just been closed.
             self._loop.call_soon_threadsafe(hold)
-            paused.wait(_FORK_WAIT)
+            paused.block(_FORK_WAIT)
 
     def resume(self) -> None:
         """End the calling thread's pause, even if the loop has not reached it yet."""
-        if (resumed := self._pauses.pop(threading.get_ident(), None)) is not None:
+        if (resumed := self._pauses.pop(threading.get_native_id(), None)) is not None:
             resumed.set()
 
     def stop(self) -> None:
         """Cancel the calls, close the open resources and end the thread."""
         self._is_exiting = True
-        if self._loop is not None and self._thread.is_alive():
+        if self._loop is not None and not self._loop.is_closed():
             asyncio.run_coroutine_threadsafe(self._shut_down(), self._loop)
-            self._thread.join(_EXIT_WAIT)
+            self._ended.block(_EXIT_WAIT)
 
     async def _shut_down(self) -> None:
         closers = list(self.at_exit.values())
@@ -182,13 +190,11 @@ class _Call(Generic[T]):
         self._work = work
         self._spawn = spawn
         self.task: asyncio.Task[T] | None = None
-        #: Released when the task is done. Unlike an `Event`, a plain lock survives any interruption.
-        self.finished: Final = threading.Lock()
-        self.finished.acquire()
+        self.finished: Final = Latch()
 
     def start(self) -> None:
         self.task = self._spawn(self._perform())
-        self.task.add_done_callback(lambda _: self.finished.release())
+        self.task.add_done_callback(lambda _: self.finished.set())
 
     async def _perform(self) -> T:
         return await self._work()
@@ -198,6 +204,16 @@ class _Call(Generic[T]):
             await _cancel({self.task})
             if not self.task.cancelled() and self.task.exception() is None and undo is not None:
                 await undo(self.task.result())
+
+
+def _complete(
+    work: Coroutine[Any, Any, None], loop: asyncio.AbstractEventLoop, timeout: float | None = None
+) -> Future[None]:
+    """Run a coroutine that nothing cancels, and wait for it."""
+    future, done = asyncio.run_coroutine_threadsafe(work, loop), Latch()
+    future.add_done_callback(lambda _: done.set())
+    done.wait(timeout)
+    return future
 
 
 async def _cancel(tasks: set[asyncio.Task[Any]]) -> None:

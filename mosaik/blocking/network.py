@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, Generic, Self, TypeVar, overload
 
 from mosaik import network as aio
+from mosaik._util.gevent import has_gevent
 from mosaik.blocking.group import Group
 from mosaik.blocking.handle import (
     Attribute,
@@ -20,6 +21,7 @@ from mosaik.blocking.handle import (
 )
 from mosaik.blocking.loop import current
 from mosaik.config import DEFAULT_GROUP, Config
+from mosaik.errors import ConfigError
 from mosaik.groups import ConsensusConfig, GroupKey, SnapshotPolicy, builder, manager
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest, PeerId
@@ -76,6 +78,11 @@ class Network(Closing[aio.Network]):
 
     def start(self) -> None:
         """Load the identity, listen for connections and start discovery. ``with`` calls this."""
+        if has_gevent():  # The threads of the stores would be greenlets, which never run.
+            raise ConfigError(
+                "a node cannot run in a process that gevent has patched. Run it as "
+                "`mosaik node`, and use a Client here"
+            )
         network = unwrap(self)
         current().at_exit[id(network)] = network.close
         call(self, aio.Network.start, undo=lambda _: network.close())
