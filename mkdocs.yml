@@ -121,6 +121,7 @@ nav:
       - explanation/storage.md
       - explanation/snapshots.md
       - explanation/versions.md
+      - explanation/failed-commands.md
       - explanation/storage-faults.md
       - explanation/network.md
       - explanation/testing.md

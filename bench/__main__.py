@@ -17,6 +17,7 @@ from pathlib import Path
 
 import msgspec
 
+from bench import failures as failing
 from bench import machines, many_groups, monitoring, snapshots
 from bench.baseline import compare as baseline
 from bench.chart import draw, draw_disk_usage
@@ -140,6 +141,10 @@ def _machines(options: argparse.Namespace) -> Report:
     return Report.of_tables(f"{rates}\n\n{run_async(machines.snapshot_stalls(1_000_000))}")
 
 
+def _failures(options: argparse.Namespace) -> Report:
+    return Report.of_tables(run_async(failing.run(options.stores[-1], 4 * options.seconds)))
+
+
 def _clients(options: argparse.Namespace) -> Report:
     storage, runs, seconds = options.stores[-1], options.runs, options.seconds
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as name:
@@ -176,6 +181,7 @@ PARTS = {
     "baseline": _baseline,
     "machines": _machines,
     "snapshots": _snapshots,
+    "failures": _failures,
     "clients": _clients,
     "failover": _failover,
     "many-groups": _many_groups,

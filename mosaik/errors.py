@@ -26,7 +26,6 @@ MosaikError
 ├── GroupError                    an operation on a group failed or was refused
 │   ├── Offline                   the request was not applied; retrying is safe
 │   ├── OutcomeUnknown            the request may have been applied
-│   ├── CommandFailed             the command raised an exception; it had no effect
 │   ├── BatchRejected             a batch was applied, and the machine rejected some of it
 │   ├── ResultUnavailable         the command was applied, but its result is no longer known
 │   ├── QueryOffline              the query timed out; retrying is safe
@@ -43,6 +42,7 @@ MosaikError
 │   └── GroupTerminated           the group has stopped on this node
 ├── Rejected                      the state machine refused a command or query; the group continues
 │   ├── IdempotencyConflict       the idempotency key was used for a different command
+│   ├── CommandFailed             the command raised an exception; it had no effect
 │   └── OutOfRange                a collection has no such index, or nothing to pop
 └── InternalError                 an invariant is broken: a bug in mosaik
 ```
@@ -328,14 +328,6 @@ class OutcomeUnknown(GroupError):
         self.commands = list(commands)
 
 
-class CommandFailed(GroupError):
-    """The state machine raised an exception other than `Rejected`. The command had no effect.
-
-    The message has the exception's type and text, and the members log its traceback. The group
-    continues. The same command fails again until the state or the machine's code changes.
-    """
-
-
 class BatchRejected(GroupError):
     """The state machine rejected some commands of a batch. All the others took effect.
 
@@ -483,6 +475,14 @@ class Rejected(MosaikError):
 
 class IdempotencyConflict(Rejected):
     """The idempotency key was used for a different command. This command was not applied."""
+
+
+class CommandFailed(Rejected):
+    """The state machine raised an unexpected exception. The command had no effect.
+
+    The message has the exception's type and text, and the members log its traceback. The group
+    continues. The same command fails again until the state or the machine's code changes.
+    """
 
 
 class OutOfRange(Rejected, IndexError):

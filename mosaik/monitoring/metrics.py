@@ -146,6 +146,7 @@ def _counters(status: NodeStatus) -> Iterator[Metric]:
     counters = status.activity.counters
     for name, help_text, value in (
         ("entries_applied", "Log entries applied.", counters.entries_applied),
+        ("commands_failed", "Commands that raised an exception.", counters.commands_failed),
         ("elections", "Terms in which this node was a candidate.", counters.elections),
         ("leader_changes", "Times that this node learned of a leader.", counters.leader_changes),
         ("store_failures", "Failures after which a store was reopened.", counters.store_failures),

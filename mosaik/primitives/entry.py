@@ -65,6 +65,7 @@ class EntryKind(IntEnum):
         NOOP: An empty entry, such as the one that a new leader appends.
         ABANDON: Ends a cluster that holds no commands, so that its members can join another one.
         VERSION: Puts a version of the state machine in force; see `MachineRecord`.
+        VOID: Says that an earlier command raised an exception, and has no effect.
     """
 
     CONFIG = 1
@@ -73,6 +74,7 @@ class EntryKind(IntEnum):
     COMMAND = 4
     ABANDON = 5
     VERSION = 6
+    VOID = 7
 
 
 _KINDS: dict[int, EntryKind] = {int(kind): kind for kind in EntryKind}

@@ -33,6 +33,7 @@ class _Kind(NamedTuple):
     quorum_loss: bool
     upgrades: bool
     coordination: bool
+    exceptions: bool
 
     def scenario(self, seed: int) -> Scenario:
         return scenario_for_seed(seed, **self._asdict())
@@ -61,6 +62,9 @@ class _Kind(NamedTuple):
     "--coordination",
     is_flag=True,
     help="Run clients that use keys, leases, locks and watches, and inject faults into them too.",
+)
+@click.option(
+    "--exceptions", is_flag=True, help="Send commands that raise in every seed, not one in five."
 )
 @click.option("--trace", is_flag=True, help="Print every event (one seed only).")
 @click.option("--shrink/--no-shrink", default=True, help="Minimize a failing scenario.")
@@ -95,6 +99,7 @@ def simulate(
     quorum_loss: bool,
     upgrades: bool,
     coordination: bool,
+    exceptions: bool,
     trace: bool,
     shrink: bool,
     workers: int | None,
@@ -111,9 +116,11 @@ def simulate(
     situations to be meaningful.
     """
     changes = {name: value for name, value in changes.items() if value is not None}
-    kind = _Kind(quorum_loss, upgrades, coordination)
+    kind = _Kind(quorum_loss, upgrades, coordination, exceptions)
     if sum(kind) > 1:
-        raise click.UsageError("--quorum-loss, --upgrades and --coordination cannot be combined")
+        raise click.UsageError(
+            "--quorum-loss, --upgrades, --coordination and --exceptions cannot be combined"
+        )
     if trace or changes:
         if seed is None:
             raise click.UsageError(

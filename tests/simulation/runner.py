@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple, TextIO
 
 from tests.simulation.checks import Property, Violation
-from tests.simulation.scenario import Scenario, draw_scenario, with_coordination
+from tests.simulation.scenario import Scenario, draw_scenario, with_coordination, with_exceptions
 from tests.simulation.seeds import SeedResult
 from tests.simulation.simulation import Simulation
 
@@ -45,6 +45,7 @@ MIN_COVERAGE: Final = {
     "wake-ups": 1.0,
     "companion messages": 1.0,
     "quiescent failures": 0.05,
+    "voided commands": 0.5,
     "leaves": 0.05,
     "confirmed: transfer": 0.05,
     "confirmed: removal": 0.05,
@@ -82,12 +83,21 @@ def min_coverage(scenario: Scenario) -> dict[str, float]:
 
 
 def scenario_for_seed(
-    seed: int, *, quorum_loss: bool = False, upgrades: bool = False, coordination: bool = False
+    seed: int,
+    *,
+    quorum_loss: bool = False,
+    upgrades: bool = False,
+    coordination: bool = False,
+    exceptions: bool = False,
 ) -> Scenario:
     """Return the scenario that a seed draws; see `draw_scenario`. One with upgrades has snapshots."""
     drawn = draw_scenario(random.Random(seed), quorum_loss=quorum_loss)
     if upgrades:
-        return replace(drawn, upgrades=True, snapshot_entries=drawn.snapshot_entries or 20)
+        return replace(
+            drawn, upgrades=True, exceptions=False, snapshot_entries=drawn.snapshot_entries or 20
+        )
+    if exceptions:
+        return with_exceptions(drawn)
     return with_coordination(drawn) if coordination else drawn
 
 
@@ -172,6 +182,9 @@ def replay_command(
         words.append("--upgrades")
     if coordination:
         words.append("--coordination")
+    if scenario is not None and scenario.exceptions and not drawn.exceptions:
+        words.append("--exceptions")
+        drawn = scenario_for_seed(seed, exceptions=True)
     if scenario is not None and scenario != drawn:
         # Any override resets both minimums to zero, and one option is needed to trigger that.
         words += _overrides(scenario, drawn) or ["--min-commands 0"]

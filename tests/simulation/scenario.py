@@ -15,6 +15,7 @@ __all__ = [
     "Scenario",
     "draw_scenario",
     "with_coordination",
+    "with_exceptions",
 ]
 
 #: Every fault type, with the default mean time between two occurrences in virtual seconds.
@@ -132,6 +133,8 @@ class Scenario:
         corrupt_tails: With `quorum_loss`, corrupt the last entries instead of wiping the disks. The
             group may continue if those entries were never acknowledged.
         upgrades: Restart nodes with newer code, and sometimes with older code, during the faults.
+        exceptions: Send commands that change the state and then raise, and restart nodes with code
+            that is fixed or broken again.
         coordination: Run `KeyValue` instead of `Map`. Each client is a process with a `Client`, and
             has several calls in flight. See `with_coordination`.
         companion: Run a second group on the same connections. The simulated group then becomes
@@ -158,6 +161,7 @@ class Scenario:
     quorum_loss: bool = False
     corrupt_tails: bool = False
     upgrades: bool = False
+    exceptions: bool = False
     coordination: bool = False
     companion: bool = False
 
@@ -216,7 +220,7 @@ def draw_scenario(rng: random.Random, *, quorum_loss: bool = False) -> Scenario:
     # Always enabled, because they produce divergent logs, restarts, suspect tails and membership changes.
     for name in ("isolate leader", "torn write", "join"):
         faults.setdefault(name, FAULTS[name])
-    return Scenario(
+    drawn = Scenario(
         nodes=rng.choice((3, 3, 3, 3, 4, 5)),
         joiners=rng.choice((1, 2, 2)),
         observers=rng.choice((0, 0, 1)),
@@ -234,6 +238,14 @@ def draw_scenario(rng: random.Random, *, quorum_loss: bool = False) -> Scenario:
         snapshot_entries=rng.choice((0, 15, 30, 60)),
         companion=rng.random() < 0.4,
     )
+    has_exceptions = rng.random() < 0.2 and not (quorum_loss or drawn.is_volatile)
+    return with_exceptions(drawn) if has_exceptions else drawn
+
+
+def with_exceptions(drawn: Scenario) -> Scenario:
+    """Add commands that raise. The group is durable, because a fix needs a restart of every node."""
+    volatile_nodes = 0 if drawn.is_volatile else drawn.volatile_nodes
+    return replace(drawn, exceptions=True, volatile_nodes=volatile_nodes)
 
 
 def with_coordination(drawn: Scenario) -> Scenario:
@@ -245,6 +257,7 @@ def with_coordination(drawn: Scenario) -> Scenario:
     return replace(
         drawn,
         coordination=True,
+        exceptions=False,
         faults={**faults, **CLIENT_FAULTS},
         think_seconds=0.4,
         seconds=15.0,

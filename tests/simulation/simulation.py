@@ -27,6 +27,7 @@ from typing import Any, Final, TextIO
 
 from mosaik.groups import Group
 from tests.simulation.checks import Property, versions
+from tests.simulation.faults.broken_code import BrokenCode
 from tests.simulation.faults.budget import FaultBudget
 from tests.simulation.faults.injector import FaultInjector
 from tests.simulation.faults.operator import Operator
@@ -92,6 +93,7 @@ class Simulation:
         self.faults: Final = FaultInjector(self.world, budget, self.operator, self.clients)
         self.quorum_loss: Final = QuorumLoss(self.world, self.faults, self.operator, self.clients)
         self._rollout: Final = Rollout(self.world, self.faults)
+        self._broken_code: Final = BrokenCode(self.world, self.faults)
         self._fault_phase_start = 0.0
         self._fault_phase_end: float | None = None
 
@@ -141,6 +143,8 @@ class Simulation:
             self.quorum_loss.schedule()
         if scenario.upgrades:
             self._rollout.start()
+        if scenario.exceptions:
+            self._broken_code.start()
         world.run_for(scenario.seconds)
         while not self._has_reached_minimums():
             self.ledger.require(
@@ -218,6 +222,7 @@ class Simulation:
         self.clients.on_crashed(node)
 
     def on_terminated(self, node: SimNode, cause: BaseException | None) -> None:
+        self._broken_code.on_terminated(node, cause)
         self.operator.on_terminated(node, cause)
 
     def on_quarantined(self, node: SimNode) -> None:

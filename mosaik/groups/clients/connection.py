@@ -333,6 +333,9 @@ class ClientConnection:
 
     def _query(self, request: Request, min_index: int) -> None:
         applied = self._host.applier.applied
+        if self._host.is_rebuilding:  # A refusal would make the client pause its commands too.
+            self._start_barrier([request])
+            return
         if applied < min_index or self._host.applier.is_suspended:
             self._reply(request.id, Outcome.NOT_SERVED, b"the member is rebuilding its state")
             return

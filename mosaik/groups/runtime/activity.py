@@ -55,6 +55,7 @@ class Counters(msgspec.Struct):
         proposals_applied: Commands that were submitted through this node and applied.
         proposals_rejected: Such commands that were certainly not applied; see `Offline`.
         proposals_unknown: Such commands with an unknown outcome; see `OutcomeUnknown`.
+        commands_failed: Commands that raised an exception here and were voided; see `CommandFailed`.
         elections: Terms in which this node was a candidate. Pre-votes do not count.
         leader_changes: Times that this node has learned of a leader.
         store_failures: Failures after which the store was reopened.
@@ -77,6 +78,7 @@ class Counters(msgspec.Struct):
     snapshot_failures: int = 0
     snapshot_bytes_sent: int = 0
     snapshot_bytes_received: int = 0
+    commands_failed: int = 0
 
 
 class ActivityReport(msgspec.Struct, frozen=True, kw_only=True):

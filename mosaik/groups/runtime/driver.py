@@ -63,6 +63,7 @@ from mosaik.groups.bonds.bootstrap_guard import BootstrapGuard
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.quiescence import Quiescence, has_quorum
 from mosaik.groups.bonds.wire import (
+    FailureMessage,
     Forward,
     ForwardAccepted,
     ForwardRefused,
@@ -163,6 +164,7 @@ class Driver:
         self._core_due = -inf  # Step at once; the step returns the next deadline.
         self._host.applier.attach(self._source)
         self._snapshots.poll()
+        self._host.failures.poll()
         port.wake()
 
     def detach(self) -> None:
@@ -210,6 +212,7 @@ class Driver:
         if self._settings[1] is not None:
             bond.reconfigure(self._port.settings)
         self._port.publisher.on_bonded(bond)
+        self._host.failures.on_bonded(bond)
         self._port.push(Bonded(bond.remote))
 
     def on_unbonded(self, bond: Bond, termination: BondTermination) -> None:
@@ -239,6 +242,8 @@ class Driver:
             self._repair_fetcher.on_message(bond, message)
         elif isinstance(message, SnapshotMessage):
             self._transfers.on_message(bond, message)
+        elif isinstance(message, FailureMessage):
+            self._host.failures.on_message(bond, message)
         elif isinstance(message, UpgradeRequest):
             self._host.activation.poll(is_requested=True)
         elif isinstance(message, SnapshotPoint | StateDigest):
@@ -279,12 +284,13 @@ class Driver:
         if keeps_house:
             host.activation.poll()
             self._snapshots.poll()
+            host.failures.poll()
             host.update_clock()
         apply_at = self._requests.apply_from(now) if port.has_requests else now
         if apply_at > now:
             port.turns.request_by(apply_at)
         elif port.view is not None and port.view.applicable_index > host.applier.applied:
-            target = self._snapshots.digests.limit(port.view.applicable_index)
+            target = self._snapshots.digests.limit(host.failures.limit(port.view))
             if keeps_house or not (has_sent or has_written):
                 host.applier.advance(target, turn_start)
             else:

@@ -528,8 +528,17 @@ class RunningGroup:
             await self._await_promotion()
             await self.drain_requests()
             await self._release_role()
+            await self._await_clearance()
         finally:
             self._request_stop()
+
+    async def _await_clearance(self) -> None:
+        """Wait briefly for a new leader's clearance. Its release says what this node has applied."""
+        interval = self.settings.heartbeat_interval
+        for _ in range(50):
+            if not self.host.failures.awaits_clearance:
+                return
+            await asyncio.sleep(interval / 50)
 
     async def _await_promotion(self) -> None:
         """Wait, for a limited time, while a learner's promotion needs this voter for its quorum.

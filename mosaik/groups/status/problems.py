@@ -61,6 +61,13 @@ CATALOG: Final = {
         "Find out why the state machine is not deterministic. Then replace the members that "
         "differ from the majority.",
     ),
+    "command_undecided": (
+        "critical",
+        "The command at index {index} raised an exception. Nothing is applied until {members} "
+        "can rule out that it succeeded there.",
+        "Reconnect that member. If it has crashed or is lost, fix the state machine so that the "
+        "command succeeds, and restart every node.",
+    ),
     "not_bootstrapped": (
         "critical",
         "This node is waiting to bootstrap or join the group{progress}.",
@@ -185,6 +192,9 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("untrusted_store")
     if not running.guard.expects_joins and (logs := running.guard.unserved_logs()):
         yield problem("unserved_logs", groups=format_some([short(each.group) for each in logs]))
+    failures = running.host.failures
+    if failures.pending is not None and failures.pending.is_overdue:
+        yield problem("command_undecided", index=failures.pending.index, members=failures.blockers)
     if running.snapshots.last_error:
         yield problem("snapshot_failed", error=running.snapshots.last_error)
 

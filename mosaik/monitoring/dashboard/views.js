@@ -54,12 +54,13 @@ export function figuresView(group) {
   const votersTone = connected < quorum ? "critical" : connected < voters.length && "warning";
   const leader = group.leader && html("span", { class: "id", title: group.leader }, shortId(group.leader));
   const leases = group.leases === null ? "" : `, ${counted(group.leases, "lease")}`;
+  const failed = group.activity.counters.commands_failed;
   return [
     figure("Leader", leader ?? "None", `this node: ${group.role}`, !leader && "critical"),
     figure("Voters connected", `${connected} of ${voters.length}`, voters.length ? `the quorum is ${quorum}` : "not a member yet", votersTone),
     figure("Term", count(group.term), `${counted(group.activity.counters.leader_changes, "leader")} seen`),
     figure("Commit index", count(group.commit_index), `${count(Math.max(group.commit_index - group.applied, 0))} not yet applied`),
-    figure("Pending commands", count(group.pending), "through this node"),
+    figure("Pending commands", count(group.pending), failed ? `${count(failed)} failed with an exception` : "through this node", failed > 0 && "warning"),
     figure("Clients", count(group.clients), counted(group.watchers, "watcher") + leases),
   ];
 }

@@ -102,6 +102,8 @@ class Runtime:
             PeerId.from_bytes(ME.peer), config, self.state, self.failed.append
         )
         self.host = MachineHost(port, machine)
+        # The scripted core has no members, so no leader could clear this replica.
+        vars(self.host.failures).update(poll=lambda: None, limit=lambda view: view.applicable_index)
         self.requests = Requests(port, self.host)
         self.snapshots = SnapshotManager(port, self.host, SnapshotPolicy())
         self.driver = Driver(

@@ -198,9 +198,15 @@ async def test_online_raises_on_nodes_that_replay_a_failing_command(nodes: Nodes
     first, second = await nodes.form(V1(), V1())
     await first.group.execute_many([Add(1)] * 300 + [Add(0)])
     await asyncio.gather(first.group.close(), second.group.close())
-    errors = await asyncio.gather(first.failure(Broken()), second.failure(Broken()))
-    assert [type(error) for error in errors] == [ApplyError] * 2
-    assert "To refuse a command, raise mosaik.Rejected" in str(errors[0])
+    # The leader may stop before it has cleared the follower, which then applies nothing.
+    starts = [asyncio.create_task(each.failure(Broken())) for each in (first, second)]
+    error = await next(asyncio.as_completed(starts))
+    assert isinstance(error, ApplyError)
+    assert "To refuse a command, raise mosaik.Rejected" in str(error)
+    for node, start in zip((first, second), starts, strict=True):
+        assert not node.group._running.state.online.value
+        start.cancel()
+    await asyncio.wait(starts)
 
 
 async def test_join_refuses_a_version_out_of_range(nodes: Nodes) -> None:

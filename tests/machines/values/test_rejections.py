@@ -85,7 +85,10 @@ async def test_idempotency_key_repeats_a_rejection_after_a_restart_from_a_snapsh
         assert caught.value.booking == Booking("ann")
 
 
-async def test_other_exception_stops_the_node_and_names_entry_command_and_line() -> None:
+async def test_other_exception_stops_the_node_and_names_entry_command_and_line(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Seats, "stop_on_exception", True)
     async with Network("test") as network, join(network, Seats()) as group:
         await group.when().online()
         with pytest.raises(GroupTerminated) as caught:

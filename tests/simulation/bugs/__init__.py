@@ -8,6 +8,7 @@ from tests.planting import registered
 from tests.simulation.bugs import (
     consensus,
     coordination,
+    exceptions,
     runtime,
     snapshots,
     storage,
@@ -23,6 +24,7 @@ __all__ = [
     "SimulatedBug",
     "consensus",
     "coordination",
+    "exceptions",
     "runtime",
     "snapshots",
     "storage",

@@ -28,6 +28,7 @@ class SimulatedBug(Bug):
         corrupt_tails: The quorum loss corrupts log tails instead of wiping disks.
         upgrades: Use scenarios that upgrade the nodes' code.
         coordination: Use scenarios with real clients of a `KeyValue` group.
+        exceptions: Use scenarios with commands that raise.
         ignored: Properties that would detect the bug earlier. They are disabled to show its
             consequence.
     """
@@ -42,6 +43,7 @@ class SimulatedBug(Bug):
     corrupt_tails: bool
     upgrades: bool
     coordination: bool
+    exceptions: bool
     ignored: frozenset[Property]
 
 
@@ -56,6 +58,7 @@ def bug(
     corrupt_tails: bool = False,
     upgrades: bool = False,
     coordination: bool = False,
+    exceptions: bool = False,
     ignored: Iterable[Property] = (),
 ) -> Callable[[Plant], Plant]:
     """Register a planted bug under the name of its function. See `SimulatedBug` for the arguments."""
@@ -76,6 +79,7 @@ def bug(
                 corrupt_tails=corrupt_tails,
                 upgrades=upgrades,
                 coordination=coordination,
+                exceptions=exceptions,
                 ignored=frozenset(ignored),
             )
         )

@@ -52,7 +52,11 @@ def scenario(bug: SimulatedBug, seed: int) -> Scenario:
         return bug.scenario
     drawn = replace(
         scenario_for_seed(
-            seed, quorum_loss=bug.quorum_loss, upgrades=bug.upgrades, coordination=bug.coordination
+            seed,
+            quorum_loss=bug.quorum_loss,
+            upgrades=bug.upgrades,
+            coordination=bug.coordination,
+            exceptions=bug.exceptions,
         ),
         corrupt_tails=bug.corrupt_tails,
     )

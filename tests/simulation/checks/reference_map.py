@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgspec
@@ -17,6 +17,7 @@ from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap
 from tests.simulation.checks.versions import newest_record
+from tests.simulation.checks.voids import voided_by
 
 __all__ = ["ReferenceMap"]
 
@@ -30,7 +31,7 @@ class ReferenceMap:
             applied command.
     """
 
-    def __init__(self, committed: Iterable[Entry[Any]]) -> None:
+    def __init__(self, committed: Sequence[Entry[Any]]) -> None:
         machine: Map[str, int] = Map(str, int)
         decode = msgspec.msgpack.Decoder(machine.command_type).decode
         self.results: dict[int, Any] = {}
@@ -39,6 +40,7 @@ class ReferenceMap:
         #: By key: the index of each command on it, and the value after that command.
         self._versions: dict[str, list[tuple[int, int | None]]] = defaultdict(lambda: [(0, None)])
         record, metadata = MachineRecord(), SnapshotMetadata()
+        voided = set(map(voided_by, committed))
         for entry in committed:
             if entry.kind is not EntryKind.COMMAND:
                 if starts_cluster(metadata, entry.index):
@@ -48,6 +50,8 @@ class ReferenceMap:
                 continue
             header, payload = unwrap(entry.payload)
             if header is not None and not sessions.admit(header, entry.time_ms):
+                continue
+            if entry.index in voided:
                 continue
             self.positions.append((entry.cursor, entry.time_ms, entry.checksum, record.version))
             command: Any = decode(payload)

@@ -43,6 +43,8 @@ def _scenario_changes(bug: SimulatedBug) -> str:
         changes.append("`--upgrades`")
     if bug.coordination:
         changes.append("`--coordination`")
+    if bug.exceptions:
+        changes.append("`--exceptions`")
     if len(bug.ignored) > 3:
         changes.append("all other checks disabled")
     else:

@@ -13,6 +13,7 @@ from mosaik.machines.state_machine import Internals
 from tests.simulation.checks.box_office import BoxOffice
 from tests.simulation.checks.results import ContextSummary
 from tests.simulation.checks.versions import required_version
+from tests.simulation.checks.voids import FLAWED_KEY
 
 __all__ = ["RecordingMap", "VersionedMap"]
 
@@ -32,6 +33,8 @@ class RecordingMap(Map[str, int]):
         restored: The summary of the contexts in the restored snapshot.
         contexts: The contexts of the commands that were applied after that snapshot.
         migrations: The versions to which the state was migrated.
+        fixed_through: The number of the last flawed command that does not raise.
+        on_flawed_success: Called with the index of a flawed command that has not raised.
         office: A `Machine` that gets one command for each of the map's, or None.
     """
 
@@ -41,6 +44,8 @@ class RecordingMap(Map[str, int]):
         self.contexts: list[ApplyContext] = []
         self.migrations: list[int] = []
         self.office: BoxOffice | None = None
+        self.fixed_through = 0
+        self.on_flawed_success: Callable[[int], None] = lambda _: None
         self._on_snapshot: Final = on_snapshot
         self._on_restore: Final = on_restore
 
@@ -48,6 +53,12 @@ class RecordingMap(Map[str, int]):
         self.contexts.append(context)
         if self.office:
             self.office.apply(BoxOffice.sell(), context)
+        if command.key == FLAWED_KEY:
+            if command.value > self.fixed_through:
+                for key in "abcd":
+                    super().apply(Map.Insert(key, -1), context)
+                raise ZeroDivisionError(f"flaw {command.value}")
+            self.on_flawed_success(context.cursor.index)
         return super().apply(command, context)
 
     def _mosaik_internals(self) -> Internals:

@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol
 
 from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY
-from mosaik.errors import GroupMismatch, MosaikError
+from mosaik.errors import ApplyError, GroupMismatch, MosaikError
 from mosaik.groups import ConsensusConfig, Group, GroupConfig, GroupKey, Groups, SnapshotPolicy
 from mosaik.groups.bonds.wire import PROTOCOL as BONDS
 from mosaik.groups.config import Observer
@@ -21,7 +21,7 @@ from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
 from mosaik.storage import writer
 from mosaik.transport.contract import CloseReason, Link
-from tests.simulation.checks import MonitoredNode, PlainStore
+from tests.simulation.checks import MonitoredNode, PlainStore, voids
 from tests.simulation.checks.box_office import BoxOffice
 from tests.simulation.checks.results import MachineState
 from tests.simulation.checks.versions import required_version, version_in_force
@@ -159,6 +159,7 @@ class SimNode(MonitoredNode):
         join_gap: Seconds for which the next process runs only another group. None draws them.
         starts: Number of times that the process was started.
         code_version: The machine version with which the next process starts.
+        fixed_through: The `RecordingMap.fixed_through` of the next process.
     """
 
     def __init__(
@@ -180,6 +181,7 @@ class SimNode(MonitoredNode):
         self.join_gap: float | None = None
         self.starts = 0
         self.code_version = 1
+        self.fixed_through = 0
         self._context: Final = context
         self._listener: Final = listener
         self._transport: SimTransport | None = None
@@ -343,9 +345,19 @@ class SimNode(MonitoredNode):
             self.key_value = RecordingKeyValue(self._context, self.name)
             return self.key_value
         self.machine = self._create_map()
+        self.machine.fixed_through = self.fixed_through
+        self.machine.on_flawed_success = self._on_flawed_success
         if self._context.scenario.companion:
             self.machine.office = BoxOffice()
         return self.machine
+
+    def _on_flawed_success(self, index: int) -> None:
+        context = self._context
+        cluster = context.ledger.cluster(self.cluster_id)
+        if index not in cluster.succeeded:
+            context.on_flawed_success(self)
+        with context.checking():
+            voids.on_success(context.ledger, cluster, self.name, index)
 
     def _create_map(self) -> RecordingMap:
         if not self._context.scenario.upgrades:
@@ -387,6 +399,8 @@ class SimNode(MonitoredNode):
         is_too_old = isinstance(cause, GroupMismatch) and "with code of version" in str(cause)
         if is_too_old and self.running_version < in_force:
             self.code_version = max(self.code_version, in_force)  # The remedy that the error names.
+            self._listener.on_terminated(self, cause)
+        elif isinstance(cause, ApplyError) and isinstance(cause.__cause__, ZeroDivisionError):
             self._listener.on_terminated(self, cause)
         elif cause is not None and not self.disk.can_explain(cause):
             context.report_error(cause, f"{self.name}: the group terminated")

@@ -27,7 +27,7 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import repeat
@@ -36,12 +36,13 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
-from mosaik.errors import ApplyError, CodecError, Rejected, VersionNotInForce
+from mosaik.errors import ApplyError, CodecError, CommandFailed, Rejected, VersionNotInForce
 from mosaik.groups.runtime.machine.session_table import SessionState, SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.calls import preview
-from mosaik.machines.state_machine import ApplyContext, StateMachine
+from mosaik.machines.declarations.schedule import FireTimer
+from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.machines.values.copying import detach
 from mosaik.machines.values.shapes import ATOMS
 from mosaik.primitives.encoding.codec import Codec
@@ -125,7 +126,8 @@ class Applier:
     """The component that applies committed entries to a state machine, in order.
 
     ``on_applied`` receives each chunk's first index, its term, and one result per entry (None unless it
-    is a command). ``guard`` runs each turn and handles its exceptions. Nothing is applied after one.
+    is a command). ``guard`` runs each turn and handles its exceptions. Nothing is applied after one,
+    unless it is from ``apply`` and `on_raised` returns True, having suspended the applier.
     """
 
     def __init__(
@@ -143,14 +145,17 @@ class Applier:
         self._on_applied = on_applied
         self._guard = guard
         self._loop = asyncio.get_running_loop()
-        self._source: EntrySource | None = None
+        self.source: EntrySource | None = None
+        self.on_raised: Callable[[ApplyError], bool] = lambda _: False
+        self.voids: Mapping[int, str] = {}
+        """The message of each voided command, by its index."""
         self._target = 0
         #: The entries after `applied` that have been read. The first item may be applied in part.
         self._buffer: deque[_Commands | Entry[Any]] = deque()
         self._reading = False
         self._generation = 0
         self._scheduled = self._has_skipped = False
-        self._stopped = False
+        self.is_stopped = False
         self._chunk = 64
         self.applied = 0
         """The index of the last applied entry."""
@@ -185,18 +190,22 @@ class Applier:
 
     def attach(self, source: EntrySource) -> None:
         self._discard_reads()
-        self._source = source
+        self.source = source
 
     def detach(self) -> None:
         """Stop reading from the source. The applied state is kept."""
         self._discard_reads()
-        self._source = None
+        self.source = None
 
     def _discard_reads(self) -> None:
         self._generation += 1
         self._buffer = deque()
         self._reading = False
         self._target = 0
+
+    def hold(self) -> None:
+        """Apply nothing until the next `advance`."""
+        self._discard_reads()
 
     def suspend(self) -> None:
         """Apply nothing until `resume` or `restart`."""
@@ -240,7 +249,7 @@ class Applier:
             ) from error
 
     def stop(self) -> None:
-        self._stopped = True
+        self.is_stopped = True
         self.detach()
 
     def advance(self, target: int, turn_start: float | None = None) -> None:
@@ -286,7 +295,7 @@ class Applier:
             raise
 
     def _apply_slice(self, turn_start: float) -> None:
-        while self.applied < self._target and not self._stopped:
+        while self.applied < self._target and not self.is_stopped:
             if not self._buffer and not self._fill_buffer():
                 return  # A read is in progress.
             first, head, chunk_start = self.applied + 1, self._buffer[0], time.perf_counter()
@@ -295,7 +304,8 @@ class Applier:
             else:
                 self._apply_other(head)
                 results = [None]
-            self._on_applied(first, head.term, results)
+            if results:
+                self._on_applied(first, head.term, results)
             now = time.perf_counter()
             if now - chunk_start < _CHUNK_SECONDS / 2:
                 self._chunk = min(2 * self._chunk, _MAX_CHUNK)
@@ -309,7 +319,17 @@ class Applier:
         """Apply one chunk of the buffer's first item, or as much of it as fits before ``until``."""
         start = self.applied + 1 - commands.first
         chunk = commands.part(start, self._chunk)
-        results = self._executor.apply(chunk, self.version, until)
+        indices = range(chunk.first, chunk.first + len(chunk.payloads)) if self.voids else ()
+        if void := next(filter(self.voids.__contains__, indices), 0):
+            chunk = chunk.part(0, max(1, void - chunk.first))
+        results: list[Any] = []
+        try:
+            self._executor.apply(chunk, self.version, until, results, self.voids.get(chunk.first))
+        except ApplyError as error:
+            if error is not self._executor.raised or not self.on_raised(error):
+                raise
+            if not results:
+                return results
         count = len(results)
         if start + count == len(commands.payloads):
             self._buffer.popleft()
@@ -334,14 +354,14 @@ class Applier:
 
     def _fill_buffer(self) -> bool:
         """Take the next entries from memory. Otherwise start a read, and return False."""
-        if self._source is None or self._reading:
+        if self.source is None or self._reading:
             return False
         first = self.applied + 1
-        entries = self._source.entries(first, min(self._target, self.applied + _MAX_TAKEN))
+        entries = self.source.entries(first, min(self._target, self.applied + _MAX_TAKEN))
         if entries:
             self._buffer += _to_columns(entries)
         else:
-            self._read(self._source, first)
+            self._read(self.source, first)
         return bool(entries)
 
     def _read(self, source: EntrySource, first: int) -> None:
@@ -394,11 +414,19 @@ class _Executor:
         self._one_by_one = type(machine).apply_batch is AnyMachine.apply_batch
         #: The machine version in force for the current chunk.
         self._version = 1
+        self._void: str | None = None
+        #: The error for the last exception from ``apply``.
+        self.raised: ApplyError | None = None
 
-    def apply(self, chunk: _Commands, version: int, until: float) -> list[Any]:
-        """Apply a chunk. Raise `ApplyError` if the machine raises or a command cannot be decoded."""
-        self._version = version
-        results: list[Any] = []
+    def apply(
+        self, chunk: _Commands, version: int, until: float, results: list[Any], void: str | None
+    ) -> None:
+        """Apply a chunk, or fail its only command with the message ``void``.
+
+        Raise `ApplyError` if the machine raises or a command cannot be decoded. ``results`` then has
+        those of the earlier groups, which their callers may have received.
+        """
+        self._version, self._void = version, void
         for in_session, count in group_by_session(chunk.payloads):
             entries, stop = chunk.part(len(results), count), len(results) + count
             if in_session:
@@ -407,7 +435,6 @@ class _Executor:
                 results += self._apply_commands(entries, entries.payloads, until)
             if len(results) < stop or time.perf_counter() > until:
                 break
-        return results
 
     def _apply_in_session(self, entries: _Commands, until: float) -> list[Any]:
         """Apply a group of `group_by_session`, or skip the entries that the session table decides."""
@@ -453,6 +480,13 @@ class _Executor:
                         return [refusal]
                     decoded = decoded[:count]
                     break
+        if self._void is not None:
+            schedule, failure = internals_of(self._machine).schedule, CommandFailed(self._void)
+            if schedule is not None and isinstance(decoded[0], FireTimer):
+                schedule.take(decoded[0], entries.times_ms[0])
+            if encoded is not None:
+                encoded[0] = self._sessions.codec.encode(failure)
+            return [failure]
         if self._one_by_one:
             return self._apply_each(entries, decoded, until, encoded)
         results = self._apply_many(list(zip(decoded, self._contexts(entries), strict=False)))
@@ -535,9 +569,10 @@ class _Executor:
             if isinstance(error, Rejected)
             else "To refuse a command, raise mosaik.Rejected"
         )
-        return ApplyError(
+        self.raised = ApplyError(
             f"{type(self._machine).__name__} raised {type(error).__name__} while it applied "
             f"{where}: {error}.{command} {remedy}. Fix the machine on every node and restart "
             "them. The log is intact.",
             index=first,
         )
+        return self.raised

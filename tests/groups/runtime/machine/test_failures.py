@@ -1,0 +1,287 @@
+"""An exception fails its command and nothing else. The simulator's `--exceptions` adds the faults."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any, ClassVar
+
+import pytest
+
+from mosaik import (
+    ApplyError,
+    BatchRejected,
+    Client,
+    CommandFailed,
+    Consistency,
+    GroupTerminated,
+    Machine,
+    Network,
+    command,
+    query,
+)
+from mosaik.coordination import watch
+from mosaik.groups.runtime.machine.failures.rule import Evidence, blockers
+from mosaik.primitives.membership import Member, Replica, Role
+from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.groups.runtime.snapshots import harness
+from tests.groups.runtime.snapshots.harness import AnyGroup, Gate, corrupt, files, running
+from tests.groups.test_group import close_all
+from tests.waiting import turns, until
+
+
+class Ledger(Machine, name="ledger"):
+    """``divide(0)`` changes the state and raises, unless the class is fixed."""
+
+    items: list[int] = []
+    fallback: ClassVar[int] = 0
+    calls: ClassVar[list[int]] = []
+
+    @command
+    def divide(self, by: int) -> int:
+        self.calls.append(by)
+        self.items.append(by)
+        self.emit("item", by)
+        return 60 // (by or self.fallback)
+
+    @command
+    def later(self, by: int, key: str) -> None:
+        self.schedule(Ledger.divide(by), after=0, key=key)
+
+    @query
+    def all(self) -> list[int]:
+        return self.items
+
+
+class Fixed(Ledger):
+    fallback: ClassVar[int] = 1
+
+
+class Stopping(Ledger):
+    stop_on_exception = True
+
+
+class Gated(Ledger):
+    """Waits at ``gate`` in the next restore."""
+
+    gates: ClassVar[list[Gate]] = []
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        super().restore(chunks)
+        if self.gates:
+            self.gates.pop()()
+
+
+async def fails(call: Any) -> None:
+    with pytest.raises(CommandFailed, match=r"^ZeroDivisionError: integer division"):
+        await call
+
+
+async def stops(call: Any) -> None:
+    with pytest.raises(GroupTerminated) as error:
+        await call
+    assert isinstance(error.value.__cause__, ApplyError)
+
+
+# -- the rule ---------------------------------------------------------------------------------------
+
+A, B, C = (Replica(bytes([n]) * 32, bytes(16), 0) for n in range(3))
+
+
+@pytest.mark.parametrize(
+    ("third", "joined", "term_start", "expected"),
+    [
+        (Evidence(None, 10), 1, 5, set[Replica]()),
+        (Evidence(None, 0), 1, 5, {C}),
+        (Evidence(None, 9), 1, 5, {C}),
+        (Evidence(9), 1, 5, set[Replica]()),
+        (Evidence(10), 1, 5, {C}),
+        (None, 1, 10, set[Replica]()),
+        (None, 1, 11, {C}),
+        (None, 12, 11, set[Replica]()),
+    ],
+)
+def test_rule_waits_for_learner_that_can_have_applied_the_command(
+    third: Evidence | None, joined: int, term_start: int, expected: set[Replica]
+) -> None:
+    members = [Member(A, Role.VOTER), Member(B, Role.VOTER), Member(C, Role.LEARNER, joined=joined)]
+    evidence = {A: Evidence(None, 10), B: Evidence(None, 10), **({C: third} if third else {})}
+    assert blockers(10, members, [A, B], evidence, term_start) == expected
+
+
+def test_rule_waits_for_majority_although_no_other_voter_has_tried() -> None:
+    members = [Member(each, Role.VOTER) for each in (A, B, C)]
+    assert blockers(10, members, [A, B, C], {A: Evidence(None, 10)}, 5) == {B, C}
+
+
+# -- one node ---------------------------------------------------------------------------------------
+
+
+async def test_failed_commands_of_a_batch_leave_no_trace_even_after_restart_with_fixed_code(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with running(tmp_path, Ledger()) as group:
+        with pytest.raises(BatchRejected) as error:
+            await group.execute_many([Ledger.divide(by) for by in (1, 0, 2, 0, 0, 3)])
+        failed = [isinstance(each, CommandFailed) or each for each in error.value.results]
+        assert failed == [60, True, 30, True, True, 20]
+        assert await group.query(Ledger.all()) == [1, 2, 3]
+        assert group._running.activity.counters.commands_failed == 3
+    async with running(tmp_path, Fixed()) as group:
+        assert await group.query(Ledger.all()) == [1, 2, 3]
+        events = aiter(watch(group, "item", since=0))
+        assert [(await anext(events)).value for _ in range(3)] == [1, 2, 3]
+    assert sum(each.exc_info is not None for each in caplog.records) == 3
+
+
+async def test_weak_query_during_rebuild_sees_neither_changed_nor_earlier_state(
+    tmp_path: Path,
+) -> None:
+    async with running(tmp_path, Gated()) as group:
+        await group.snapshot()
+        applied = await group.execute(Ledger.divide(1))
+        Gated.gates.append(gate := Gate())
+        failing = asyncio.ensure_future(group.execute(Ledger.divide(0)))
+        await gate.reached.wait()
+        reading = asyncio.ensure_future(group.query(Ledger.all(), Consistency.WEAK))
+        await turns(5)
+        assert (group.applied, (await group.inspect()).online) == (applied, True)
+        gate.open()
+        assert await reading == [1]
+        await fails(failing)
+
+
+async def test_second_failure_replays_only_the_commands_since_the_first(tmp_path: Path) -> None:
+    async with running(tmp_path, Ledger()) as group:
+        await group.execute_many([Ledger.divide(1)] * 1000)
+        await fails(group.execute(Ledger.divide(0)))
+        Ledger.calls.clear()
+        await fails(group.execute(Ledger.divide(0)))
+        await group.query(Ledger.all())
+        assert Ledger.calls == [0]
+
+
+async def test_rebuild_from_older_snapshot_finds_the_verdicts_again(tmp_path: Path) -> None:
+    async with running(tmp_path, Ledger()) as group:
+        await group.snapshot()
+        await fails(group.execute(Ledger.divide(0)))
+        await group.execute(Ledger.divide(1))
+        await group.snapshot()
+        corrupt(files(tmp_path)[-1])
+        await fails(group.execute(Ledger.divide(0)))
+        assert await group.query(Ledger.all()) == [1]
+
+
+async def test_failed_timer_is_consumed_and_later_timers_fire(tmp_path: Path) -> None:
+    async with running(tmp_path, Ledger()) as group:
+        await group.execute_many([Ledger.later(0, "a"), Ledger.later(2, "b")])
+        assert (await anext(aiter(watch(group, "item", since=0)))).value == 2
+        assert group._running.activity.counters.commands_failed == 1
+
+
+async def test_result_that_precedes_a_failure_in_its_chunk_is_visible_to_a_weak_query(
+    tmp_path: Path,
+) -> None:
+    async with running(tmp_path, Ledger()) as group:
+        first = group.execute(Ledger.divide(1))
+        second = group.execute(Ledger.divide(0), idempotency_key="starts another group")
+        await first
+        assert await group.query(Ledger.all(), Consistency.WEAK) == [1]
+        await fails(second)
+
+
+async def test_retry_with_the_key_of_a_failed_command_fails_alike_even_with_fixed_code(
+    tmp_path: Path,
+) -> None:
+    for machine in (Ledger(), Fixed(), Fixed()):
+        async with (
+            Network("test", data_dir=tmp_path, listen="127.0.0.1:0") as network,
+            harness.join(network, machine) as group,
+            Client("test", bootstrap=network.addresses, key=KEY, machine=machine) as client,
+        ):
+            await fails(client.execute(Ledger.divide(0), idempotency_key="once"))
+            await fails(group.execute(Ledger.divide(0), idempotency_key="once"))
+            if isinstance(machine, Fixed):
+                await group.snapshot()
+            assert await client.query(Ledger.all()) == []
+
+
+async def test_restart_with_broken_code_stops_the_node(tmp_path: Path) -> None:
+    async with running(tmp_path, Fixed()) as group:
+        await group.execute(Ledger.divide(0))
+    async with running(tmp_path, Ledger(), online=False) as group:
+        await stops(group.when().online())
+
+
+async def test_machine_that_chooses_to_stop_ends_the_group(tmp_path: Path) -> None:
+    async with running(tmp_path, Stopping()) as group:
+        await stops(group.execute(Ledger.divide(0)))
+
+
+# -- three nodes ------------------------------------------------------------------------------------
+
+CONFIG = fast(bootstrap_expect=3, election_timeout=1.0, forward_timeout=10.0, query_timeout=10.0)
+
+
+def join(node: FakeNode, store: FakeStore, machine: Ledger) -> AnyGroup:
+    stage = node.groups.with_key(KEY).with_state_machine(machine)
+    return stage.with_log_storage(store).with_consensus_config(CONFIG).join()
+
+
+async def three(world: World) -> list[tuple[FakeNode, FakeStore, AnyGroup]]:
+    """Return the leader and two followers, which have all applied one command."""
+    parts = [(await world.node(), FakeStore()) for _ in range(3)]
+    members = [(node, store, join(node, store, Ledger())) for node, store in parts]
+    for _, _, group in members:
+        await group.when().online()
+    await members[0][2].execute(Ledger.divide(1))
+    for _, _, group in members:
+        await group.query(Ledger.all())
+    return sorted(members, key=lambda each: not each[2].is_leader)
+
+
+@pytest.mark.parametrize("restarted", [0, 1], ids=["leader", "follower"])
+async def test_graceful_restart_under_failing_commands_halts_nothing(
+    world: World, restarted: int
+) -> None:
+    members = await three(world)
+    (node, store, group), other = members[restarted], members[2][2]
+    calls = [other.execute(Ledger.divide(by)) for by in (0, 0, 2, 0) * 3]
+    await turns(20)
+    await group.close()
+    await fails(other.execute(Ledger.divide(0)))
+    group = join(node, store, Fixed())
+    outcomes = await asyncio.gather(*calls, return_exceptions=True)
+    assert [isinstance(each, CommandFailed) for each in outcomes] == [True, True, False, True] * 3
+    await group.when().online()
+    assert await group.query(Ledger.all()) == [1, 2, 2, 2]
+    await close_all([group, *(each for _, _, each in members)])
+
+
+@pytest.mark.parametrize("broken", [0, 1], ids=["leader", "follower"])
+async def test_exception_on_one_replica_stops_only_that_replica(world: World, broken: int) -> None:
+    groups = [group for _, _, group in await three(world)]
+    for group in groups:
+        vars(group._running.machine)["fallback"] = int(group is not groups[broken])
+    await groups[2].execute(Ledger.divide(0))
+    await stops(groups[broken].when().committed().reaches(1000))
+    assert await groups[2].query(Ledger.all()) == [1, 0]
+    await close_all(groups)
+
+
+async def test_member_that_applied_and_went_silent_blocks_the_verdict_and_is_named(
+    world: World, caplog: pytest.LogCaptureFixture
+) -> None:
+    (_, _, leader), (_, _, other), (node, _, silent) = await three(world)
+    vars(silent._running.machine)["fallback"] = 1
+    vars(silent._running.host.failures)["on_message"] = lambda *_: None
+    await silent.execute(Ledger.divide(0))
+    node.crash()
+    with caplog.at_level(logging.ERROR):
+        await until(lambda: f"waiting for {node.peer.short}" in caplog.text, 5)
+    problems = {each.code: each.message for each in (await leader.inspect()).problems}
+    assert node.peer.short in problems["command_undecided"]
+    assert await leader.query(Ledger.all(), Consistency.WEAK) == [1]
+    await close_all([leader, other, silent])
