@@ -3,9 +3,9 @@
 ``python -m tests.run fast`` runs every feature once. ``slow`` runs the tests marked ``slow`` (many seeds,
 mutants, crash states), and ``all`` runs both. Further arguments go to pytest, such as a path or ``-x``.
 
-Two worker processes share the tests. Many of those tests wait for processes, disks and timers, so two more
-workers run the `SIMULATIONS` at the lowest priority, on the CPU time that is left. Tests marked ``alone``
-measure time, so they run afterwards in a single process.
+Tests spend half of their time waiting for processes, disks and timers, so three worker processes share them
+even on two cores. Two more workers run the slow `SIMULATIONS` at the lowest priority, on the CPU time that is
+left. Tests marked ``alone`` measure time, so they run afterwards in a single process.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ SIMULATIONS: Final = (
     "tests/consensus/test_rules.py",
 )
 
-WORKERS: Final = ("-n", "2", "--dist", "worksteal")
+WORKERS: Final = ("--dist", "worksteal", "-n")
 #: The number of files in the summary of durations.
 COSTLIEST: Final = 15
 
@@ -102,11 +102,12 @@ def run_selection(selection: str, arguments: Sequence[str]) -> Totals:
     totals, markers = Totals(), SELECTIONS[selection]
     shared = f"({markers}) and not alone"
     with ExitStack() as stack:
-        chosen = arguments or [f"--ignore={path}" for path in SIMULATIONS]
-        if not arguments:
-            simulations = [*WORKERS, *SIMULATIONS]
+        chosen = arguments
+        if selection != "fast" and not arguments:
+            chosen = [f"--ignore={path}" for path in SIMULATIONS]
+            simulations = [*WORKERS, "2", *SIMULATIONS]
             stack.enter_context(running_pytest(totals, shared, simulations, background=True))
-        stack.enter_context(running_pytest(totals, shared, [*WORKERS, *chosen]))
+        stack.enter_context(running_pytest(totals, shared, [*WORKERS, "3", *chosen]))
     if selection != "fast":  # every test that runs alone is slow
         with running_pytest(totals, f"({markers}) and alone", arguments):
             pass
@@ -115,7 +116,7 @@ def run_selection(selection: str, arguments: Sequence[str]) -> Totals:
 
 def print_costliest(seconds: Mapping[str, float]) -> None:
     """Print the files whose tests took longest."""
-    print("\nThe costliest files (* includes time spent waiting at the lowest priority):")
+    print("\nThe costliest files (* may include time spent waiting at the lowest priority):")
     for path in sorted(seconds, key=seconds.__getitem__, reverse=True)[:COSTLIEST]:
         print(f"{seconds[path]:6.0f} s  {path}{' *' if path in SIMULATIONS else ''}")
 
