@@ -46,6 +46,12 @@ _QUICK: Final = (
     metavar="ID",
     help="Run only this rule (LOG-01) or family of rules (LOG); repeatable.",
 )
+@click.option(
+    "--server",
+    default="",
+    metavar="COMMAND",
+    help="Run the store's database server with this command, to trace and kill it too.",
+)
 @click.option("--quick", is_flag=True, help="Run a few rules, for a first verdict in seconds.")
 @click.option(
     "--waive",
@@ -65,6 +71,7 @@ def check(
     *,
     as_json: bool,
     only: Sequence[str],
+    server: str,
     quick: bool,
     waive: Sequence[str],
     seed: int,
@@ -77,6 +84,9 @@ def check(
     'postgresql://host/db?store={name}'. Each rule creates its own stores, replacing {dir} with an
     empty directory and {name} with a unique name. To test a Storage class whose constructor takes a
     path, pass module:Class instead. The module may be in the working directory.
+
+    With --server, each store gets a server of its own. The command must stay in the foreground, keep
+    its files in {dir}, and listen on 127.0.0.1 at {port}, which the URL must contain too.
 
     Existing stores are never touched. Stores outside {dir} are not removed, and their names start
     with "kit", so use a dedicated database on a server.
@@ -91,7 +101,7 @@ def check(
     if _CLASS.fullmatch(url):
         search_working_directory()
         url = class_url(url, "{dir}/store")
-    backend = BackendUnderTest(url_template(url))
+    backend = BackendUnderTest(url if server else url_template(url), server=server)
     selected = _select_rules([*only, *(_QUICK if quick else ())])
     with progress_bar("checking", len(selected), "rules") as count, _hide_warnings():
         card = check_backend(

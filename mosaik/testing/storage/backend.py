@@ -2,50 +2,71 @@
 
 from __future__ import annotations
 
+import random
 import re
+import signal
+import socket
 import tempfile
+import time
 from collections.abc import Sequence
+from contextlib import closing, suppress
 from hashlib import blake2s
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
-from mosaik.storage import Description, Storage, Store, open_storage
+from mosaik.errors import ConfigError, StorageUnavailable
+from mosaik.storage import Description, Storage, Store
 from mosaik.storage.backends.user.plugin import class_url
+from mosaik.testing.storage.worker.launcher import Launcher, Place
+
+if TYPE_CHECKING:
+    from testcontainers.core.container import DockerContainer
 
 #: The peer id with which the kit opens stores.
 PEER = b"k" * 32
 #: Matches the password in a URL.
 _PASSWORD: Final = re.compile(r"(://[^/?:@]*:)[^/?]*@")
-
-
-def data_dir(url: str, directory: str | Path) -> str | Path | None:
-    """Return `directory` as the node's data directory if the store is in it, and None otherwise.
-
-    A store on a server gets no data directory. The node would write its own files there, and the
-    kit would mistake them for the store's.
-    """
-    return directory if "://" not in url or str(directory) in url else None
+#: The ports for servers. The kernel gives none of these to outgoing connections, so a port stays free
+#: while its server is down.
+_PORTS: Final = range(10_000, 32_000)
+#: Seconds for the server in a container to come up.
+_CONTAINER_TIMEOUT: Final = 60.0
 
 
 class BackendUnderTest:
     """A storage backend for the conformance kit to test, given as a URL template.
 
     For a store in local files, `BackendUnderTest("mine://{dir}/store")` is enough. For a store on a
-    server, subclass this and override `corrupt`, `kill_server` and `remove`.
+    server, give the `server` command, or use `BackendInContainer`. For a server that you run
+    yourself, subclass this and override `corrupt`, `kill_server` and `remove`.
 
     The kit identifies each store by a directory. The same directory always gives the same URL.
 
     Args:
         url: The URL template. `{dir}` is replaced with the absolute path of an existing, initially
-            empty directory. `{name}` is replaced with an identifier that is unique to that
-            directory.
+            empty directory. `{name}` is replaced with an identifier that is unique on the store's
+            server. With `server`, `{port}` is replaced with the server's port.
+        server: A command line that runs the database server in the foreground, listening on
+            `127.0.0.1:{port}` and keeping its files in `{dir}`, which starts empty. The kit runs one
+            server per store, traces it, kills it, and simulates power failures of its disk.
 
     Attributes:
         template: The URL template.
+        server: The server's command line, or an empty string.
+
+    Raises:
+        ConfigError: There is a `server`, but it or the URL lacks `{port}`.
     """
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, *, server: str = "") -> None:
+        if server and not ("{port}" in url and "{port}" in server):
+            raise ConfigError(
+                "the kit chooses the server's port; write {port} in both the URL and the command"
+            )
         self.template = url
+        self.server = server
+        self._ports: dict[Path, int] = {}
+        self._launcher = Launcher()
 
     @classmethod
     def for_class(cls, store: type[Storage[Any]]) -> Self:
@@ -63,9 +84,26 @@ class BackendUnderTest:
             directory: The directory that identifies the store.
             query: Extra URL options, such as `map_size=2MiB`.
         """
-        name = blake2s(str(directory).encode(), digest_size=10).hexdigest()
+        # On a server of its own, a store keeps its name when its files are moved.
+        name = "" if self.server else blake2s(str(directory).encode(), digest_size=10).hexdigest()
         text = self.template.replace("{dir}", str(directory)).replace("{name}", f"kit{name}")
+        if self.server:
+            text = text.replace("{port}", str(self._port(directory)))
         return text + ("&" if "?" in text else "?") * bool(query) + query
+
+    def _port(self, directory: Path) -> int:
+        while directory not in self._ports:
+            port = random.SystemRandom().choice(_PORTS)
+            with socket.socket() as probe, suppress(OSError):
+                probe.bind(("127.0.0.1", port))
+                if port not in self._ports.values():
+                    self._ports[directory] = port
+        return self._ports[directory]
+
+    def place(self, directory: Path, query: str = "") -> Place:
+        """Return what a process needs to open the store for a directory. The arguments are those of `url`."""
+        url = self.url(directory, query)
+        return Place(url, str(directory), self.server, self._ports.get(directory, 0))
 
     @property
     def redacted_template(self) -> str:
@@ -80,22 +118,24 @@ class BackendUnderTest:
             peer: The id of the node that opens it.
             query: Extra URL options, such as `map_size=2MiB`.
         """
-        url = self.url(directory, query)
-        return open_storage(url, peer=peer, data_dir=data_dir(url, directory))
+        return self._launcher.open(self.place(directory, query), peer)
+
+    def stop_servers(self) -> None:
+        """Shut down the servers that `open` has started. Close their stores first."""
+        self._launcher.stop()
 
     def describe(self) -> Description:
         """Open a temporary store and return its description, which lists the claimed capabilities."""
         with tempfile.TemporaryDirectory(prefix="mosaik-kit-") as scratch:
             directory = Path(scratch).resolve()
-            store = self.open(directory)
             try:
-                return store.describe()
+                with closing(self.open(directory)) as store:
+                    return store.describe()
             finally:
-                store.close()
                 self.remove(directory)
 
     def files(self, directory: Path) -> Sequence[Path]:
-        """Return the files of the store for a directory. The result is empty for a store on a server."""
+        """Return the files of the store for a directory. A server has none, unless the kit runs it."""
         return sorted(path for path in directory.rglob("*") if path.is_file())
 
     def corrupt(self, directory: Path, seed: int) -> str | None:
@@ -121,8 +161,47 @@ class BackendUnderTest:
         return False
 
     def remove(self, directory: Path) -> None:
-        """Delete any data that the store for a directory keeps elsewhere. The default does nothing."""
-        del directory
+        """Delete any data that the store for a directory keeps elsewhere. The default kills its `server`."""
+        self._launcher.stop(str(directory), signal.SIGKILL)
+        self._ports.pop(directory, None)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.redacted_template!r})"
+
+
+class BackendInContainer(BackendUnderTest):
+    """A backend whose server runs in a testcontainers container, which the kit kills and restarts.
+
+    This verifies that the server survives a kill. The host's page cache survives it too, and the kit
+    cannot trace the server, so power safety and corruption detection remain not verified.
+
+    Args:
+        url: The URL template, with `{name}`. `{host}` and `{port}` are replaced with the address at
+            which the container's first exposed port is published.
+        container: The container. The caller starts it before the first rule runs, and removes it.
+    """
+
+    def __init__(self, url: str, container: DockerContainer) -> None:
+        super().__init__(url)
+        self._container = container
+
+    def url(self, directory: Path, query: str = "") -> str:
+        """Return the URL of the store for a directory. A restart may change the port in it."""
+        host = self._container.get_container_host_ip()
+        exposed = next(iter(self._container.ports)).partition("/")[0]
+        port = self._container.get_exposed_port(int(exposed))
+        return super().url(directory, query).replace("{host}", host).replace("{port}", str(port))
+
+    def kill_server(self) -> bool:
+        """Kill the container, start it again, and wait until a store can be opened."""
+        container = self._container.get_wrapped_container()
+        container.kill()
+        container.wait()
+        container.start()
+        deadline = time.monotonic() + _CONTAINER_TIMEOUT
+        while time.monotonic() < deadline:
+            with suppress(StorageUnavailable):
+                self.describe()
+                break
+            time.sleep(0.1)
+        return True

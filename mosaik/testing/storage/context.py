@@ -87,6 +87,7 @@ class RuleContext:
         """Close every store that was opened through this context."""
         while self._stores:
             self._stores.pop().close()
+        self.backend.stop_servers()
 
     def reopen(self, name: str = "group") -> GroupLog[Any]:
         """Close all stores, reopen the default store, and return the named log."""
@@ -146,7 +147,7 @@ class RuleContext:
     def require_files(self, directory: Path, error: type[NotVerifiable] = NotApplicable) -> None:
         """Raise `error` if the store for a directory, which must have been created, has no files."""
         if not self.backend.files(directory):
-            raise error("the store has no local files, which this rule needs")
+            raise error("the store has no local files; let the kit run its server, with --server")
 
     def make_filled_log(self, count: int, *, size: int = 16) -> GroupLog[Any]:
         """Open the default log and fill it to `count` entries of `size` bytes, ten per commit."""

@@ -51,7 +51,7 @@ def test_worker_reports_errors_and_raises_worker_died_after_exit(context: RuleCo
     worker = context.start_worker()
     worker.send("open")  # Missing arguments cause an error reply, not an exit.
     assert worker.receive_until("untyped")[-1].startswith("untyped TypeError")
-    worker.call("file_size", 0)
+    worker.call("traceable")
     with pytest.raises(RuleViolation, match="untyped"):
         worker.call("idle")
     worker.kill()

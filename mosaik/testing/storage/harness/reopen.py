@@ -59,6 +59,8 @@ class Reopener:
 
     def observe(self, tree: FileTree) -> Observation:
         """Replace the store's files with `tree`, then open and read it. The store is left open."""
+        if self._context.backend.server:  # A kill is faster than a shutdown.
+            self._discard_worker()
         self.close()
         write_tree(tree, self._directory)
         return self._read()

@@ -8,13 +8,14 @@ disk's contents are unknown. That case, and any other call that the model cannot
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, Self
 
 from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.harness.disk import DiskModel, Inode, SyncState
-from mosaik.testing.storage.harness.strace import SYNCS, Descriptor, Syscall
+from mosaik.testing.storage.harness.strace import CLONES, SYNCS, Descriptor, Syscall
 
 #: Calls that submit writes which strace cannot see.
 _INVISIBLE_WRITES: Final = frozenset({"io_uring_enter", "io_submit"})
@@ -31,6 +32,14 @@ class _OpenFile:
         self.position = 0
 
 
+class _Process:
+    """What the threads of a process share: the store's open files, and the working directory if known."""
+
+    def __init__(self, parent: _Process | None = None) -> None:
+        self.files: dict[int, _OpenFile] = dict(parent.files) if parent else {}
+        self.directory: str = parent.directory if parent else ""
+
+
 class SyscallReplay:
     """Replays the system calls of consecutive processes into one `DiskModel`.
 
@@ -41,12 +50,14 @@ class SyscallReplay:
     def __init__(self, root: Path) -> None:
         self.disk: Final = DiskModel()
         self._root = str(root)
-        self._files: dict[int, _OpenFile] = {}
+        #: The process of the current call, of the worker, and of each thread whose start was traced.
+        self._process = self._worker = _Process()
+        self._threads: dict[int, _Process] = {}
         self._unnoticed_failure: Syscall | None = None
 
     def add_process(self, calls: Iterable[Syscall]) -> Self:
         """Replay the calls of a new process, traced from before it opened the store."""
-        self._files = {}
+        self._worker, self._threads = _Process(), {}
         return self.add_calls(calls)
 
     def add_calls(self, calls: Iterable[Syscall], unnoticed_failure: Syscall | None = None) -> Self:
@@ -55,7 +66,9 @@ class SyscallReplay:
         The call ``unnoticed_failure`` is treated as a sync that failed just before the process died.
         """
         self._unnoticed_failure = unnoticed_failure
-        for call in calls:
+        # A new thread may run before the call that started it returns.
+        for call in sorted(calls, key=lambda c: c.began if c.name in CLONES else c.ended):
+            self._process = self._threads.get(call.thread, self._worker)
             try:
                 self._follow(call)
             except KeyError as error:
@@ -95,16 +108,17 @@ class SyscallReplay:
         path = call.strings[at].decode(errors="surrogateescape")
         opened = call.descriptors
         if not path.startswith("/"):
-            if at >= len(opened):
+            base = opened[at].path if at < len(opened) else self._process.directory
+            if not base:
                 raise NotVerifiable(
                     f"{call.name} uses a relative path whose base directory is unknown"
                 )
-            path = f"{opened[at].path}/{path}"
+            path = f"{base}/{path}"
         return self._relative(path)
 
     def _file(self, opened: Descriptor) -> _OpenFile | None:
         """Return the open file for a descriptor, or None if it is outside the root."""
-        return None if self._relative(opened.path) is None else self._files[opened.number]
+        return None if self._relative(opened.path) is None else self._process.files[opened.number]
 
     def _other(self, call: Syscall) -> None:
         """Ignore a call that changes nothing, and reject one that the model cannot follow."""
@@ -115,13 +129,26 @@ class SyscallReplay:
                 f"the store uses {call.name}, which the disk model does not support"
             )
 
+    def _do_clone(self, call: Syscall) -> None:
+        is_thread = "CLONE_FILES" in call.text
+        self._threads[call.result] = self._process if is_thread else _Process(self._process)
+
+    _do_clone3 = _do_fork = _do_vfork = _do_clone
+
+    def _do_chdir(self, call: Syscall) -> None:
+        path = os.fsdecode(call.strings[0]) if call.strings else call.descriptors[0].path
+        path = os.path.normpath(Path(self._process.directory, path))
+        self._process.directory = path if path.startswith("/") else ""
+
+    _do_fchdir = _do_chdir
+
     def _do_openat(self, call: Syscall) -> None:
         opened = call.opened
         if opened is None:
             return
         path = self._relative(opened.path)
         if path is None:
-            self._files.pop(opened.number, None)
+            self._process.files.pop(opened.number, None)
             return
         if opened.deleted:
             raise NotVerifiable(
@@ -132,16 +159,16 @@ class SyscallReplay:
             node = self.disk.create(path, str(call), call.ended, directory=False)
         elif "O_TRUNC" in call.flags:
             self.disk.resize(node, 0, str(call), call.ended)
-        self._files[opened.number] = _OpenFile(node, call.flags)
+        self._process.files[opened.number] = _OpenFile(node, call.flags)
 
     _do_open = _do_creat = _do_openat
 
     def _do_dup(self, call: Syscall) -> None:
         old = self._file(call.descriptors[0])
         if old is None:
-            self._files.pop(call.result, None)
+            self._process.files.pop(call.result, None)
         else:
-            self._files[call.result] = old
+            self._process.files[call.result] = old
 
     _do_dup2 = _do_dup3 = _do_dup
 
@@ -186,7 +213,7 @@ class SyscallReplay:
     # File contents
 
     def _do_read(self, call: Syscall) -> None:
-        file = self._files.get(int(call.text.partition(",")[0], 0))
+        file = self._process.files.get(int(call.text.partition(",")[0], 0))
         if file is not None:
             file.position += call.result
 

@@ -25,6 +25,8 @@ _SYNCS_ALL: Final = ("syncfs", "sync")
 ALLOCATING_CALLS: Final = (*WRITES, "ftruncate", "fallocate")
 #: The beginnings of the names of calls whose string arguments are paths.
 _PATH_CALLS: Final = ("open", "creat", "truncate", "mkdir", "rmdir", "rename", "link", "unlink")
+#: The calls that start a thread or a process.
+CLONES: Final = ("clone", "clone3", "fork", "vfork")
 #: Every call that changes a file, a name or a file offset, plus `sendto`, which carries the
 #: worker's replies. A leading `?` marks a call that some architectures lack.
 _TRACED: Final = (
@@ -34,6 +36,7 @@ _TRACED: Final = (
     *("ftruncate", "?truncate", "fallocate", "mmap", "mkdirat", "?mkdir"),
     *("?rename", "?renameat", "renameat2", "unlinkat", "?unlink", "?rmdir", "linkat", "?link"),
     *("?io_uring_enter", "io_submit", "?sendfile", "copy_file_range", "splice", "sendto"),
+    *("chdir", "fchdir", *(f"?{name}" for name in CLONES)),
 )
 #: Longer writes are recorded incompletely, which the replay detects.
 _MAX_RECORDED_BYTES: Final = 32 * 1024 * 1024
@@ -116,7 +119,8 @@ class Syscall(NamedTuple):
     @property
     def reply(self) -> str:
         """The worker's reply that this call sends, or an empty string."""
-        return self.strings[0].decode() if self.name == "sendto" and self.result >= 0 else ""
+        is_reply = self.name == "sendto" and self.result >= 0 and "MSG_EOR" in self.flags
+        return self.strings[0].decode() if is_reply else ""
 
     def __str__(self) -> str:
         if self.name.startswith(_PATH_CALLS):
@@ -194,7 +198,7 @@ def require_strace() -> None:
 def trace_syscalls(
     worker: WorkerProcess, *inject: str, content: bool = True
 ) -> Generator[list[Syscall]]:
-    """Trace all threads of a worker during a `with` block. The yielded list is filled when the block ends.
+    """Trace a worker and its server during a `with` block. The yielded list is filled when the block ends.
 
     ``inject`` takes strace faults such as `fdatasync:error=EIO:when=1`, which count calls per thread
     from the start of the block. ``content`` records the written data too, which is slow for large
@@ -210,14 +214,13 @@ def trace_syscalls(
         command = ["strace", "-f", "-y", "-xx", "-s", str(size), "-o", report.name]
         command += ["-e", f"trace={','.join(_TRACED)}", "-e", "raw=read,readv"]
         command += [f"--inject={each}" for each in inject]
-        with subprocess.Popen(
-            [*command, "-p", str(worker.pid)], stderr=subprocess.PIPE, text=True
-        ) as strace:
+        targets = [f"--attach={pid}" for pid in (worker.pid, *worker.server_pids())]
+        with subprocess.Popen([*command, *targets], stderr=subprocess.PIPE, text=True) as strace:
             assert strace.stderr is not None
-            line = strace.stderr.readline()
-            if "attached" not in line:
-                raise NotVerifiable(f"strace cannot attach: {line}{strace.stderr.read()}".strip())
             try:
+                for _ in targets:
+                    if "attached" not in (line := strace.stderr.readline()):
+                        raise NotVerifiable(f"strace cannot attach: {line}".strip())
                 yield calls
             finally:
                 strace.terminate()

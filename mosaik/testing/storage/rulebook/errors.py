@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 from itertools import count
 from typing import Final
 
@@ -146,7 +147,9 @@ def file_too_large(context: RuleContext) -> None:
     worker = context.open_in_worker(directory)
     worker.run(seed, 1, 12)
     context.require_files(directory)
-    worker.call("file_size", max(path.stat().st_size for path in context.backend.files(directory)))
+    size = max(path.stat().st_size for path in context.backend.files(directory))
+    for pid in (worker.pid, *worker.server_pids()):
+        resource.prlimit(pid, resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
     worker.send("run", seed, 13, steps)
     replies = worker.receive_until("ran")
     failed = replies[-2] if replies[-2].startswith("failed") else ""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import random
+import signal
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -113,7 +115,7 @@ def _kill_at_every_call(context: RuleContext) -> None:
     for (name, path), numbers in call_numbers(calls, (*WRITES, *SYNCS), directory).items():
         for when in numbers:
             _, replies = commit(f"{name}:signal=KILL:when={when}")
-            killed = killed or "ran" not in replies
+            killed = killed or f"ack {TWO_LOG_STEP}" not in replies
             at = f"killed at {name}({Path(path).name}) during a commit to two logs"
             minimum = last_step(replies, "ack", TWO_LOG_STEP - 1)
             expect_stored(context, directory, minimum, TWO_LOG_STEP, at)
@@ -252,7 +254,7 @@ def _kill_read_lose_power(context: RuleContext, kill: str) -> bool:
     _check_power_loss(
         context, directory, written, continued, f"step {continued.step} was then acknowledged"
     )
-    return "ran" not in replies
+    return f"ack {steps}" not in replies
 
 
 def _check_power_loss(
@@ -280,13 +282,16 @@ def killed_server(context: RuleContext) -> None:
     seed, step = context.seed, 0
     for _ in range(2):
         writer = context.open_in_worker(context.directory)
-        if context.backend.files(context.directory):
+        if context.backend.files(context.directory) and not context.backend.server:
             raise NotApplicable("the store has local files and no server")
         writer.send("run", seed, step + 1, _ENDLESS)
         replies = [writer.receive() for _ in range(20)]
-        if not context.backend.kill_server():
+        for pid in writer.server_pids():
+            os.kill(pid, signal.SIGKILL)
+        if not (context.backend.server or context.backend.kill_server()):
             raise NotVerifiable(
-                "the store has no local files; implement BackendUnderTest.kill_server"
+                "the kit cannot kill the server; pass --server, or implement "
+                "BackendUnderTest.kill_server"
             )
         replies += writer.receive_until("ran", timeout=60)
         minimum, maximum = last_step(replies, "ack", step), last_step(replies, "begin", step)
@@ -295,7 +300,10 @@ def killed_server(context: RuleContext) -> None:
                 "after the server was killed, a commit should raise a StorageError, "
                 f"observed {replies[-2]}"
             )
-        require_poisoned(writer, seed, maximum)
+        if replies[-2].startswith(f"failed {maximum} StorageUnavailable"):
+            maximum = minimum  # A read before the commit failed, so nothing was written.
+        else:
+            require_poisoned(writer, seed, maximum)
         writer.close()
         reader = context.start_worker()
         observed = reader.read(seed, maximum, context.directory)

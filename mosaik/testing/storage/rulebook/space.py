@@ -41,6 +41,8 @@ def space_is_reused(context: RuleContext) -> None:
     """A store gives back or reuses the space of pruned entries: with at most 4 MiB of entries left
     at any time, its files stay below 48 MiB.
     """
+    if context.backend.server:
+        raise NotApplicable("a server's own settings decide when it gives back space")
     directory = context.make_fast_directory("space")
     with closing(context.backend.open(directory)) as store:
         log = store.log(make_identity())

@@ -26,6 +26,7 @@ import msgspec
 from mosaik.testing.storage.backend import BackendUnderTest
 from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.worker import MAX_PACKET_SIZE
+from mosaik.testing.storage.worker.launcher import Place
 from mosaik.testing.storage.workload import Observation
 
 #: Seconds to wait for a reply before the worker is considered hung.
@@ -104,9 +105,9 @@ class WorkerProcess:
             raise RuleViolation(f"{name}: {reply}")
         return reply
 
-    def place(self, directory: Path) -> tuple[str, str]:
+    def place(self, directory: Path) -> Place:
         """Return the arguments with which a command names the store for a directory."""
-        return self._backend.url(directory), str(directory)
+        return self._backend.place(directory)
 
     def open(self, directory: Path) -> None:
         self.call("open", *self.place(directory))
@@ -156,11 +157,20 @@ class WorkerProcess:
         how = signal.Signals(-status).name if status < 0 else f"status {status}"
         return WorkerDied(status, f"the worker process died with {how} {when}")
 
+    def server_pids(self) -> list[int]:
+        """Return the processes of the server that the worker has started, if any."""
+        found: list[int] = []
+        for name in filter(str.isdigit, os.listdir("/proc") if self._backend.server else ()):
+            with suppress(ProcessLookupError):
+                if os.getpgid(int(name)) == self.pid != int(name):
+                    found.append(int(name))
+        return found
+
     def kill(self) -> None:
-        """Kill the worker with SIGKILL and reap it. Replies that it already sent can still be received."""
+        """Kill the worker and its server with SIGKILL. Replies that it already sent can still be received."""
         if self.status is None:
             # The pid cannot be reused before the fork server reaps it.
-            os.kill(self.pid, signal.SIGKILL)
+            os.killpg(self.pid, signal.SIGKILL)
             self.wait()
 
     def wait(self) -> int:

@@ -10,7 +10,6 @@ belongs to the store.
 
 from __future__ import annotations
 
-import ctypes
 import importlib
 import json
 import logging
@@ -28,11 +27,12 @@ import msgspec
 
 from mosaik.errors import StorageError
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.storage import GroupLog, Store, examine_storage, open_storage
+from mosaik.storage import GroupLog, Store, examine_storage
 from mosaik.storage.registry import load_plugin
-from mosaik.testing.storage.backend import PEER, data_dir
+from mosaik.testing.storage.backend import PEER
 from mosaik.testing.storage.builders import make_entries, make_identity
 from mosaik.testing.storage.worker import MAX_PACKET_SIZE
+from mosaik.testing.storage.worker.launcher import Launcher, Place, allow_tracing, prctl
 from mosaik.testing.storage.workload import (
     LOG_NAMES,
     Workload,
@@ -42,9 +42,7 @@ from mosaik.testing.storage.workload import (
     read_view,
 )
 
-#: The `prctl` arguments that let any process of the same user trace this one.
-_PR_SET_PTRACER: Final = 0x59616D61
-_PR_SET_PTRACER_ANY: Final = ctypes.c_ulong(-1)
+_PR_SET_CHILD_SUBREAPER: Final = 36
 _UNPRIVILEGED_ID: Final = 65534
 #: Seconds that a forked child has to exit before it is considered hung and killed.
 _CHILD_EXIT_TIMEOUT: Final = 8.0
@@ -65,6 +63,7 @@ class WorkerLoop:
 
     def __init__(self, channel: socket.socket) -> None:
         self._channel = channel
+        self._launcher = Launcher()
         self._store: Store | None = None
         self._logs: list[GroupLog[Any]] = []
         self._workload = Workload(0)
@@ -84,7 +83,8 @@ class WorkerLoop:
                 self._reply(f"untyped {type(error).__name__}: {error}")
 
     def _reply(self, line: str) -> None:
-        self._channel.send(line.encode(errors="replace")[: MAX_PACKET_SIZE - 1])
+        # In a trace, the flag tells a reply from what a store sends to its server.
+        self._channel.send(line.encode(errors="replace")[: MAX_PACKET_SIZE - 1], socket.MSG_EOR)
 
     # Store commands
 
@@ -93,13 +93,13 @@ class WorkerLoop:
         assert self._store is not None
         return self._store
 
-    def _open(self, url: str, directory: str) -> Store:
-        self._store = open_storage(url, peer=PEER, data_dir=data_dir(url, directory))
+    def _open(self, place: Place) -> Store:
+        self._store = self._launcher.open(place, PEER)
         return self._store
 
-    def do_open(self, url: str, directory: str) -> None:
+    def do_open(self, *place: Any) -> None:
         """Open the store if necessary, and the workload's logs. Reply `opened`."""
-        store = self._store or self._open(url, directory)
+        store = self._store or self._open(Place(*place))
         self._logs = [store.log(make_identity(name)) for name in LOG_NAMES]
         self._reply("opened")
 
@@ -147,11 +147,11 @@ class WorkerLoop:
         """Reply `shows` followed by the `fingerprint` of each log."""
         self._reply("shows " + " ".join(fingerprint(read_view(log)) for log in self._logs))
 
-    def do_read(self, seed: int | str, limit: int, url: str, directory: str) -> None:
+    def do_read(self, seed: int | str, limit: int, *place: Any) -> None:
         """Open the store if necessary and read it. Reply `read` followed by an `Observation` as JSON."""
         self._select_workload(seed)
         store = self._store
-        observation = observe(lambda: store or self._open(url, directory), self._workload, limit)
+        observation = observe(lambda: store or self._open(Place(*place)), self._workload, limit)
         self._reply(f"read {msgspec.json.encode(observation).decode()}")
 
     def do_repair(self, seed: int | str, step: int) -> None:
@@ -164,10 +164,11 @@ class WorkerLoop:
                 log.write(WriteBatch(truncate_from=first, entries=missing))
         self._reply("repaired")
 
-    def do_verify(self, url: str, directory: str) -> None:
+    def do_verify(self, *place: Any) -> None:
         """Examine, open and verify the store. Reply `at NAME INDEX` as progress, then `verified`."""
-        examine_storage(url, data_dir=data_dir(url, directory))
-        store = self._open(url, directory)
+        target = Place(*place)
+        examine_storage(target.url, data_dir=self._launcher.prepare(target))
+        store = self._open(target)
         for name in LOG_NAMES:
             self._reply(f"at {name} 0")
             store.verify(store.log(make_identity(name)), partial(self._reply_progress, name))
@@ -182,10 +183,11 @@ class WorkerLoop:
         self._reply("idle")
 
     def do_close(self) -> None:
-        """Close the store. Reply `closed`."""
+        """Close the store, and shut down its server. Reply `closed`."""
         if self._store is not None:
             self._store.close()
             self._store = None
+        self._launcher.stop()
         self._reply("closed")
 
     def _select_workload(self, seed: int | str) -> None:
@@ -225,8 +227,7 @@ class WorkerLoop:
 
     def do_traceable(self) -> None:
         """Allow strace to attach even if Yama restricts tracing to ancestors. Reply `traceable`."""
-        with suppress(OSError, AttributeError):
-            ctypes.CDLL(None).prctl(_PR_SET_PTRACER, _PR_SET_PTRACER_ANY, 0, 0, 0)
+        allow_tracing()
         self._reply("traceable")
 
     def do_descriptors(self, count: int) -> None:
@@ -235,11 +236,6 @@ class WorkerLoop:
         os.close(free)
         maximum = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         resource.setrlimit(resource.RLIMIT_NOFILE, (free + count, maximum))
-        self._reply("limited")
-
-    def do_file_size(self, size: int) -> None:
-        """Limit every file to `size` bytes. Reply `limited`."""
-        resource.setrlimit(resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
         self._reply("limited")
 
     def do_drop_privileges(self) -> None:
@@ -283,6 +279,7 @@ class ForkServer:
         """Fork a worker that takes commands from the socket `descriptor`, and return its pid."""
         pid = os.fork()
         if pid:
+            os.setpgid(pid, pid)  # The group will also hold the store's server.
             os.close(descriptor)
             return pid
         # Exit without cleanup, as after SIGKILL: only the kernel closes files and releases locks.
@@ -296,8 +293,13 @@ class ForkServer:
         os._exit(0)
 
     def do_wait(self, pid: int) -> int:
-        """Reap a worker, and return its exit status or the negated signal number."""
-        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+        """Reap a worker and end its process group. Return its exit status or the negated signal number."""
+        status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+        with suppress(ProcessLookupError, ChildProcessError):
+            os.killpg(pid, signal.SIGKILL)
+            while True:
+                os.waitpid(-pid, 0)
+        return status
 
 
 def main() -> None:
@@ -305,6 +307,7 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     # The parent stops this process by closing the socket.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    prctl(_PR_SET_CHILD_SUBREAPER, 1)  # Adopt the servers of dead workers, to wait for their exit.
     logging.disable()
     ForkServer(socket.socket(fileno=os.dup(0))).serve()
 

@@ -1,0 +1,68 @@
+"""A log store on a Redis server. Its URL is `python://HOST:PORT/NAME?class=redis_store:RedisStore`.
+
+The server needs `appendonly yes` and `appendfsync always`. "Write a log store" shows how to check it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+from urllib.parse import urlsplit
+
+import redis
+
+from mosaik.errors import StorageLocked
+from mosaik.storage import Batch
+
+
+def _prefix(index: int) -> bytes:
+    return index.to_bytes(8, "big")
+
+
+def _bounds(first: int, last: int) -> tuple[bytes, bytes]:
+    return b"[" + _prefix(first), b"(" + _prefix(last + 1)
+
+
+class RedisStore:
+    """Keeps the entries in a sorted set. Each member starts with its index, which orders them."""
+
+    durable = True
+
+    def __init__(self, url: str) -> None:
+        parts = urlsplit(url)
+        self.address, self.name = f"redis://{parts.netloc}", parts.path.strip("/")
+        self.log_key, self.state_key = f"{self.name}:log", f"{self.name}:state"
+
+    def open(self) -> None:
+        # No retries: after a lost reply, only mosaik can decide what to write next.
+        self.db: Any = redis.Redis(
+            **redis.connection.parse_url(self.address),
+            client_name=self.name,
+            socket_timeout=10,
+            retry=None,
+        )
+        # The connection's name is the lock, so a killed node releases it.
+        if [client["name"] for client in self.db.client_list()].count(self.name) > 1:
+            self.db.close()
+            raise StorageLocked(f"another client is connected as {self.name}")
+
+    def state(self) -> bytes | None:
+        state: bytes | None = self.db.get(self.state_key)
+        return state
+
+    def read(self, first: int, last: int) -> Iterable[tuple[int, bytes]]:
+        members = self.db.zrangebylex(self.log_key, *_bounds(first, last))
+        return [(int.from_bytes(member[:8], "big"), member[8:]) for member in members]
+
+    def write(self, batch: Batch[Any]) -> None:
+        with self.db.pipeline(transaction=True) as transaction:
+            for first, last in batch.delete:
+                transaction.zremrangebylex(self.log_key, *_bounds(first, last))
+            for index, data in batch.entries:
+                transaction.zremrangebylex(self.log_key, *_bounds(index, index))
+                transaction.zadd(self.log_key, {_prefix(index) + data: 0})
+            transaction.set(self.state_key, batch.state)
+            transaction.execute()
+
+    def close(self) -> None:
+        self.db.close()

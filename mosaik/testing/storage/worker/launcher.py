@@ -1,0 +1,138 @@
+"""Open a store together with the database server that holds it.
+
+Each store gets its own server, which keeps its files in the store's directory. The process that opens
+the store starts the server as its child, and stops it after closing the store. A worker and its server
+are traced and killed together, so the rules treat the pair like an embedded engine: its files are
+replaced by a crash state or corrupted, and the next open recovers from them.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import shlex
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from mosaik._util.fs import sync_directory
+from mosaik.errors import ConfigError, StorageUnavailable
+from mosaik.storage import Store, open_storage
+
+_PR_SET_PDEATHSIG: Final = 1
+_PR_SET_PTRACER: Final = 0x59616D61
+#: Seconds for a server to start or to stop, and between two checks.
+_TIMEOUT: Final = 8.0
+_POLL_INTERVAL: Final = 0.005
+#: Seconds for which a server that accepts connections may still be recovering its data.
+_RECOVERY_TIMEOUT: Final = 3.0
+
+
+class Place(NamedTuple):
+    """A store's URL and directory, and the command and port of its server if the kit runs one."""
+
+    url: str
+    directory: str
+    command: str = ""
+    port: int = 0
+
+
+def prctl(option: int, value: int) -> None:
+    """Set an option of this process, if the system has it."""
+    with suppress(OSError, AttributeError):
+        ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value), 0, 0, 0)
+
+
+def allow_tracing() -> None:
+    """Let strace attach to this process even if Yama restricts tracing to ancestors."""
+    prctl(_PR_SET_PTRACER, -1)
+
+
+def _prepare_server_process() -> None:
+    allow_tracing()
+    prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)  # Leave no server behind if the kit is killed.
+
+
+def _is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+class Launcher:
+    """Opens stores, and owns the servers that it started for them."""
+
+    def __init__(self) -> None:
+        self._servers: dict[Place, subprocess.Popen[bytes]] = {}
+
+    def prepare(self, place: Place) -> str | None:
+        """Start the store's server unless it is running. Return the node's data directory, if any.
+
+        A store on a server of another process gets no data directory. The node would write its own
+        files there, and the kit would mistake them for the store's.
+        """
+        try:
+            if place.command and not _is_listening(place.port):
+                self._start(place)
+        except OSError as error:
+            raise StorageUnavailable(f"cannot start the server: {error}") from error
+        is_local = place in self._servers or "://" not in place.url or place.directory in place.url
+        return place.directory if is_local else None
+
+    def open(self, place: Place, peer: bytes) -> Store:
+        data_dir = self.prepare(place)
+        server, deadline = self._servers.get(place), time.monotonic() + _RECOVERY_TIMEOUT
+        while server and server.poll() is None and time.monotonic() < deadline:
+            with suppress(StorageUnavailable):
+                return open_storage(place.url, peer=peer, data_dir=data_dir)
+            time.sleep(_POLL_INTERVAL)
+        return open_storage(place.url, peer=peer, data_dir=data_dir)
+
+    def _start(self, place: Place) -> None:
+        # In a directory of its own, the server does not profit from the node's directory syncs.
+        files = Path(place.directory, "server")
+        if not files.exists():
+            files.mkdir(mode=0o700)
+            sync_directory(files.parent)
+        words = [
+            word.replace("{dir}", str(files)).replace("{port}", str(place.port))
+            for word in shlex.split(place.command)
+        ]
+        deadline = time.monotonic() + _TIMEOUT
+        with tempfile.TemporaryFile() as output:
+            server = self._servers[place] = subprocess.Popen(
+                words,
+                cwd=files,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                preexec_fn=_prepare_server_process,  # noqa: PLW1509  # it takes no lock
+            )
+            while not _is_listening(place.port):
+                if server.poll() is not None or time.monotonic() > deadline:
+                    self.stop(place.directory, signal.SIGKILL)
+                    output.seek(max(0, output.tell() - 400))
+                    raise StorageUnavailable(
+                        f"the server did not listen on port {place.port}; its output ends with "
+                        f"{output.read().decode(errors='replace').strip()!r}"
+                    )
+                time.sleep(_POLL_INTERVAL)
+
+    def stop(self, directory: str | None = None, how: int = signal.SIGTERM) -> None:
+        """Stop the server for a directory, or all servers, with the signal `how`."""
+        for place in [each for each in self._servers if directory in {None, each.directory}]:
+            server = self._servers.pop(place)
+            server.send_signal(how)
+            with suppress(subprocess.TimeoutExpired):
+                server.wait(_TIMEOUT)
+            server.kill()
+            server.wait()
+            if _is_listening(place.port):  # The kill rules would pass without killing anything.
+                raise ConfigError(
+                    f"the server on port {place.port} outlived its command; stop it, and give a "
+                    "command that is the server itself and stays in the foreground (in a shell "
+                    "script, use exec)"
+                )

@@ -1,0 +1,146 @@
+"""The kit checks a store together with its server, which runs from a command or in a container."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import sys
+from collections.abc import Generator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from testcontainers.core.config import ConnectionMode, testcontainers_config
+from testcontainers.core.container import DockerContainer
+from testcontainers.core.wait_strategies import PortWaitStrategy
+
+from mosaik.errors import ConfigError, StorageUnavailable
+from mosaik.testing.processes.container import run_tool
+from mosaik.testing.storage import (
+    BackendInContainer,
+    BackendUnderTest,
+    RuleOutcome,
+    RuleResult,
+    rules,
+    run_rule,
+)
+from tests.docs.pages import ROOT
+from tests.processes.test_containers import DOCKER, fake_docker
+from tests.testing.storage.test_mutants import skip_without_strace
+
+__all__ = ["fake_docker"]
+
+URL = "python://127.0.0.1:{port}/{name}?class=redis_store:RedisStore"
+REDIS = "redis-server --bind 127.0.0.1 --port {port} --dir {dir} --hz 100"
+ALWAYS = "--appendonly yes --appendfsync always --appenddirname ."
+EVERYSEC = "--appendonly yes --appendfsync everysec --appenddirname ."
+NO_PERSISTENCE = "--appendonly no --save ''"
+
+
+@pytest.fixture(autouse=True)
+def example(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "path", [str(ROOT / "examples"), *sys.path])
+
+
+def skip_without_redis() -> None:
+    if shutil.which("redis-server") is None:
+        pytest.skip("redis-server is not installed")
+
+
+def run(rule: str, backend: BackendUnderTest) -> RuleResult:
+    return run_rule(next(each for each in rules() if each.id == rule), backend)
+
+
+def on_redis(settings: str) -> BackendUnderTest:
+    skip_without_redis()
+    skip_without_strace("POWER-01")
+    return BackendUnderTest(URL, server=f"{REDIS} {settings}")
+
+
+@pytest.mark.slow
+def test_redis_that_syncs_every_write_passes_kill_and_power_rules() -> None:
+    backend = on_redis(ALWAYS)
+    for rule in ("IDENT-01", "KILL-03", "KILL-04", "POWER-01", "POWER-02"):
+        result = run(rule, backend)
+        assert result.outcome is RuleOutcome.PASSED, result
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("settings", "rule", "detail"),
+    [
+        (EVERYSEC, "POWER-01", "incr.aof) without a completed sync"),
+        (NO_PERSISTENCE, "KILL-04", "observed the state of step 0"),
+    ],
+    ids=["everysec", "no persistence"],
+)
+def test_unsafe_redis_fails(settings: str, rule: str, detail: str) -> None:
+    result = run(rule, on_redis(settings))
+    assert result.outcome is RuleOutcome.FAILED
+    assert detail in result.detail
+
+
+@pytest.mark.slow
+def test_server_that_outlives_its_command_is_refused(tmp_path: Path) -> None:
+    skip_without_redis()
+    pid = tmp_path / "pid"
+    backend = BackendUnderTest(URL, server=f"sh -c '{REDIS} & echo $! > {pid}; wait'")
+    try:
+        with pytest.raises(ConfigError, match="outlived its command"):
+            backend.describe()
+    finally:
+        os.kill(int(pid.read_text()), signal.SIGKILL)
+
+
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [
+        ("sh -c 'echo bad option; exit 1' {port}", "its output ends with 'bad option'"),
+        ("no-such-server {port}", "cannot start the server.*no-such-server"),
+    ],
+)
+def test_server_that_does_not_start_is_reported(command: str, message: str) -> None:
+    with pytest.raises(StorageUnavailable, match=message):
+        BackendUnderTest(URL, server=command).describe()
+
+
+def test_server_command_without_port_placeholder_is_refused() -> None:
+    with pytest.raises(ConfigError, match="in both the URL and the command"):
+        BackendUnderTest(URL, server="redis-server --port 6379")
+
+
+@pytest.fixture(params=[DOCKER, "fake"])
+def container(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> Generator[DockerContainer]:
+    if request.param == "fake":
+        skip_without_redis()
+        request.getfixturevalue("fake_docker")
+        monkeypatch.setattr(testcontainers_config, "tc_host_override", "127.0.0.1")
+        mode = ConnectionMode.docker_host
+        monkeypatch.setattr(testcontainers_config, "connection_mode_override", mode)
+    try:
+        run_tool("docker", "version", hint="only the fake engine is tested")
+    except ConfigError as error:
+        pytest.skip(f"no Docker engine is available: {error}")
+    created = DockerContainer("redis:7.0").with_exposed_ports(6379)
+    with closing(created.get_docker_client().client):
+        yield created.waiting_for(PortWaitStrategy(6379).with_poll_interval(0.05))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("settings", "outcome"),
+    [(EVERYSEC, RuleOutcome.PASSED), (NO_PERSISTENCE, RuleOutcome.FAILED)],
+    ids=["everysec", "no persistence"],
+)
+def test_container_verifies_a_kill_but_no_power_loss(
+    container: DockerContainer, settings: str, outcome: RuleOutcome
+) -> None:
+    with container.with_command(f"redis-server {settings}"):
+        backend = BackendInContainer(URL.replace("127.0.0.1", "{host}"), container)
+        result = run("KILL-04", backend)
+        assert result.outcome is outcome, result
+        assert outcome is RuleOutcome.PASSED or "the state of step 0" in result.detail
+        assert run("POWER-01", backend).outcome is RuleOutcome.NOT_VERIFIED
