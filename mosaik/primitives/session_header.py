@@ -137,7 +137,8 @@ def command_of(payload: bytes) -> bytes | None:
     return command if header is None or header.op is SessionOp.COMMAND else None
 
 
-_operation = itemgetter(slice(2))
+_operation, _prefix = itemgetter(slice(2)), itemgetter(slice(_SIZE - 1))
+_first_byte = itemgetter(0)
 _last_byte, _command = itemgetter(_SIZE - 1), itemgetter(slice(_SIZE, None))
 
 
@@ -157,17 +158,22 @@ def group_by_session(payloads: Sequence[bytes]) -> list[tuple[bool, int]]:
     """
     if len(payloads) == 1:
         return [(has_session(payloads[0]), 1)]
-    prefixes = [each[: _SIZE - 1] if each and each[0] == SESSION_MARK else b"" for each in payloads]
+    if SESSION_MARK not in map(_first_byte, filter(None, payloads)):
+        return [(False, len(payloads))]
     groups: list[tuple[bool, int]] = []
-    start = 0
-    for prefix, group in groupby(prefixes):
-        count = len(list(group))
-        if not prefix or _are_consecutive(payloads[start : start + count]):
-            groups.append((bool(prefix), count))
+    # `_prefix` is faster, but splits commands without a header into more groups than necessary.
+    key = _prefix if has_session(payloads[0]) and has_session(payloads[-1]) else _session_prefix
+    for prefix, group in groupby(payloads, key):
+        same, is_session = list(group), has_session(prefix)
+        if not is_session or _are_consecutive(same):
+            groups.append((is_session, len(same)))
         else:
-            groups += [(True, 1)] * count
-        start += count
+            groups += [(True, 1)] * len(same)
     return groups
+
+
+def _session_prefix(payload: bytes) -> bytes:
+    return payload[: _SIZE - 1] if payload and payload[0] == SESSION_MARK else b""
 
 
 def _are_consecutive(payloads: Sequence[bytes]) -> bool:

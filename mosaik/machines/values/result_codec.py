@@ -20,7 +20,7 @@ raises an error instead of returning the result.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
@@ -31,7 +31,7 @@ from mosaik.errors import Rejected
 from mosaik.machines.values.classes import Classes
 from mosaik.machines.values.copying import declared_types, find_rejection, lineage, rebuild
 from mosaik.machines.values.shapes import ATOMS, UnsupportedValue
-from mosaik.machines.values.stream import Reader, Writer, pack, unpack
+from mosaik.machines.values.stream import Reader, Writer, flat_tokens, pack, unpack
 from mosaik.primitives.encoding.records import fields_of
 
 #: A larger result is unavailable. It could exceed the size limit of a chunk.
@@ -58,12 +58,14 @@ class ResultCodec:
         self._rejections: set[type[Rejected]] = set()
         #: The first token of each struct that is only its fields, and the class for each header.
         self._tokens: dict[type, tuple[int, bytes]] = {}
+        #: The other classes whose last result had only atoms.
+        self._flat: set[type] = set()
         self._structs: dict[bytes, Any] = {}
 
     def encode(self, result: Any) -> bytes:
         """Return the encoded result, or no bytes if it would not be restored as it is."""
         cls: type = result.__class__
-        try:  # Most results are atoms or flat structs, and need no walk.
+        try:  # Most results are atoms or flat, and need no walk.
             if cls in ATOMS:
                 encoded = _encode(result)
                 return encoded if len(encoded) <= _MAX_RESULT else b""
@@ -72,6 +74,9 @@ class ResultCodec:
                 if ATOMS.issuperset(map(type, values)):
                     encoded = _encode((token, *values))
                     return encoded if len(encoded) <= _MAX_RESULT else b""
+            elif cls in self._flat and (tokens := flat_tokens(self._classes, result)):
+                encoded = _encode(tokens)
+                return encoded if len(encoded) <= _MAX_RESULT else b""
         except Exception:  # noqa: BLE001, S110 - such as a large integer; the walk decides
             pass
         if isinstance(result, UnavailableResult):
@@ -82,17 +87,6 @@ class ResultCodec:
         except Exception:  # noqa: BLE001 - an unknown class, or application code that raises
             return b""
         return encoded if len(encoded) <= _MAX_RESULT else b""
-
-    def encode_all(self, results: Sequence[Any], known: Mapping[int, bytes]) -> list[bytes]:
-        """Do `encode` for each result. ``known`` has the encodings of all but the atoms, by position."""
-        if not known:
-            try:
-                encoded = list(map(_encode, results))
-                if max(map(len, encoded)) <= _MAX_RESULT:
-                    return encoded
-            except (OverflowError, UnicodeError):
-                pass
-        return [known[at] if at in known else self.encode(each) for at, each in enumerate(results)]
 
     def describe_problem(self, result: Any) -> str:
         """Say why `encode` returned no bytes for a result."""
@@ -109,6 +103,10 @@ class ResultCodec:
         if _is_plain_struct(cls := result.__class__):
             names = cls.__struct_fields__
             self._tokens[cls] = len(names), self._classes.header(cls, names)
+        elif ATOMS.issuperset(map(type, tokens[1:])) and cls not in ATOMS:
+            self._flat.add(cls)
+        else:
+            self._flat.discard(cls)
         return pack(tokens)
 
     def decode(self, encoded: bytes) -> Any:

@@ -118,6 +118,17 @@ def _steps(stack: list[_Frame]) -> str:
     return "".join(shape.step(names, parts, at - 1) for shape, names, parts, at, _ in stack[1:30])
 
 
+def flat_tokens(classes: Classes, value: Any) -> list[Any] | None:
+    """Return the tokens of a value whose parts are atoms, or None. It is much faster than a `Writer`."""
+    shape, later, _, _ = _describe(value.__class__)
+    if later or shape.is_unordered or isinstance(value, defaultdict):
+        return None
+    names, parts = shape.split(value)
+    if not ATOMS.issuperset(map(type, parts)):
+        return None
+    return [(len(parts), classes.header(shape.cls, names)), *parts]
+
+
 class Writer:
     """The writer of one stream. Objects may be shared between the values that it writes.
 

@@ -455,7 +455,7 @@ class _Executor:
             return skipped
         if skipped:
             return skipped  # The next chunk starts with the command that must be applied.
-        commands = [command] if header.key else commands_in_group(entries.payloads)
+        commands = commands_in_group(entries.payloads) if len(entries.payloads) > 1 else [command]
         encoded: dict[int, bytes] = {}
         results = self._apply_commands(entries, commands, until, encoded)
         if not isinstance(results[0], VersionNotInForce):  # That uses up no sequence number or key.
@@ -491,7 +491,10 @@ class _Executor:
             return self._apply_each(entries, decoded, until, encoded)
         results = self._apply_many(list(zip(decoded, self._contexts(entries), strict=False)))
         if encoded is not None and not ATOMS.issuperset(map(type, results)):
-            encoded.update(enumerate(map(self._sessions.codec.encode, results)))
+            encode = self._sessions.codec.encode
+            encoded.update(
+                (at, encode(it)) for at, it in enumerate(results) if type(it) not in ATOMS
+            )
         return results
 
     def _decode(self, first: int, encoded: Sequence[bytes]) -> list[Any]:

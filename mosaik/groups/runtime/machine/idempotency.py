@@ -49,6 +49,8 @@ class KeyTable:
         #: The sizes of the results that are not small, and their sum.
         self._large: OrderedDict[bytes, int] = OrderedDict()
         self._large_bytes = 0
+        #: No record expires up to this log time.
+        self.expires_after = 0
 
     def export(self) -> list[KeyRecord]:
         # No record is ever moved, so the underlying dict has the same order. It is ten times faster.
@@ -89,8 +91,11 @@ class KeyTable:
         while len(records) > least:
             key, record = next(iter(records.items()))
             if time_ms - record.time_ms <= SESSION_MS:
+                self.expires_after = record.time_ms + SESSION_MS
                 return
             self._remove(key)
+        if not records:
+            self.expires_after = time_ms + SESSION_MS
 
     def _remove(self, key: bytes) -> None:
         del self._records[key]

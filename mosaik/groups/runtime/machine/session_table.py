@@ -17,7 +17,8 @@ the sessions that have begun in its *epoch*, and a header carries an epoch from 
 When a session ends, the *horizon* moves past the epoch at which it began, and no header below the horizon
 begins a session. Each cluster has its own range of epochs, so sessions end with their cluster.
 
-**Results** are cached in encoded form, which a later command or the caller cannot modify. They are
+**Results** are cached in encoded form, which a later command or the caller cannot modify. Numbers and None,
+the most common results, are cached as they are, which costs no work per command. Results are
 discarded once the sender has them. A result is also dropped when more recently used sessions and later
 commands hold `MAX_RESULT_BYTES`. The expected sequence number stays, so its command is not applied again.
 
@@ -31,9 +32,10 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from msgspec import Struct
+from msgspec.msgpack import encode as encode_plain
 from msgspec.structs import replace
 
 from mosaik.errors import Rejected
@@ -51,6 +53,10 @@ from mosaik.primitives.session_header import SessionHeader, SessionOp
 MAX_SESSIONS: Final = 10_000
 #: The bytes that a cached result counts besides its own.
 _RESULT_OVERHEAD: Final = 32
+_SCALARS: Final = frozenset((type(None), bool, int, float))
+
+#: An encoded result, or one of `_SCALARS` that MessagePack can hold.
+_Cached = bytes | bool | int | float | None
 
 
 class CachedResult(Struct, frozen=True, gc=False):
@@ -77,14 +83,18 @@ class _Epochs(Struct, array_like=True, tag=0):
 
 
 class Session(Struct, array_like=True, tag=1, gc=False):
-    """One session. ``results`` and their log ``indices`` belong to the numbers just below ``expected``."""
+    """One session. ``results`` and their log ``indices`` belong to the numbers just below ``expected``.
+
+    ``size`` is the total length of the encoded results.
+    """
 
     id: int
     began: int
     last_used: int = 0
     expected: int = 1
     indices: list[int] = []
-    results: list[bytes] = []
+    results: list[_Cached] = []
+    size: int = 0
 
     def copy(self) -> Session:
         return replace(self, indices=self.indices.copy(), results=self.results.copy())
@@ -107,13 +117,20 @@ def needs_result_after(row: SessionState, index: int) -> bool:
 def size_of_row(row: SessionState) -> int:
     """Return the approximate bytes of the results in a row."""
     if isinstance(row, KeyRecord):
-        return _size_of([row.result])
-    return _size_of(row.results) if isinstance(row, Session) else 0
+        return len(row.result)
+    return row.size + _RESULT_OVERHEAD * len(row.results) if isinstance(row, Session) else 0
 
 
-def _size_of(results: Sequence[bytes]) -> int:
-    """Return the bytes that cached results count."""
-    return sum(map(len, results)) + _RESULT_OVERHEAD * len(results)
+def _length(results: Sequence[_Cached]) -> int:
+    return sum([len(each) for each in results if type(each) is bytes])
+
+
+def _are_plain(atoms: Sequence[Any]) -> bool:
+    """Return True if MessagePack holds these atoms as they are, and none can be too large."""
+    try:
+        return len(encode_plain(atoms)) <= MAX_RESULT_BYTES
+    except (OverflowError, UnicodeError):
+        return False
 
 
 class SessionTable:
@@ -155,7 +172,7 @@ class SessionTable:
                 self._keys.add(row)
             elif isinstance(row, Session):
                 self._sessions[row.id] = self._with_results[row.id] = row.copy()
-                self._result_bytes += _size_of(row.results)
+                self._result_bytes += size_of_row(row)
             else:
                 self.epoch, self._horizon = row.epoch, row.horizon
 
@@ -189,15 +206,21 @@ class SessionTable:
         if age > len(session.results):
             return CachedResult(index, UnavailableResult(b""))
         if age:
-            return CachedResult(session.indices[-age], self.codec.decode(session.results[-age]))
+            cached = session.results[-age]
+            result = self.codec.decode(cached) if isinstance(cached, bytes) else cached
+            return CachedResult(session.indices[-age], result)
         known = self._keys.find(header.key, time_ms) if header.key else None
         if known is None:
             return None
         if isinstance(known, Rejected):
-            self._cache(session, [index], [self.codec.encode(known)])
-            return CachedResult(index, known)
-        self._cache(session, [known.index], [known.result])
-        return CachedResult(known.index, self.codec.decode(known.result))
+            outcome, encoded = CachedResult(index, known), self.codec.encode(known)
+        else:
+            outcome, encoded = (
+                CachedResult(known.index, self.codec.decode(known.result)),
+                known.result,
+            )
+        self._cache(session, [outcome.applied_at], [encoded], len(encoded))
+        return outcome
 
     def record(
         self,
@@ -211,14 +234,28 @@ class SessionTable:
 
         ``known`` has the encoding of each result that is not an atom, by position.
         """
-        session, encoded = self._sessions[header.session], self.codec.encode_all(results, known)
+        session, indices = self._sessions[header.session], range(index, index + len(results))
         if time_ms != session.last_used:
             self._use(session, time_ms)
-        self._cache(session, range(index, index + len(encoded)), encoded)
+        if known or not _are_plain(results):
+            cached = [
+                known[at] if at in known else self._to_cached(it) for at, it in enumerate(results)
+            ]
+            self._cache(session, indices, cached, _length(cached))
+        elif _SCALARS.issuperset(map(type, results)):
+            self._cache(session, indices, results, 0)
+        else:
+            cached = [it if type(it) in _SCALARS else encode_plain(it) for it in results]
+            self._cache(session, indices, cached, _length(cached))
         if header.key:
-            self._keys.add(KeyRecord(header.key, time_ms, index, encoded[0]))
+            encoded = known[0] if known else self.codec.encode(results[0])
+            self._keys.add(KeyRecord(header.key, time_ms, index, encoded))
         if (observer := self.observers.get(header.session)) is not None:
             observer(header.sequence, index, results)
+
+    def _to_cached(self, atom: Any) -> _Cached:
+        is_scalar = type(atom) in _SCALARS and _are_plain([atom])
+        return cast("_Cached", atom) if is_scalar else self.codec.encode(atom)
 
     def _use(self, session: Session, time_ms: int) -> None:
         sessions = self._sessions
@@ -229,28 +266,39 @@ class SessionTable:
         oldest = time_ms - SESSION_MS
         while len(sessions) > MAX_SESSIONS or next(iter(sessions.values())).last_used < oldest:
             self._end_oldest()
-        self._keys.expire(time_ms)
+        if time_ms > self._keys.expires_after:
+            self._keys.expire(time_ms)
 
     def _end_oldest(self) -> None:
         _, session = self._sessions.popitem(last=False)
         self._with_results.pop(session.id, None)
-        self._result_bytes -= _size_of(session.results)
+        self._result_bytes -= size_of_row(session)
         self._horizon = max(self._horizon, session.began + 1)
 
-    def _cache(self, session: Session, indices: Iterable[int], results: list[bytes]) -> None:
+    def _cache(
+        self, session: Session, indices: Iterable[int], results: Sequence[_Cached], size: int
+    ) -> None:
         session.expected += len(results)
         session.indices += indices
         session.results += results
-        self._result_bytes += _size_of(results)
+        session.size += size
+        self._result_bytes += size + _RESULT_OVERHEAD * len(results)
         while self._result_bytes > MAX_RESULT_BYTES:
             oldest = next(iter(self._with_results.values()))
             if not oldest.results:
                 del self._with_results[oldest.id]
-            elif self._result_bytes - _size_of(oldest.results[:1]) >= MAX_RESULT_BYTES:
+            elif (
+                self._result_bytes - _RESULT_OVERHEAD - _length(oldest.results[:1])
+                >= MAX_RESULT_BYTES
+            ):
                 self._drop_results(oldest, 1)
             else:
                 break
 
     def _drop_results(self, session: Session, count: int) -> None:
-        self._result_bytes -= _size_of(session.results[:count])
+        count = min(count, len(session.results))
+        is_partial = session.size and count < len(session.results)
+        size = _length(session.results[:count]) if is_partial else session.size
+        session.size -= size
+        self._result_bytes -= size + _RESULT_OVERHEAD * count
         del session.results[:count], session.indices[:count]

@@ -50,6 +50,8 @@ class Requests:
         self._in_flight = InFlight(self._queue, port.settings.forward_timeout)
         self._batcher = Batcher(self._queue, self._in_flight, self._dispatch)
         self._session = OwnSession(host.applier.sessions, self._enqueue, port.on_request)
+        #: The timeout of the last execution, which the calls that join it must share.
+        self._join_timeout: float | None = None
         self._reads = ReadQueue(host.gate.query, port.settings.query_timeout, self._loop.call_soon)
         self._forwarded = ForwardQueue(self.codec.check_all, host.activation.check_forwarded)
         self._changes: set[Pending[Done | Refused]] = set()
@@ -83,17 +85,15 @@ class Requests:
         """Submit one command that is applied exactly once, with an optional idempotency key."""
         payload = self.codec.encode_checked(command)
         pending: Pending[Any] = Pending(loop=self._loop)
-        if timeout is None:
-            timeout = _EXECUTE_TIMEOUTS * self._in_flight.timeout
-        last = self._session.joinable(timeout) if key is None else None
-        if last is not None and self._queue.join(last, command, payload, pending):
+        may_join = key is None and timeout == self._join_timeout
+        if may_join and self._queue.join_last(command, payload, pending):
             self._port.on_request()
         else:
             request = Request([command], [payload], [pending], resolve_each)
             request.is_open = key is None and self._gate.is_open
             hashes = b"" if key is None else self.codec.encode_key(key, command)
             if self._admit(request):
-                self._session.submit(request, hashes, timeout)
+                self._start_execution(request, hashes, timeout)
         return pending
 
     def submit_whole(
@@ -112,9 +112,13 @@ class Requests:
             self._submit(request)
             self._session.on_feed()
         elif self._admit(request):
-            default = _EXECUTE_TIMEOUTS * self._in_flight.timeout
-            self._session.submit(request, b"", default if timeout is None else timeout)
+            self._start_execution(request, b"", timeout)
         return pending
+
+    def _start_execution(self, request: Request, key: bytes, timeout: float | None) -> None:
+        default = _EXECUTE_TIMEOUTS * self._in_flight.timeout
+        self._session.submit(request, key, default if timeout is None else timeout)
+        self._join_timeout = timeout
 
     def submit_each(
         self, payloads: list[bytes], report: Callable[[Outcomes], None], *, is_urgent: bool = False

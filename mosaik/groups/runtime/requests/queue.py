@@ -135,15 +135,14 @@ class CommandQueue:
         self.count += len(request.payloads)
         self.size += request.size
 
-    def join(self, last: Request, command: Any, payload: bytes, pending: Pending[Any]) -> bool:
-        """Add a call of ``execute`` to a request. Return False unless that is the last, and has room."""
+    def join_last(self, command: Any, payload: bytes, pending: Pending[Any]) -> bool:
+        """Add a call of ``execute`` to the last queued request. Return False if it needs its own."""
         if (
             not self.requests
-            or self.requests[-1] is not last
             or self.hold_reason
             or self.count >= MAX_QUEUED_COMMANDS
             or self.size >= MAX_QUEUED_BYTES
-            or not last.add(command, payload, pending)
+            or not self.requests[-1].add(command, payload, pending)
         ):
             return False
         self.count += 1

@@ -84,11 +84,6 @@ class OwnSession:
         self.due = min(self.due, execution.started + timeout)
         self._attempt(execution)
 
-    def joinable(self, timeout: float) -> Request | None:
-        """Return the last attempt if a command with this timeout may join it."""
-        last = self.executions[-1] if self.executions else None
-        return last.attempt if last is not None and last.timeout == timeout else None
-
     def on_feed(self) -> None:
         """Note that a command without a session is queued next. The table cannot keep it in order."""
         for execution in reversed(self.executions):

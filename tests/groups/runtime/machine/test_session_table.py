@@ -11,7 +11,13 @@ from mosaik.errors import CodecError, IdempotencyConflict
 from mosaik.groups.runtime.machine import idempotency, session_table
 from mosaik.groups.runtime.machine.apply import _Commands, _Executor
 from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeyRecord, KeysFull
-from mosaik.groups.runtime.machine.session_table import CachedResult, Session, SessionTable, Skipped
+from mosaik.groups.runtime.machine.session_table import (
+    CachedResult,
+    Session,
+    SessionState,
+    SessionTable,
+    Skipped,
+)
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.machines import Machine, command
 from mosaik.machines.values.result_codec import UnavailableResult
@@ -74,6 +80,16 @@ def test_duplicate_gets_the_first_result_although_the_state_has_changed(replica:
     replica.apply(SessionId(1, 0).wrap(1, 1, commands), [0, 0])
     assert replica.send(1, 1, 0) == CachedResult(1, [0])
     assert replica.machine.sizes == [0, 5]
+
+
+@pytest.mark.parametrize("result", [None, True, 1, 1.0, 2**70, "text", b"\x01"], ids=repr)
+def test_cached_atom_keeps_its_type_in_a_snapshot(replica: Replica, result: Any) -> None:
+    header, table = SessionHeader(SessionOp.COMMAND, 1, 0, 1, 1), replica.table
+    assert table.admit(header, 1, 0) is None
+    table.record(header, 1, 0, [result], {})
+    rows = Codec[Any](list[SessionState])
+    table.load(rows.decode(rows.encode(table.export())))
+    assert repr(table.admit(header, 2, 0)) == repr(CachedResult(1, result))
 
 
 def test_command_waits_for_an_earlier_one_until_that_is_abandoned(replica: Replica) -> None:

@@ -83,8 +83,7 @@ async def test_submit_each_reports_every_result_once(world: World, count: int) -
 def execute(harness: PipelineHarness, payload: bytes) -> Pending[Any]:
     """Submit a command as `Group.execute` does."""
     pending: Pending[Any] = Pending()
-    queue = harness.queue
-    if not (queue.requests and queue.join(queue.requests[-1], payload, payload, pending)):
+    if not harness.queue.join_last(payload, payload, pending):
         calls = Request([payload], [payload], [pending], resolve_each)
         calls.is_open = True
         harness.enqueue(calls)

@@ -90,6 +90,16 @@ def test_result_is_decoded_with_its_types(result: Any) -> None:
     assert repr(CODEC.decode(CODEC.encode(result))) == repr(result)
 
 
+@pytest.mark.parametrize(
+    "result",
+    [Doubling(1), [1, "a"], (2**70,), {"a": 1}, {"b", "a"}, Decimal(1), Color.RED],
+    ids=type,
+)
+def test_flat_result_has_the_same_encoding_without_a_walk(result: Any) -> None:
+    codec = ResultCodec([Doubling, Color])
+    assert codec.encode(result) == codec.encode(result) != b""
+
+
 @pytest.mark.parametrize("result", [Undeclared(1), (object(),), ValueError()], ids=type)
 def test_result_that_would_change_is_unavailable(result: Any) -> None:
     assert isinstance(CODEC.decode(CODEC.encode(result)), UnavailableResult)

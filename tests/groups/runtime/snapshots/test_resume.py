@@ -93,7 +93,10 @@ async def assert_refused(directory: Path, machine: Durable, reason: str) -> None
 def as_stored(table: SessionTable) -> list[Any]:
     """Return the rows of a table without their results, which a resumed replica may lack."""
     replace = msgspec.structs.replace
-    return [replace(row, results=[]) if isinstance(row, Session) else row for row in table.export()]
+    return [
+        replace(row, results=[], size=0) if isinstance(row, Session) else row
+        for row in table.export()
+    ]
 
 
 async def in_session(group: AnyGroup, sequence: int, first_unanswered: int) -> Any:
