@@ -345,8 +345,11 @@ class SimNode(MonitoredNode):
             self.key_value = RecordingKeyValue(self._context, self.name)
             return self.key_value
         self.machine = self._create_map()
-        self.machine.fixed_through = self.fixed_through
-        self.machine.on_flawed_success = self._on_flawed_success
+        if (
+            self._context.scenario.exceptions
+        ):  # Added attributes would disable a plain machine's snapshots.
+            self.machine.fixed_through = self.fixed_through
+            self.machine.on_flawed_success = self._on_flawed_success
         if self._context.scenario.companion:
             self.machine.office = BoxOffice()
         return self.machine

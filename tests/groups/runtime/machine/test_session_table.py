@@ -51,7 +51,9 @@ class Replica:
         results: list[Any] = []
         entries = _Commands(self.index + 1, 1, payloads, [0] * len(payloads), times_ms)
         while len(results) < len(payloads):
-            results += self._executor.apply(entries.part(len(results), 256), 1, float("inf"))
+            chunk: list[Any] = []
+            self._executor.apply(entries.part(len(results), 256), 1, float("inf"), chunk, None)
+            results += chunk
         self.index += len(payloads)
         return results
 
