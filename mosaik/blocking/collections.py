@@ -6,7 +6,6 @@ their results, although the abstract classes return None.
 """
 
 # pyright: reportPrivateUsage=false, reportIncompatibleMethodOverride=false
-# mypy: disable-error-code="assignment"
 
 from __future__ import annotations
 
@@ -146,7 +145,7 @@ class Collection(Closing[A_co]):
         return read(self, len)
 
     def _write(self, command: Write[T]) -> T:
-        return call(self, lambda each: each._write(command))
+        return call(self, lambda each: each._write(command))  # type: ignore[misc]
 
 
 class DictReader(Collection[aio.DictReader[K, V]], Mapping[K, V], Generic[K, V]):
@@ -194,7 +193,7 @@ class Dict(DictReader[K, V], MutableMapping[K, V]):
     remove = _writes(aio.Dict[K, V].remove)
     remove_many = _writes(aio.Dict[K, V].remove_many)
     compare_exchange = _writes(aio.Dict[K, V].compare_exchange)
-    clear = _writes(aio.Dict[K, V].clear)
+    clear = _writes(aio.Dict[K, V].clear)  # type: ignore[arg-type]  # pyright: ignore[reportAssignmentType]
 
     def __setitem__(self, key: K, value: V) -> None:
         self.insert(key, value)
@@ -203,7 +202,8 @@ class Dict(DictReader[K, V], MutableMapping[K, V]):
         self.pop(key)
 
     def update(self, other: Any = (), /, **named: V) -> None:
-        self.extend(dict[Any, V](other, **named))
+        items: Any = dict(other, **named)
+        self.extend(items)
 
     def pop(self, key: K, default: U = _MISSING) -> V | U:
         value = self._write(table.Put(unwrap(self)._keys.probe(key), None))
@@ -260,7 +260,7 @@ class Vec(VecReader[T], MutableSequence[T]):
     reader = _opens(reader=aio.Vec.reader)
     push_back = _writes(aio.Vec[T].push_back)
     push_front = _writes(aio.Vec[T].push_front)
-    extend = _writes(aio.Vec[T].extend)
+    extend = _writes(aio.Vec[T].extend)  # type: ignore[arg-type]  # pyright: ignore[reportAssignmentType]
     insert = _writes(aio.Vec[T].insert)
     replace = _writes(aio.Vec[T].replace)
     swap = _writes(aio.Vec[T].swap)
@@ -268,7 +268,7 @@ class Vec(VecReader[T], MutableSequence[T]):
     pop_front = _writes(aio.Vec[T].pop_front)
     pop_back = _writes(aio.Vec[T].pop_back)
     truncate = _writes(aio.Vec[T].truncate)
-    clear = _writes(aio.Vec[T].clear)
+    clear = _writes(aio.Vec[T].clear)  # type: ignore[arg-type]  # pyright: ignore[reportAssignmentType]
 
     def __setitem__(self, index: int | slice, value: Any) -> None:
         if isinstance(index, slice):
@@ -318,9 +318,9 @@ class Set(SetReader[T], MutableSet[T]):
     reader = _opens(reader=aio.Set.reader)
     insert = _writes(aio.Set[T].insert)
     extend = _writes(aio.Set[T].extend)
-    discard = _writes(aio.Set[T].discard)
+    discard = _writes(aio.Set[T].discard)  # type: ignore[arg-type]  # pyright: ignore[reportAssignmentType]
     remove_many = _writes(aio.Set[T].remove_many)
-    clear = _writes(aio.Set[T].clear)
+    clear = _writes(aio.Set[T].clear)  # type: ignore[arg-type]  # pyright: ignore[reportAssignmentType]
 
     def add(self, value: T) -> None:
         self.insert(value)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, MutableMapping, MutableSequence, MutableSet
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from mosaik.blocking import Dict, Network, Set, Vec
 from mosaik.collections import OpenOptions
@@ -16,7 +16,7 @@ def outcome(target: Any, name: str, arguments: list[Any]) -> object:
     try:
         result = getattr(target, name)(*arguments)
     except (KeyError, IndexError, ValueError) as error:
-        return next(it for it in (KeyError, IndexError, ValueError) if isinstance(error, it))
+        return next(it for it in (KeyError, IndexError, ValueError) if it in type(error).__mro__)
     return "itself" if result is target else result
 
 
@@ -32,7 +32,7 @@ def compare(ours: Any, plain: Any, view: Callable[[Any], Any], *steps: tuple[Any
 
 
 def test_dict_matches_a_dict_also_with_none_as_a_value(network: Network) -> None:
-    with Dict.writer(network, "dict", str, int | None, **OPTIONS) as ours:
+    with Dict.writer(network, "dict", str, cast("type[object]", int | None), **OPTIONS) as ours:
         assert isinstance(ours, MutableMapping)
         compare(
             ours,

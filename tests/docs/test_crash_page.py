@@ -16,12 +16,12 @@ from tests.docs.pages import DOCS, ROOT, files, python_blocks
 PAGE = DOCS / "how-to" / "test-crash-recovery.md"
 
 #: The page's edit that makes the machine nondeterministic.
-ORIGINAL = "        return left\n\n    def query"
+ORIGINAL = "        return left\n\n    @query"
 BROKEN = """        if random.random() < 0.5:
             self.accounts["bonus"] = self.accounts.get("bonus", 0) + 1
         return left
 
-    def query"""
+    @query"""
 
 
 @pytest.fixture(autouse=True)
@@ -82,7 +82,7 @@ def test_nondeterministic_machine_is_reported_with_the_diverging_entry(
     done = run(tmp_path, "-k", "balances_are_never_stale")
     assert done.returncode == 1, done.stdout
     assert "the replicas diverge at entry " in done.stdout
-    assert "Pay(payer='bank', payee='account-" in done.stdout
+    assert "Bank.pay(payer='bank', payee='account-" in done.stdout
     assert "the results agree, and the states differ in accounts" in done.stdout
     shown = set(re.findall(r"    accounts = (\{.*\})$", done.stdout, re.MULTILINE))
     assert len(shown) > 1, "the states are shown, and differ"
@@ -93,11 +93,11 @@ def test_nondeterministic_machine_is_reported_with_the_diverging_entry(
 def test_failed_assertion_gets_a_note_with_the_diverging_entry(tmp_path: Path) -> None:
     """The page's own assertion fails first: it comes before the comparison."""
     bank = write(tmp_path)
-    text, paid = bank.read_text(), "+ command.amount\n"
+    text, paid = bank.read_text(), "+ amount\n"
     assert text.count(paid) == 1
-    chance = "+ command.amount + random.randrange(1, 10**6)\n"
+    chance = "+ amount + random.randrange(1, 10**6)\n"
     bank.write_text("import random\n\n" + text.replace(paid, chance))
     done = run(tmp_path, "-k", "survive_a_killed_leader")
     assert done.returncode == 1, done.stdout
     assert re.search(r"^E +assert \d+ == 70$", done.stdout, re.MULTILINE)
-    assert re.search(r"^E +the replicas diverge at entry \d+, Pay\(", done.stdout, re.MULTILINE)
+    assert re.search(r"^E +the replicas diverge at entry \d+, Bank.pay\(", done.stdout, re.MULTILINE)
