@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import reprlib
-from typing import TYPE_CHECKING, Generic, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar
 
 C_co = TypeVar("C_co", covariant=True)
 R_co = TypeVar("R_co", covariant=True)
@@ -56,6 +56,12 @@ def describe_misuse(request: object, expected: type) -> str:
     if isinstance(request, type) and issubclass(request, Command | Query):
         return f"call it with its arguments, as in {request.__name__}(...)"
     return "to build one, call a decorated method on the class, not on an instance"
+
+
+def name_of(cls: Any) -> str:
+    """Return the name by which operators know a class of commands or queries."""
+    tag = cls.__struct_config__.tag if hasattr(cls, "__struct_config__") else None
+    return tag if isinstance(tag, str) else str(cls.__name__).lstrip("_")
 
 
 def preview(command: object) -> str:

@@ -3,8 +3,8 @@
 The metrics are a rendering of `NodeStatus`, computed when they are collected. A scrape sends nothing
 to other members.
 
-A node may run a thousand groups, so the number of series is bounded. Counters and histograms are sums
-over all groups. Gauges have a ``group`` label, and are exported for a limited number of groups.
+A node may run a thousand groups, so the number of series is bounded. Most counters and histograms are
+sums over all groups. Series with a ``group`` label are exported for a limited number of groups.
 ``mosaik_problems`` covers all groups, so an alert on it misses none.
 """
 
@@ -120,6 +120,7 @@ class MetricsCollector(Collector):
             *_counters(status),
             *_histograms(status),
             *_group_gauges(labelled),
+            _commands(labelled),
             *_member_gauges(labelled),
         ]
 
@@ -240,6 +241,16 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
             for direction in ("download", "upload")
         ],
     )
+
+
+def _commands(groups: Sequence[tuple[str, GroupReport]]) -> Metric:
+    labels = ("group", "command", "outcome")
+    family = CounterMetricFamily("mosaik_group_commands_total", "Commands applied.", labels=labels)
+    for name, group in groups:
+        for command, outcomes in group.activity.commands.items():
+            for outcome, count in outcomes.items():
+                family.add_metric((name, command, outcome), count)
+    return family
 
 
 def _member_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:

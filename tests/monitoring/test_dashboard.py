@@ -105,6 +105,10 @@ async def test_charts_and_log_extent_follow_the_commands(page: Page) -> None:
         loading = asyncio.create_task(load())
         try:
             await expect(page.locator("#throughput")).to_contain_text(re.compile(r"Applied[1-9]"))
+            await expect(page.locator("#commands")).to_contain_text(
+                re.compile(r"[1-9][\d.]* per s")
+            )
+            await expect(page.locator("#commands-note")).to_contain_text("version 1 is in force")
             await expect(page.locator("#latency")).to_contain_text(re.compile(r"Commit[\d.]+ .?s"))
         finally:
             loading.cancel()

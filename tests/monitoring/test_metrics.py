@@ -14,8 +14,9 @@ import pytest
 import pytest_asyncio
 from prometheus_client import CollectorRegistry, generate_latest
 
-from mosaik import Client, Network
+from mosaik import Client, Machine, Network, Rejected, command
 from mosaik.coordination import KV
+from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.status.problems import CATALOG
 from mosaik.machines import Counter
 from mosaik.machines.events import EventRequest
@@ -57,6 +58,7 @@ async def registry() -> AsyncIterator[CollectorRegistry]:
     """The registry of a node that has a sample of every metric."""
     async with Network("test") as network, await start_group(network, KeyValue()) as group:
         group.bonds().refused["INVALID_PROOF"] += 1
+        await KV(group).put("key", b"")
         yield registry_of(network)
 
 
@@ -75,6 +77,34 @@ async def test_metrics_follow_the_group() -> None:
         assert value("mosaik_snapshots_taken_total") == 1
         assert value("mosaik_member_lag_entries", {**labels, "member": network.peer.short}) == 0
         assert value("mosaik_sync_duration_seconds_bucket", {"le": "+Inf"})
+
+
+class Shares(Machine, name="shares"):
+    @command
+    def divide(self, among: int) -> int:
+        if among < 0:
+            raise Rejected("negative")
+        return 12 // among
+
+
+async def test_each_command_counts_once_despite_retries_and_the_replay_after_a_failure() -> None:
+    async with Network("test") as network, await start_group(network, Shares()) as group:
+        for _ in range(2):
+            await group.execute(Shares.divide(1), idempotency_key="once")
+        calls = [group.execute(Shares.divide(each)) for each in (1, -1, 2, 0, 3, -1, 0, 4, -1)]
+        await asyncio.gather(*calls, return_exceptions=True)
+        assert {
+            (each.labels["command"], each.labels["outcome"]): each.value
+            for family in registry_of(network).collect()
+            for each in family.samples
+            if each.name == "mosaik_group_commands_total"
+        } == {("divide", "succeeded"): 5, ("divide", "rejected"): 3, ("divide", "failed"): 2}
+
+
+def test_command_names_beyond_the_limit_share_one_label() -> None:
+    counts, commands = CommandCounts(), [type(f"C{each}", (), {})() for each in range(70)]
+    counts.record(1, [0] * 70, commands, [None] * 70)
+    assert (len(counts.by_name), counts.by_name["@other"]["succeeded"]) == (65, 6)
 
 
 async def test_watchers_and_leases_are_counted_while_they_exist() -> None:

@@ -14,6 +14,7 @@ from mosaik._util.validation import did_you_mean
 from mosaik.cli.cluster.connection import with_machine
 from mosaik.client import Client
 from mosaik.machines import StateMachine
+from mosaik.machines.calls import name_of
 from mosaik.primitives.encoding.annotations import (
     annotations_within,
     bare_type,
@@ -62,7 +63,7 @@ async def execute(
 def _build(of: Any, name: str, arguments: str) -> Any:
     """Create the member of a command or query type that has this name."""
     calls = {
-        _name(class_in(it)): bare_type(it) for it in union_members(of) if is_record(class_in(it))
+        name_of(class_in(it)): bare_type(it) for it in union_members(of) if is_record(class_in(it))
     }
     if name not in calls:
         raise click.BadParameter(did_you_mean(name, calls), param_hint=f"NAME {name!r}")
@@ -74,11 +75,6 @@ def _build(of: Any, name: str, arguments: str) -> Any:
     except (ValueError, TypeError, RecursionError) as error:
         takes = f"{name} takes a JSON object with: {', '.join(fields) or 'no keys'}"
         raise click.BadParameter(f"{error}\n{takes}", param_hint="ARGUMENTS") from error
-
-
-def _name(cls: Any) -> str:
-    tag = cls.__struct_config__.tag if hasattr(cls, "__struct_config__") else None
-    return tag if isinstance(tag, str) else str(cls.__name__).lstrip("_")
 
 
 def _argument(name: str, text: msgspec.Raw, of: Any) -> Any:

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import logging
 import time
-from bisect import bisect_left
-from collections import deque
+from bisect import bisect_left, bisect_right
+from collections import Counter, deque
 from collections.abc import Sequence
 from math import inf
 from typing import Final
@@ -17,6 +17,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import astuple, replace
 
+from mosaik.errors import CommandFailed, MosaikError
+from mosaik.machines.calls import name_of
 from mosaik.primitives.ids import Digest
 
 log = logging.getLogger("mosaik.groups")
@@ -30,6 +32,8 @@ LATENCY_BOUNDS: Final = (
 MAX_EVENTS: Final = 64
 #: The most batches that one `IndexTimer` times at once. Further ones are not measured.
 _MAX_TIMED: Final = 1024
+#: The most command names that one group counts apart. Further ones count as "@other".
+_MAX_NAMES: Final = 64
 
 
 class Histogram(msgspec.Struct, frozen=True, kw_only=True):
@@ -89,12 +93,15 @@ class ActivityReport(msgspec.Struct, frozen=True, kw_only=True):
         commit_latency: From appending a batch to committing it. Only the leader measures it.
         sync_latency: From submitting a write to the store until it is durable.
         apply_latency: From a batch being committed and durable here until it is applied.
+        commands: For each command name, how many succeeded, were rejected and failed. Only a group's
+            own report has them.
     """
 
     counters: Counters = msgspec.field(default_factory=Counters)
     commit_latency: Histogram = Histogram()
     sync_latency: Histogram = Histogram()
     apply_latency: Histogram = Histogram()
+    commands: dict[str, dict[str, int]] = {}
 
 
 class EventReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -159,12 +166,42 @@ class IndexTimer:
         self._target, self.latest = 0, inf
 
 
+class CommandCounts:
+    """The outcomes of the applied commands, by name. An entry that is applied again counts once."""
+
+    def __init__(self) -> None:
+        self.by_name: Final[dict[str, dict[str, int]]] = {}
+        #: The log time and index of the last counted entry. The time also orders two clusters.
+        self._last = (0, 0)
+
+    def record(
+        self, first: int, times_ms: list[int], commands: Sequence[object], results: Sequence[object]
+    ) -> None:
+        """Count the entries from index ``first`` that have a result. ``...`` stands for no command."""
+        count, start = len(results), 0
+        if (times_ms[0], first) <= self._last:
+            start = bisect_right(
+                range(count), self._last, key=lambda at: (times_ms[at], first + at)
+            )
+        self._last = max(self._last, (times_ms[count - 1], first + count - 1))
+        classes = zip(map(type, commands[start:]), map(type, results[start:]), strict=False)
+        for (command, result), number in Counter(classes).items():
+            if command is not type(...):
+                name = name_of(command)
+                if name not in self.by_name and len(self.by_name) >= _MAX_NAMES:
+                    name = "@other"
+                counts = self.by_name.setdefault(name, {"succeeded": 0, "rejected": 0, "failed": 0})
+                outcome = "rejected" if issubclass(result, MosaikError) else "succeeded"
+                counts["failed" if result is CommandFailed else outcome] += number
+
+
 class Activity:
     """The recorder of one group on this node. The runtime increments ``counters`` directly."""
 
     def __init__(self, group: Digest) -> None:
         self._group = group
         self.counters: Final = Counters()
+        self.commands: Final = CommandCounts()
         self.commit_latency: Final = Latencies()
         self.sync_latency: Final = Latencies()
         self.apply_latency: Final = Latencies()
@@ -211,6 +248,7 @@ class Activity:
             commit_latency=self.commit_latency.report(),
             sync_latency=self.sync_latency.report(),
             apply_latency=self.apply_latency.report(),
+            commands={name: dict(each) for name, each in self.commands.by_name.items()},
         )
 
 

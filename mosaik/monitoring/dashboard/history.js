@@ -40,8 +40,11 @@ function hasRestarted(previous, report) {
 function pointBetween(previous, report) {
   const [before, after] = [previous.activity, report.activity];
   const rate = (name) => (after.counters[name] - before.counters[name]) / (report.time - previous.time);
+  const total = (outcomes) => Object.values(outcomes ?? {}).reduce((sum, value) => sum + value, 0);
+  const commandRate = (name) => (total(after.commands[name]) - total(before.commands[name])) / (report.time - previous.time);
   return {
     time: report.time,
+    commands: new Map(Object.keys(after.commands ?? {}).map((name) => [name, commandRate(name)])),
     applied: rate("entries_applied"),
     failed: rate("proposals_rejected") + rate("proposals_unknown"),
     commit: percentile(before.commit_latency, after.commit_latency, 0.99),

@@ -93,6 +93,8 @@ function showGroup(group) {
   update(element("figures"), views.figuresView(group));
   update(element("members-note"), `of the ${group.machine} group ${shortId(group.group)}`);
   update(element("members"), views.membersView(group));
+  update(element("commands-note"), `machine version ${group.machine_version} is in force`);
+  update(element("commands"), views.commandsView(group, activity.points.at(-1)));
   update(element("log"), views.logView(group));
   update(element("timeline"), views.timelineView(group));
   const elections = group.events

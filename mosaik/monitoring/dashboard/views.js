@@ -1,7 +1,7 @@
 // The parts of the page. Each function takes part of the node's status and returns elements.
 
 import { html, svg } from "./dom.js";
-import { age, bytes, capitalized, count, counted, moment, shortId } from "./format.js";
+import { age, bytes, capitalized, compact, count, counted, moment, shortId } from "./format.js";
 
 const SEVERITY_ORDER = ["critical", "warning", null];
 const LEVEL_TONES = { info: "neutral", warning: "warning", error: "critical" };
@@ -140,6 +140,12 @@ export function logView(group) {
       ),
     ),
   ];
+}
+
+export function commandsView(group, point) {
+  return Object.entries(group.activity.commands).map(([name, { succeeded, rejected, failed }]) =>
+    fact(name, `${compact(point?.commands?.get(name) ?? null)} per second: ${count(succeeded)} succeeded, ${count(rejected)} rejected, ${count(failed)} failed`),
+  );
 }
 
 function fact(name, ...value) {

@@ -37,6 +37,7 @@ import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import ApplyError, CodecError, CommandFailed, Rejected, VersionNotInForce
+from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.session_table import SessionState, SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
@@ -136,7 +137,9 @@ class Applier:
         group: bytes,
         on_applied: Callable[[int, int, Sequence[Any]], None],
         guard: Callable[[Callable[[], None]], None],
+        counts: CommandCounts | None = None,
     ) -> None:
+        self._counts = counts or CommandCounts()
         self._machine = machine
         self._group = group
         self.code: Final = MachineCode(machine)
@@ -330,6 +333,7 @@ class Applier:
                 raise
             if not results:
                 return results
+        self._counts.record(chunk.first, chunk.times_ms, self._executor.commands, results)
         count = len(results)
         if start + count == len(commands.payloads):
             self._buffer.popleft()
@@ -415,6 +419,9 @@ class _Executor:
         #: The machine version in force for the current chunk.
         self._version = 1
         self._void: str | None = None
+        #: The decoded commands of the current chunk, from index `_first`. Other entries have ``...``.
+        self.commands: list[Any] = []
+        self._first = 0
         #: The error for the last exception from ``apply``.
         self.raised: ApplyError | None = None
 
@@ -427,6 +434,7 @@ class _Executor:
         those of the earlier groups, which their callers may have received.
         """
         self._version, self._void = version, void
+        self._first, self.commands = chunk.first, [...] * len(chunk.payloads)
         for in_session, count in group_by_session(chunk.payloads):
             entries, stop = chunk.part(len(results), count), len(results) + count
             if in_session:
@@ -471,7 +479,8 @@ class _Executor:
         encoded: dict[int, bytes] | None = None,
     ) -> list[Any]:
         """Call the machine. ``encoded`` receives each result but the atoms, before it can be modified."""
-        decoded = self._decode(entries.first, commands)
+        decoded, at = self._decode(entries.first, commands), entries.first - self._first
+        self.commands[at : at + len(decoded)] = decoded
         if self._version < self._code.version:
             # No correct member proposes a command that is too new. Every replica skips it.
             for count, command in enumerate(decoded):

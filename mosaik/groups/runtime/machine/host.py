@@ -158,7 +158,9 @@ class MachineHost:
         self._port = port
         self._publisher = port.publisher
         self.machine: Final = machine
-        self.applier: Final = Applier(machine, port.config.group_id, self._on_applied, port.guarded)
+        self.applier: Final = Applier(
+            machine, port.config.group_id, self._on_applied, port.guarded, port.activity.commands
+        )
         self.failures: Final = Failures(port, machine, self.applier)
         self.applier.on_raised = self._on_raised
         #: True from an exception in ``apply`` until the state before it is back. The node stays online.

@@ -51,7 +51,11 @@ async def replay(
         progress.set()
 
     applier = Applier(
-        machine, port.config.group_id, on_applied, lambda work: port.guarded(lambda: guard(work))
+        machine,
+        port.config.group_id,
+        on_applied,
+        lambda work: port.guarded(lambda: guard(work)),
+        port.activity.commands,
     )
     start(applier)
     if applier.applied < known.start:  # The newest snapshot was unusable.
