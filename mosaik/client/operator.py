@@ -205,11 +205,17 @@ class Operator:
 
         Its data is not deleted. If it is started again, it joins as a learner.
 
+        One of only two voters must still be running, because the other has no quorum alone. It leaves
+        as with `Group.leave`: the group ends on that node, which deletes its copy of the log.
+
         Raises:
+            DialError: The member is one of two voters, and this process cannot reach it.
             GroupError: The member is still running, or the others would have no quorum without it.
         """
         peer = await self.resolve(member)
-        await self._change(operations.RemoveMember(peer), type(None))
+        voters = {each.peer: each for each in (await self.status()).members if each.role == "voter"}
+        must_leave = len(voters) == 2 and peer.hex() in voters and voters[peer.hex()].bonded
+        await self._change(operations.RemoveMember(peer), type(None), peer if must_leave else None)
         return peer
 
     async def transfer_leadership(self, member: PeerId | str | None = None) -> PeerId:
@@ -274,14 +280,16 @@ class Operator:
             raise ConfigError(f"{text!r} matches several members; choose one of {named}")
         return PeerId.from_bytes(bytes.fromhex(matching[0]))
 
-    async def _change(self, operation: operations.Operation, result: type[T]) -> T:
-        """Send a request that needs a leader, waiting for an election if necessary."""
+    async def _change(
+        self, operation: operations.Operation, result: type[T], member: PeerId | None = None
+    ) -> T:
+        """Send a request that needs a leader to ``member`` or any, waiting for an election if necessary."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._timeout
         # Followers forward the other changes.
         needs_leader = isinstance(operation, operations.TransferLeader)
         while True:
-            contact = await self._find(None, needs_leader=needs_leader)
+            contact = await self._find(member, needs_leader=needs_leader)
             leader = contact.group.leader
             if needs_leader and not contact.is_leader and leader is not None:
                 contact.link.close()

@@ -129,6 +129,23 @@ async def test_only_a_stopped_member_is_removed_and_only_with_a_quorum(trio: Tri
             await operator.remove(dead.peer)
 
 
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("is_leader", [True, False])
+async def test_one_of_two_voters_is_removed_while_it_runs(trio: Trio, is_leader: bool) -> None:
+    leader, follower, dead = trio.nodes
+    goes, stays = (leader, follower) if is_leader else (follower, leader)
+    await trio.crash(dead)
+    async with trio.operator(stays) as operator:
+        await operator.remove(dead.peer)
+        await trio.groups[goes].execute(Counter.Increment(1))
+        assert await operator.remove(goes.peer) == goes.peer
+        assert (await trio.groups[goes].inspect()).ended
+        assert (await trio.groups[stays].execute(Counter.Increment(1))).result == 2
+        assert [each.peer for each in (await operator.status()).members] == [stays.peer.hex()]
+        with pytest.raises(GroupError, match="only voter"):
+            await operator.remove(stays.peer)
+
+
 async def test_voter_with_a_full_disk_is_not_counted_for_a_removal_or_a_transfer(
     trio: Trio,
 ) -> None:

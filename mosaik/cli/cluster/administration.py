@@ -81,6 +81,9 @@ async def remove(operator: Operator, peer: str, as_json: bool) -> None:
     running, or if the remaining voters would have no quorum.
 
     The member's data is not deleted. If it is started again, it joins as a learner.
+
+    To go from two voters to one, keep both running. The member then leaves the group, and deletes its
+    copy of the log.
     """
     removed = await operator.remove(peer)
     print_result({"removed": removed.hex()}, f"removed {removed.short}", as_json=as_json)

@@ -18,7 +18,7 @@ import msgspec
 from mosaik.errors import GroupError, Offline, UnknownMember
 from mosaik.groups.config import SETTINGS
 from mosaik.groups.runtime.backup import stream_group
-from mosaik.groups.runtime.changes import reconfigure, remove, transfer, upgrade
+from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.status.build import is_connected
@@ -44,7 +44,11 @@ class GetStatus(_Operation, frozen=True, tag=0):
 
 
 class RemoveMember(_Operation, frozen=True, tag=1):
-    """Remove a member that has stopped."""
+    """Remove a member that has stopped.
+
+    One of two voters cannot be stopped first, because the other has no quorum alone. It is sent this
+    operation itself, and leaves.
+    """
 
     peer: PeerId
 
@@ -59,16 +63,14 @@ class RemoveMember(_Operation, frozen=True, tag=1):
                 f"removing {peer.short} would lose the quorum: without it, {missing}. Restore or "
                 "remove these voters first"
             )
-        if is_connected(running, peer):
-            remedy = "stop it first"
-            if len(remaining) == 1 and len(configuration.voters) == 2:
-                remedy = (
-                    "the other voter has no quorum alone, so start a third node, then stop this one"
-                )
+        if peer == running.node.peer and len(remaining) == 1 and len(configuration.voters) == 2:
+            await leave(running, end_cluster=False)
+        elif is_connected(running, peer):
             raise GroupError(
-                f"{peer.short} is still running and would join again at once; {remedy}"
+                f"{peer.short} is still running and would join again at once; stop it first"
             )
-        await remove(running, peer)
+        else:
+            await remove(running, peer)
 
 
 class TransferLeader(_Operation, frozen=True, tag=2):

@@ -448,3 +448,26 @@ def new_leader_transfers_only_after_replies() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "submit 1 a", "cut 3/1,2", "run 3", "transfer 1 2", "leave 2", "run 0.9")
     assert core_of(transcript, 2).is_leader
+
+
+@rule(
+    "one of two voters has left only when the other has stored the whole log and the removal",
+    bug(
+        "the removal is confirmed before it is committed",
+        edits(
+            reconfigure._remove,
+            "    return True",
+            "    _confirm_removal(core, replica, replica)\n    return True",
+        ),
+    ),
+)
+def second_voter_leaves_only_after_the_first_has_stored_its_removal() -> None:
+    """The replica that leaves deletes its log. If n1 restarted with two voters, it could never lead."""
+    transcript = group(1, 2)
+    lines = do(transcript, "submit 1 a", "run 1", "leave 2", "deliver 2>1 1>2 persist=2 2>1")
+    lines += do(transcript, "deliver persist=1 1>2")
+    leader = core_of(transcript, 1)
+    assert leader.configuration.voters == (leader.me,)
+    assert leader.log.stable < leader.config_index
+    assert "n2 reports: left" not in lines
+    assert "n2 reports: left" in do(transcript, "run 1")
