@@ -113,6 +113,12 @@ CATALOG: Final = {
         "Join them with their key and state machine, or discard each with `mosaik log reset URL "
         "--group ID`. If the application joins groups on demand, set allow_unserved_logs.",
     ),
+    "cannot_catch_up": (
+        "critical",
+        "This node cannot catch up: {count} snapshots in a row were outdated once downloaded.",
+        "The group writes faster than this node downloads. Raise `rate` or `size` under [snapshots] "
+        "on the leader, speed up this node's link or disk, or write less until it has caught up.",
+    ),
     "catching_up": (
         "warning",
         "This node is catching up: {progress}.",
@@ -165,6 +171,8 @@ def find_problems(running: RunningGroup, view: View, report: GroupReport) -> tup
     found = list(own_problems(running, view))
     if report.log is not None and not (report.ended or view.quarantined or view.lost):
         found += _group_problems(running, view, report)
+    if any(each.code == "cannot_catch_up" for each in found):  # Waiting is then no remedy.
+        found = [each for each in found if each.code != "catching_up"]
     return tuple(sorted(found, key=lambda each: each.severity != "critical"))
 
 
@@ -195,6 +203,8 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
     failures = running.host.failures
     if failures.pending is not None and failures.pending.is_overdue:
         yield problem("command_undecided", index=failures.pending.index, members=failures.blockers)
+    if (count := running.transfers.outdated_downloads) > 1:
+        yield problem("cannot_catch_up", count=count)
     if running.snapshots.last_error:
         yield problem("snapshot_failed", error=running.snapshots.last_error)
 

@@ -35,6 +35,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from mosaik._util.logging import RateLimitedLog
 from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import ApplyError, CodecError, CommandFailed, Rejected, VersionNotInForce
 from mosaik.groups.runtime.activity import CommandCounts
@@ -64,6 +65,8 @@ _CHUNK_SECONDS: Final = 0.001
 _MAX_CHUNK: Final = 256
 #: The most entries to take from the core's memory at once.
 _MAX_TAKEN: Final = 1024
+#: Seconds from which one call of the machine is logged as slow.
+_SLOW_APPLY: Final = 0.1
 #: Bytes per read from the store. Verifying them takes the store's thread a few milliseconds at most.
 READ_BYTES: Final = 128 * 1024
 #: These exceptions are meant for the process. Anything else that a machine raises is an `ApplyError`.
@@ -416,6 +419,7 @@ class _Executor:
         self._codec = Codec[Any](machine.command_type, strict=True)
         # The default `apply_batch` loops over `apply`. Looping here identifies the entry that raises.
         self._one_by_one = type(machine).apply_batch is AnyMachine.apply_batch
+        self._limited_log = RateLimitedLog(log)
         #: The machine version in force for the current chunk.
         self._version = 1
         self._void: str | None = None
@@ -499,6 +503,7 @@ class _Executor:
         if self._one_by_one:
             return self._apply_each(entries, decoded, until, encoded)
         results = self._apply_many(list(zip(decoded, self._contexts(entries), strict=False)))
+        self._report_if_slow(decoded, entries.first, until)
         if encoded is not None and not ATOMS.issuperset(map(type, results)):
             encode = self._sessions.codec.encode
             encoded.update(
@@ -550,6 +555,7 @@ class _Executor:
                     encoded[len(results)] = self._sessions.codec.encode(result)
                 results.append(result)
                 if clock() > until:
+                    self._report_if_slow([command], context.cursor.index, until)
                     break
         except _INTERRUPTS:
             raise
@@ -571,6 +577,18 @@ class _Executor:
             commands = [command for command, _ in work]
             raise self._apply_error(work[0][1].cursor.index, commands, error) from error
         return results
+
+    def _report_if_slow(self, commands: list[Any], index: int, until: float) -> None:
+        """Log the call that has just returned, if it ran far beyond its slice. It began within it."""
+        if (seconds := time.perf_counter() - until) > _SLOW_APPLY:
+            self._limited_log.warning(
+                "%s took %.2f s to apply %s at index %d. That blocks the event loop and its "
+                "heartbeats; move slow work out of the state machine",
+                type(self._machine).__name__,
+                seconds,
+                ", ".join(sorted({type(each).__qualname__ for each in commands})),
+                index,
+            )
 
     def _apply_error(self, first: int, commands: list[Any], error: BaseException) -> ApplyError:
         last = first + len(commands) - 1

@@ -52,6 +52,8 @@ log = logging.getLogger("mosaik.groups")
 SEARCH_TIMEOUT: Final = 60.0
 #: The most seconds between a failed download and the next.
 _MAX_BACKOFF: Final = 15.0
+#: A download that begins within this many seconds of the previous one's end belongs to the same series.
+_SERIES_GAP: Final = 2 * _MAX_BACKOFF
 
 
 class SnapshotTransfers:
@@ -72,9 +74,16 @@ class SnapshotTransfers:
         self._commit_index = 0
         self._paused_until = -math.inf
         self._backoff = Backoff(port.settings.heartbeat_interval, _MAX_BACKOFF)
+        #: The downloads of the current series that have completed, and when the last download ended.
+        self._completed, self._ended_at = 0, -math.inf
         #: The lost snapshot for which a replacement is being searched.
         self._lost: SnapshotRef | None = None
         manager.fetch_from_peer = self._replace
+
+    @property
+    def outdated_downloads(self) -> int:
+        """During a download, how many before it completed only after the leader had pruned past them."""
+        return self._completed if self.download is not None else 0
 
     def on_offer(self, peer: bytes, snapshot: SnapshotRef) -> None:
         """Start to download a peer's snapshot, unless a download is in progress or paused."""
@@ -85,6 +94,11 @@ class SnapshotTransfers:
             return
         if self._is_needed(snapshot, view, view.commit_index):
             self._commit_index = view.commit_index
+            if self._loop.time() > self._ended_at + _SERIES_GAP:
+                self._completed = 0
+            elif self._completed > 1:
+                message = f"{self._completed} snapshots in a row were outdated once downloaded"
+                self._port.activity.record("cannot_catch_up", message, logging.WARNING)
             interval = self._port.settings.heartbeat_interval
             self.download = Download(
                 self._port.name, snapshot, peer, self._port.bonds, self._tokens, interval
@@ -159,6 +173,7 @@ class SnapshotTransfers:
                 exc_info=not isinstance(error, MosaikError),
             )
         else:
+            self._completed += 1
             self._manager.record(
                 "snapshot_downloaded", "downloaded the", download.snapshot, started_at
             )
@@ -168,6 +183,7 @@ class SnapshotTransfers:
 
     def _on_done(self, _: asyncio.Task[None]) -> None:
         self._task = self.download = None
+        self._ended_at = self._loop.time()
 
     def _cancel_download(self) -> None:
         download, self.download = self.download, None

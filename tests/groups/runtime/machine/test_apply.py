@@ -140,6 +140,25 @@ async def test_applier_yields_within_chunk_when_commands_turn_expensive() -> Non
     assert results == list(range(1, len(results) + 1))
 
 
+async def test_slow_apply_is_logged_with_its_command(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    now = [0.0]
+
+    class SlowOnce(Counter):
+        def apply(self, command: Any, context: ApplyContext) -> Any:
+            now[0] += 0.5 if context.cursor.index == 7 else 0.001
+            return super().apply(command, context)
+
+    monkeypatch.setattr(time, "perf_counter", lambda: now[0])
+    harness = ApplierHarness(SlowOnce(), FakeSource(log_of(20), 20))
+    harness.applier.advance(20)
+    await harness.reaches(20)
+    (message,) = caplog.messages
+    assert "SlowOnce took 0.50 s to apply" in message
+    assert "Increment at index 7" in message
+
+
 async def test_planted_bug_without_time_slices_stalls_event_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

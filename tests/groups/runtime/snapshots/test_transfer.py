@@ -14,7 +14,7 @@ from mosaik import ConfigError, GroupTerminated
 from mosaik.consensus import Input, Received
 from mosaik.errors import StorageFull, StoragePoisoned
 from mosaik.groups.bonds.wire import SnapshotChunk, SnapshotEnd, SnapshotRequest
-from mosaik.groups.runtime.snapshots import download
+from mosaik.groups.runtime.snapshots import download, inventory
 from tests.groups.runtime.snapshots.harness import ONE, corrupt, fail
 from tests.groups.runtime.snapshots.members import BALLAST, Member, Members, count_and_prune
 from tests.waiting import until
@@ -145,6 +145,29 @@ async def test_member_catches_up_with_one_snapshot_under_steady_writes(members: 
     assert during_download >= 2
     assert (await new.value(), new.machine.restores) == (10 + count, 1)
     assert len(leader.messages(SnapshotRequest)) == 1
+
+
+@pytest.mark.slow
+async def test_member_whose_downloads_are_always_outdated_reports_it(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(inventory, "MIN_HELD_BYTES", 0)
+    monkeypatch.setattr(inventory, "_HELD_INTERVALS", 0)
+    (leader,) = await members.form(1, rate=2 * len(BALLAST))
+    await count_and_prune(leader)
+    new = await members.add()
+    new.start()
+
+    async def problems() -> set[str]:
+        return {each.code for each in (await new.group.inspect()).problems}
+
+    async with asyncio.timeout(30):
+        while "cannot_catch_up" not in (codes := await problems()):
+            await leader.group.execute(ONE)
+            await leader.group.snapshot()
+    assert "catching_up" not in codes
+    await new.value()
+    assert "cannot_catch_up" not in await problems()
 
 
 def truncate(file: Path) -> None:
