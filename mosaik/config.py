@@ -70,6 +70,7 @@ class NetworkSection(msgspec.Struct, frozen=True, kw_only=True):
     """The `[network]` section: the node's directory and addresses. Without `data_dir`, nothing is kept."""
 
     name: str | None = None
+    node_name: str | None = None
     data_dir: str | None = None
     listen: str | None = None
     advertise: tuple[str, ...] = ()

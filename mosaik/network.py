@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, overload
 
 from mosaik._util.loops import is_interactive
+from mosaik._util.validation import check_node_name
 from mosaik.config import DEFAULT_GROUP, Config, GroupSection
 from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY_PROTOCOL
@@ -65,6 +66,7 @@ class Network:
 
     Args:
         name: The name or id of the network. Connections from other networks are refused.
+        node_name: This node's name in the status, logs and dashboard. Defaults to the host name.
         data_dir: The directory for the node's key, lock and stores. Without it and without
             `identity`, the node has a new peer id on every start.
         identity: A key that is not kept in `data_dir`: the path of a key file, a `SecretKey`, or an
@@ -89,6 +91,7 @@ class Network:
         self,
         name: str | Digest | None = None,
         *,
+        node_name: str | None = None,
         data_dir: str | os.PathLike[str] | None = None,
         identity: Identity | SecretKey | str | os.PathLike[str] | None = None,
         bootstrap: Iterable[str] | None = None,
@@ -110,6 +113,7 @@ class Network:
             )
         self.name = str(name)
         self.network_id = name if isinstance(name, Digest) else Digest(name)
+        self._node_name = check_node_name(settings.node_name if node_name is None else node_name)
         directory = data_dir if data_dir is not None else settings.data_dir
         self._directory = None if directory is None else Path(directory).absolute()
         self._identity_argument = identity
@@ -342,6 +346,7 @@ class Network:
                 bootstrap=self._bootstrap,
                 address_book=self._directory and self._directory / "peers",
                 config=self._discovery_config,
+                name=self._node_name,
             )
             undo.push_async_callback(discovery.close)
             self.register(DISCOVERY_PROTOCOL, discovery.accept)

@@ -1,16 +1,33 @@
-"""Validation of settings: durations, and suggestions for misspelled names."""
+"""Validation of settings: durations, node names, and suggestions for misspelled names."""
 
 from __future__ import annotations
 
 import math
+import re
+import socket
 from collections.abc import Iterable
 from datetime import timedelta
 from difflib import get_close_matches
+from typing import Final
 
 from mosaik.errors import ConfigError
 
 #: A duration as callers pass it. mosaik stores durations as seconds.
 Seconds = float | timedelta
+#: The length and the characters of a node's name. Other nodes print it, so it must be harmless.
+MAX_NAME: Final = 64
+NAME_CHARACTERS: Final = "A-Za-z0-9._@/-"
+
+
+def check_node_name(name: object) -> str:
+    """Return the name of a member or client, by default the host name. Raise `ConfigError` if invalid."""
+    if name is None:
+        return re.sub(f"[^{NAME_CHARACTERS}]", "_", socket.gethostname())[:MAX_NAME]
+    if isinstance(name, str) and re.fullmatch(f"[{NAME_CHARACTERS}]{{1,{MAX_NAME}}}", name):
+        return name
+    raise ConfigError(
+        f"node_name is {name!r:.100}; use 1 to {MAX_NAME} of the characters {NAME_CHARACTERS}"
+    )
 
 
 def seconds(name: str, value: object, *, least: float = 0.0, most: float = 10**7) -> float:

@@ -48,6 +48,7 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
         bootstrap: Iterable[str],
         key: GroupKey,
         machine: StateMachine[C, Q, R],
+        node_name: str | None = None,
         timeout: Seconds = 10.0,
         identity: SecretKey | str | os.PathLike[str] | None = None,
         tickets: Sequence[Ticket] | Callable[[], Sequence[Ticket]] = (),
@@ -60,6 +61,7 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
                 bootstrap=bootstrap,
                 key=key,
                 machine=machine,
+                node_name=node_name,
                 timeout=timeout,
                 identity=identity,
                 tickets=tickets,
@@ -104,6 +106,7 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
         super().__init__(registered(client), lambda: registered(client._clone()))  # pyright: ignore[reportPrivateUsage]
 
     peer = Attribute[PeerId]()
+    node_name = Attribute[str]()
     member = Attribute[PeerId | None]()
     leader = Attribute[PeerId | None]()
     machine_version = Attribute[int | None]()

@@ -52,6 +52,7 @@ class When(Handle[aio_when.When]):
     voter = waits(aio_when.When.voter)
     quorum_lost = waits(aio_when.When.quorum_lost)
     quorum_restored = waits(aio_when.When.quorum_restored)
+    node_name = Attribute[str]()
     machine_version = waits(aio_when.When.machine_version)
 
     def committed(self) -> CommittedWatcher:

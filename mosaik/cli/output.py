@@ -140,10 +140,12 @@ def format_members(report: GroupReport) -> list[str]:
             printable(member.version or "-"),
             member.machine_version or "-",
             "-" if member.lag is None else f"{member.lag:,}",
+            printable(member.name or "-"),
         )
         for member in report.members
     ]
-    return format_table([("MEMBER", "ROLE", "STATE", "ADDRESS", "VERSION", "CODE", "LAG"), *rows])
+    header = ("MEMBER", "ROLE", "STATE", "ADDRESS", "VERSION", "CODE", "LAG", "NAME")
+    return format_table([header, *rows])
 
 
 def format_problems(report: GroupReport) -> list[str]:

@@ -86,6 +86,8 @@ class Client(Generic[C, Q, R]):
         key: The group key.
         machine: An instance of the members' state machine. It supplies the signature and the types,
             and holds no state here.
+        node_name: The client's name in the members' status and logs, and in the list of locks.
+            Defaults to the host name.
         timeout: The default time for connecting and for each call, in seconds or as a ``timedelta``.
         identity: The client's key, or the path of a key file. Tickets are issued for its peer id. By
             default, the client has a new random key.
@@ -106,6 +108,7 @@ class Client(Generic[C, Q, R]):
         bootstrap: Iterable[str],
         key: GroupKey,
         machine: StateMachine[C, Q, R],
+        node_name: str | None = None,
         timeout: Seconds = 10.0,
         identity: SecretKey | str | os.PathLike[str] | None = None,
         tickets: Sequence[Ticket] | Callable[[], Sequence[Ticket]] = (),
@@ -117,7 +120,9 @@ class Client(Generic[C, Q, R]):
         self._bootstrap = check_addresses(bootstrap, is_tcp=transport is None)
         self._timeout = seconds("timeout", timeout, least=0.001)
         self._has_random_identity = identity is None
-        self._credentials = make_credentials(name, key, machine, identity, tickets, validators)
+        self._credentials = make_credentials(
+            name, key, machine, identity, tickets, validators, node_name
+        )
         self._make_transport = transport or TlsTransport
         self._machine = machine
         self._required_version = internals_of(machine).required_version
@@ -153,7 +158,7 @@ class Client(Generic[C, Q, R]):
     ) -> Client[Any, Any, Any]:
         """Create a client from a configuration file and the environment. A member's file works too.
 
-        It reads ``name`` and ``bootstrap`` from ``[network]``, the key, machine and ticket settings
+        It reads the names and ``bootstrap`` from ``[network]``, the key, machine and ticket settings
         from ``[group]``, and ``timeout`` and ``identity_file`` from ``[clients]``. It also tries the
         ``advertise`` or ``listen`` address. The ticket file is read for every new connection.
 
@@ -167,10 +172,8 @@ class Client(Generic[C, Q, R]):
                 identity file cannot be used.
         """
         config = Config.load(path).for_group(group)
-        settings = read_settings(config)
-        return cls(
-            **settings, machine=create_machine(config.group.machine) if machine is None else machine
-        )
+        machine = create_machine(config.group.machine) if machine is None else machine
+        return cls(**read_settings(config), machine=machine, node_name=config.network.node_name)
 
     def _clone(self) -> Self:
         """Return an unconnected client with the same settings, for a forked child."""
@@ -202,6 +205,11 @@ class Client(Generic[C, Q, R]):
         """The machine version in force as that member last reported it, or None."""
         connection = self._running and self._running[1].connection
         return connection.status.version if connection else None
+
+    @property
+    def node_name(self) -> str:
+        """The client's name, as operators see it."""
+        return self._credentials.node_name
 
     @property
     def _cluster(self) -> Watch[bytes]:

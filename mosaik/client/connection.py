@@ -89,6 +89,7 @@ class Credentials(NamedTuple):
     machine: StateMachine[Any, Any, Any] | None
     tickets: Callable[[], Sequence[Ticket]]
     validators: Sequence[TicketValidator]
+    node_name: str
 
 
 class MemberUnavailable(DialError):
@@ -221,7 +222,7 @@ async def authenticate(
     Returns:
         The link, the member's answer, and the Unix time at which the member's tickets expire.
     """
-    network, secret, key, machine, _, validators = credentials
+    network, secret, key, machine, _, validators, _ = credentials
     entry = _own_entry(credentials)
     link = await transport.dial(address, protocol, avoid=met or (), timeout=_CONNECT_TIMEOUT)
     if met is not None:
@@ -251,6 +252,7 @@ def _own_entry(credentials: Credentials) -> SignedPeerEntry:
             network=credentials.network,
             version=PeerVersion(0, 0),
             peer=secret.peer,
+            name=credentials.node_name,
             tickets=tuple(credentials.tickets()),
         ).sign(secret)
     except Exception as error:  # The application's function may raise anything.

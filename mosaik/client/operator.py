@@ -262,13 +262,13 @@ class Operator:
         return await self._change(operations.Reconfigure(changes), dict[str, int | float])
 
     async def resolve(self, member: PeerId | str) -> PeerId:
-        """Return the id of the member that has an id, a prefix of an id, or an address."""
+        """Return the id of the member that has an id, a prefix of an id, a name or an address."""
         text = member.hex() if isinstance(member, bytes) else member
         members = (await self.status()).members
         matching = [
             each.peer
             for each in members
-            if text and (each.peer.startswith(text.lower()) or text in each.addresses)
+            if text and (each.peer.startswith(text.lower()) or text in (each.name, *each.addresses))
         ]
         if not matching:
             known = ", ".join(each.peer[:10] for each in members) or "none"

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from mosaik._util.secret_file import KeyFile
+from mosaik._util.validation import check_node_name
 from mosaik.client.connection import Credentials
 from mosaik.config import Config
 from mosaik.errors import ConfigError
@@ -69,6 +70,7 @@ def make_credentials(
     identity: SecretKey | str | os.PathLike[str] | None,
     tickets: Sequence[Ticket] | Callable[[], Sequence[Ticket]],
     validators: Sequence[TicketValidator],
+    node_name: str | None = None,
 ) -> Credentials:
     """Check and convert the arguments of `Client` that have these names."""
     if not name:
@@ -85,6 +87,7 @@ def make_credentials(
         machine=machine,
         tickets=tickets if callable(tickets) else lambda: tickets,
         validators=tuple(validators),
+        node_name=check_node_name(node_name),
     )
 
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import socket
 from types import TracebackType
 from typing import Final
 
@@ -35,8 +34,8 @@ from mosaik.machines.key_value.leases import grant_key
 from mosaik.machines.key_value.requests import Withdraw
 
 
-def _owner() -> str:
-    return f"{socket.gethostname()} pid {os.getpid()}"
+def _owner(target: Target) -> str:
+    return f"{target.node_name} pid {os.getpid()}"
 
 
 class LockLease(Lease):
@@ -83,7 +82,7 @@ class Lock:
         self.name: Final = name
         self._target: Final = check_target(target)
         self._timeout: Final = timeout
-        self._request: Final = Acquire(name, ttl, value, wait=timeout != 0, owner=_owner())
+        self._request: Final = Acquire(name, ttl, value, wait=timeout != 0, owner=_owner(target))
         #: The leases of the open ``async with`` blocks. All but the last are lost.
         self._entered: Final[list[tuple[object, LockLease]]] = []
 

@@ -36,6 +36,11 @@ class Target(Protocol):
     """A connection to a group: a `Client` or a `Group`."""
 
     @property
+    def node_name(self) -> str:
+        """The name of the client or of the group's node."""
+        ...
+
+    @property
     def _cluster(self) -> _Cluster: ...
 
     def _execute_urgent(self, command: Any, /) -> Awaitable[Applied[Any]]: ...

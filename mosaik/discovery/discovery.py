@@ -62,6 +62,7 @@ class Discovery:
         bootstrap: The addresses to dial first.
         address_book: The file that stores the last known addresses of group members, or None.
         config: Timing and limits.
+        name: The node's name; see `PeerEntry`.
         now_ms: Returns the wall clock, in milliseconds since 1970.
     """
 
@@ -74,6 +75,7 @@ class Discovery:
         bootstrap: Iterable[str] = (),
         address_book: Path | None = None,
         config: DiscoveryConfig | None = None,
+        name: str = "",
         now_ms: Callable[[], int] = _wall_clock_ms,
     ) -> None:
         #: Returns the validators of the node's running groups, which determine the tickets still
@@ -90,6 +92,7 @@ class Discovery:
             version=PeerVersion(start, start),
             peer=secret.peer,
             addresses=transport.addresses,
+            name=name,
         )
         self._table = PeerTable(entry.sign(secret), self._config)
         self._gossip = Gossip(self._table, self._config, self, now_ms)

@@ -134,6 +134,11 @@ class Group(Generic[C, Q, R]):
         return self._running.state.machine_version.value
 
     @property
+    def node_name(self) -> str:
+        """This node's name, as operators see it."""
+        return self._running.node.entry().entry.name
+
+    @property
     def _cluster(self) -> Watch[bytes]:
         """See `mosaik.coordination.target.cluster_of`."""
         return self._running.state.cluster

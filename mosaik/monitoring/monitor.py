@@ -47,6 +47,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         peer: The node's id, in hex.
+        name: Its name.
         network: The name of its network.
         version: Its version of mosaik.
         addresses: The addresses at which it accepts connections.
@@ -62,6 +63,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     peer: str
+    name: str = ""
     network: str
     version: str
     addresses: tuple[str, ...]
@@ -98,6 +100,7 @@ class Monitor:
             version=__version__,
             addresses=own.addresses,
             time=time.time(),
+            name=own.name,
             started_at=own.version.start_ms / 1000,
         )
 

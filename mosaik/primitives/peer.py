@@ -15,6 +15,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from msgspec import Meta
 
+from mosaik._util.validation import MAX_NAME, NAME_CHARACTERS
 from mosaik.errors import CodecError, ConfigError
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
@@ -125,7 +126,9 @@ class _WireTicket(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     data: Annotated[bytes, Meta(max_length=MAX_TICKET_SIZE)]
 
 
-class _Wire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class _Wire(
+    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, omit_defaults=True
+):
     """The signed part of an entry, with a limit on every field."""
 
     format: Annotated[int, Meta(ge=1, le=255)]
@@ -137,6 +140,7 @@ class _Wire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     tags: Annotated[tuple[_Id, ...], Meta(max_length=256)]
     groups: Annotated[tuple[_Id, ...], Meta(max_length=MAX_GROUPS)]
     tickets: Annotated[tuple[_WireTicket, ...], Meta(max_length=MAX_TICKETS)]
+    name: Annotated[str, Meta(max_length=MAX_NAME, pattern=rf"\A[{NAME_CHARACTERS}]*\Z")] = ""
 
 
 class _WireSigned(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -160,6 +164,7 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
         groups: The ids of the groups that the node has joined.
         tickets: The node's credentials for groups that require them. They are distinct, and
             receivers see them sorted by class and data.
+        name: The name that the node shows to operators. It need not be unique, and may be empty.
     """
 
     network: Digest
@@ -169,6 +174,12 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
     tags: frozenset[Digest] = frozenset()
     groups: frozenset[Digest] = frozenset()
     tickets: tuple[Ticket, ...] = ()
+    name: str = ""
+
+    @property
+    def label(self) -> str:
+        """The node's short id and its name, for messages."""
+        return f"{self.peer.short} ({self.name})" if self.name else self.peer.short
 
     def is_newer_than(self, other: PeerEntry) -> bool:
         """Return True if this entry has a strictly higher version than `other`."""
@@ -212,6 +223,7 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
                 tags=tuple(sorted(self.tags)),
                 groups=tuple(sorted(self.groups)),
                 tickets=tuple(_WireTicket(t.class_, t.data) for t in sorted(self.tickets)),
+                name=self.name,
             )
         )
 
@@ -240,6 +252,7 @@ def _decode_entry(encoded: bytes) -> PeerEntry:
         tags=frozenset(map(Digest.from_bytes, wire.tags)),
         groups=frozenset(map(Digest.from_bytes, wire.groups)),
         tickets=tickets,
+        name=wire.name,
     )
 
 

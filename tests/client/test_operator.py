@@ -11,10 +11,11 @@ from typing import Any
 
 import pytest
 
-from mosaik import Group, GroupKey, Operator
+from mosaik import Client, Group, GroupKey, Operator
 from mosaik.client import operator as remote
 from mosaik.client.connection import authenticate
 from mosaik.config import ClientsSection
+from mosaik.coordination import Lock
 from mosaik.errors import (
     AdminDisabled,
     ConfigError,
@@ -32,7 +33,7 @@ from mosaik.errors import (
 from mosaik.groups.bonds import statuses
 from mosaik.groups.clients import acceptor, operations
 from mosaik.groups.clients import operator_protocol as wire
-from mosaik.machines import Counter, Map, NoOp
+from mosaik.machines import Counter, KeyValue, Map, NoOp
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
 from mosaik.storage.backup import check_backup
@@ -388,3 +389,23 @@ async def test_member_sends_one_window_to_a_stalled_operator_and_then_ends_the_b
         link.send(wire.request_codec.encode(request))
         replies = [wire.reply_codec.decode(await link.receive(10)) for _ in range(wire._WINDOW + 1)]
     assert b"stored nothing" in replies[-1].data
+
+
+async def test_names_of_member_and_client_reach_the_status_and_the_lock(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("socket.gethostname", lambda: "db 1")
+    async with member(KeyValue()) as node, operator_of(node) as operator:
+        options: dict[str, Any] = {"bootstrap": node.network.addresses, "transport": node.hub.bind}
+        async with (
+            Client("app", key=KEY, machine=KeyValue(), node_name="web-7", **options) as client,
+            Lock(client, "job"),
+        ):
+            report = await operator.status("db_1")
+            assert ([each.name for each in report.members], report.client_names) == (
+                ["db_1"],
+                {"web-7": 1},
+            )
+            assert Lock(client, "job")._request.owner.startswith("web-7 pid")
+        with pytest.raises(ConfigError, match="node_name"):
+            Client("app", key=KEY, machine=KeyValue(), node_name="two\nlines", **options)

@@ -77,7 +77,7 @@ async def inspect(operator: Operator, peer: str, as_json: bool) -> int:
 async def remove(operator: Operator, peer: str, as_json: bool) -> None:
     """Remove a member that has stopped.
 
-    PEER is a unique prefix of its id, or its address. The removal is refused if the member is still
+    PEER is a unique prefix of its id, its name or its address. The removal is refused if the member is still
     running, or if the remaining voters would have no quorum.
 
     The member's data is not deleted. If it is started again, it joins as a learner.
@@ -125,6 +125,7 @@ def _details(group: GroupReport) -> list[tuple[str, object]]:
         ("components", format_components(group.components)),
         ("in force", ", ".join(f"{name}={value:g}" for name, value in group.settings.items())),
     ]
+    fields += [("clients", f"{count} {name}") for name, count in group.client_names.items()]
     fields += [
         ("refused peers", f"{count} {name}") for name, count in sorted(group.refused.items())
     ]

@@ -18,7 +18,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Generator, Mapping, Sequence
@@ -75,7 +74,7 @@ async def lock(
 
     Exits with the status of COMMAND, with 75 if the lock was not acquired, and with 76 if it was lost.
     """
-    holder = f"{socket.gethostname()} pid {os.getpid()}".encode()
+    holder = f"{client.node_name} pid {os.getpid()}".encode()
     try:
         lease = await Lock(client, name, ttl=ttl, timeout=wait, value=holder).acquire()
     except LockUnavailable:

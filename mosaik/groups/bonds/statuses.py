@@ -12,8 +12,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec.structs import replace
+
 from mosaik.groups.bonds.bond import Bond, Bonds
 from mosaik.groups.bonds.wire import StatusReply, StatusRequest
+from mosaik.primitives.peer import PeerEntry
 
 #: Seconds for which callers wait for the reply to a request.
 REPLY_TIMEOUT: Final = 0.5
@@ -38,7 +41,7 @@ class PeerStatuses:
         self._bonds = bonds
         self._loop = asyncio.get_running_loop()
         self._exchanges: dict[bytes, _Exchange] = {}
-        self._last_addresses: dict[bytes, tuple[str, ...]] = {}
+        self._last_entries: dict[bytes, PeerEntry] = {}
         self.describe: Callable[[], StatusReply] | None = None
 
     async def refresh(self) -> None:
@@ -82,13 +85,13 @@ class PeerStatuses:
             exchange.answered.set_result(None)
 
     def on_unbonded(self, bond: Bond) -> None:
-        """Forget a peer's status, but keep its addresses: an operator needs them most now."""
+        """Forget a peer's status, but keep its name and addresses: an operator needs them most now."""
         exchange = self._exchanges.pop(bond.remote, None)
         if exchange is not None and not exchange.answered.done():
             exchange.answered.set_result(None)
-        self._last_addresses[bond.remote] = bond.peer().entry.addresses
-        if len(self._last_addresses) > _MAX_REMEMBERED:
-            del self._last_addresses[next(iter(self._last_addresses))]
+        self._last_entries[bond.remote] = replace(bond.peer().entry, groups=frozenset(), tickets=())
+        if len(self._last_entries) > _MAX_REMEMBERED:
+            del self._last_entries[next(iter(self._last_entries))]
 
     def recent(self, peer: bytes) -> StatusReply | None:
         """Return the peer's last reply, unless it is out of date."""
@@ -109,7 +112,7 @@ class PeerStatuses:
             return False
         return self._loop.time() > exchange.asked_at + _MAX_AGE
 
-    def addresses(self, peer: bytes) -> tuple[str, ...]:
-        """Return the addresses of a peer that is or was bonded."""
+    def entry(self, peer: bytes) -> PeerEntry | None:
+        """Return the entry of a peer that is or was bonded."""
         bond = self._bonds.get(peer)
-        return bond.peer().entry.addresses if bond else self._last_addresses.get(peer, ())
+        return bond.peer().entry if bond else self._last_entries.get(peer)

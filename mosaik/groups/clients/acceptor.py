@@ -246,6 +246,6 @@ def _authorize(entry: PeerEntry, running: RunningGroup) -> float | None:
     try:
         return running.config.authorize_peer(entry, time.time()).seconds
     except InvalidTicket as error:
-        client = entry.peer.short
+        client = entry.label
         _limited_log.warning("%s: the client %s is refused: %s", running.config, client, error)
         return None

@@ -467,7 +467,7 @@ class ClientConnection:
             self._group.schedule(self)
 
     def _drop(self, code: CloseReason, reason: str, detail: str) -> None:
-        config, client = self._group.running.config, self.link.remote.short
+        config, client = self._group.running.config, self._entry.label
         _limited_log.warning("%s: disconnecting the client %s: %s", config, client, detail)
         self.link.close(code, reason)
 

@@ -76,11 +76,11 @@ class ClientService:
         link.send(answer_codec.encode(welcome))
         connection = ClientConnection(self._group, link, entry, expires)
         self._connections[connection] = None
-        running.state.clients += 1
+        running.state.clients[connection] = entry.name
 
         def on_close(code: int, reason: str, died: bool) -> None:
             del self._connections[connection]
-            running.state.clients -= 1
+            del running.state.clients[connection]
             connection.release()
 
         link.on_close = on_close

@@ -356,7 +356,8 @@ class RunningGroup:
     def _record_start(self, opened: OpenedLog, view: View) -> None:
         engine, peer = opened.describe().engine, self.node.peer.short
         position = f"term {view.term}, index {view.last_index}" if view.last_index else "no log"
-        message = f"started {type(self.machine).__name__} as {peer} on {engine} ({position})"
+        label = self.node.entry().entry.label
+        message = f"started {type(self.machine).__name__} as {label} on {engine} ({position})"
         self.activity.record("started", message, peer=peer, term=view.term, index=view.last_index)
 
     def match_indices(self) -> dict[bytes, int]:

@@ -71,7 +71,7 @@ class CorePort:
         self.on_fatal: Final = on_fatal
         self.bonds: Final = BondTable()
         self.activity: Final = Activity(config.group_id)
-        self.publisher: Final = StatePublisher(self.activity, state)
+        self.publisher: Final = StatePublisher(self.activity, state, self.bonds)
         self.turns: Final = Turns(asyncio.get_running_loop(), lambda: self.guarded(self.on_turn))
         self.core: Consensus | None = None
         self.log_io: LogIO | None = None

@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 
 from mosaik.consensus import Event, EventKind, View
 from mosaik.errors import ClusterLost, GroupTerminated
-from mosaik.groups.bonds.bond import Bond, BondTermination
+from mosaik.groups.bonds.bond import Bond, BondTable, BondTermination
 from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.activity import Activity, IndexTimer
 from mosaik.primitives.ids import PeerId, short
@@ -59,7 +59,7 @@ class GroupState:
         machine_version: The machine version in force after the last applied entry.
         last_view: The core's view after its last step, even while the store is closed.
         write_blocker: Why the store accepts no writes, as the code of a `Problem`; or empty.
-        clients: The number of connected clients.
+        clients: The name of each connected client, by its connection.
     """
 
     def __init__(self) -> None:
@@ -78,7 +78,7 @@ class GroupState:
         self.commit_history = CommitHistory()
         self.last_view: View | None = None
         self.write_blocker = ""
-        self.clients = 0
+        self.clients: dict[object, str] = {}
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
         """Fail all waiters, because the group has ended."""
@@ -109,8 +109,9 @@ _LEVELS: Final = {
 class StatePublisher:
     """The writer of a `GroupState`. It also records elections, the core's events and latencies."""
 
-    def __init__(self, activity: Activity, state: GroupState) -> None:
+    def __init__(self, activity: Activity, state: GroupState, bonds: BondTable) -> None:
         self._activity = activity
+        self._bonds = bonds
         self._state = state
         self._leader: Replica | None = None
         #: The node is online once it has applied this index. 0 while it has no usable leader.
@@ -177,7 +178,9 @@ class StatePublisher:
         self.commit_timer.reset()
         if view.leader is not None:
             leader = short(view.leader.peer)
-            name = f"this node ({leader})" if view.is_leader else leader
+            bond = self._bonds.get(view.leader.peer)
+            label = bond.peer().entry.label if bond else leader
+            name = f"this node ({leader})" if view.is_leader else label
             self._activity.counters.leader_changes += 1
             message = f"{name} is the leader in term {view.term}"
             self._activity.record("leader_elected", message, leader=leader, term=view.term)
@@ -187,12 +190,12 @@ class StatePublisher:
             self._activity.record("leader_lost", message, leader=leader, term=previous_term)
 
     def on_bonded(self, bond: Bond) -> None:
-        peer = bond.remote.short
-        self._activity.record("member_connected", f"connected to {peer}", peer=peer)
+        message = f"connected to {bond.peer().entry.label}"
+        self._activity.record("member_connected", message, peer=bond.remote.short)
 
     def on_unbonded(self, bond: Bond, termination: BondTermination) -> None:
-        peer, reason = bond.remote.short, termination.reason
-        message = f"{peer} shut down" if termination.is_graceful else f"disconnected from {peer}"
+        peer, name, reason = bond.remote.short, bond.peer().entry.label, termination.reason
+        message = f"{name} shut down" if termination.is_graceful else f"disconnected from {name}"
         self._activity.record("member_disconnected", message, detail=reason, peer=peer)
 
     def on_committed(self, index: int) -> None:

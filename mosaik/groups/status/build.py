@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
@@ -25,6 +26,7 @@ from mosaik.machines.key_value import KeyValue
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration
+from mosaik.primitives.peer import PeerEntry
 
 #: The view of a node that has not opened its store yet.
 _NO_VIEW: Final = View(
@@ -90,7 +92,8 @@ def build_report(running: RunningGroup) -> GroupReport:
             if view.configuration.of_peer(peer) is not None
         },
         pending=running.requests.commands_pending,
-        clients=running.state.clients,
+        clients=len(running.state.clients),
+        client_names=dict(Counter(running.state.clients.values()).most_common(100)),
         watchers=running.host.watchers.waiting,
         leases=machine.lease_count if isinstance(machine, KeyValue) else None,
         events=tuple(running.activity.events),
@@ -167,7 +170,7 @@ def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ..
             running.bonds.get(peer),
             statuses.recent(peer),
         )
-        match_index = matches.get(peer)
+        match_index, entry = matches.get(peer), _entry(running, peer)
         reports.append(
             MemberReport(
                 peer=peer.hex(),
@@ -180,7 +183,8 @@ def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ..
                 machine_version=(
                     applier.code.version if is_self else bond.machine.version if bond else None
                 ),
-                addresses=_addresses(running, peer),
+                name=entry.name if entry else "",
+                addresses=entry.addresses if entry else (),
                 version=__version__ if is_self else statuses.release(peer),
                 match_index=match_index,
                 lag=None if match_index is None else max(0, commit_index - match_index),
@@ -190,14 +194,12 @@ def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ..
     return tuple(reports)
 
 
-def _addresses(running: RunningGroup, peer: bytes) -> tuple[str, ...]:
+def _entry(running: RunningGroup, peer: bytes) -> PeerEntry | None:
     node = running.node
     if peer == node.peer:
-        return node.entry().entry.addresses
-    if addresses := running.mesh.statuses.addresses(peer):
-        return addresses
+        return node.entry().entry
     known = node.entry_of(PeerId.from_bytes(peer))
-    return known.entry.addresses if known is not None else ()
+    return running.mesh.statuses.entry(peer) or (known.entry if known is not None else None)
 
 
 def _settings_report(consensus: ConsensusConfig) -> dict[str, int | float]:

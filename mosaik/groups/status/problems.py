@@ -250,7 +250,8 @@ def _member_problems(
 ) -> Iterator[Problem]:
     peer = member.peer
     brief = short(bytes.fromhex(peer))
-    name = f"{brief} at {member.addresses[0]}" if member.addresses else brief
+    label = f"{brief} ({member.name})" if member.name else brief
+    name = f"{label} at {member.addresses[0]}" if member.addresses else label
     if peer in report.diverged:
         yield problem("diverged", peer, member=name, index=report.diverged[peer])
     if not member.bonded:

@@ -41,6 +41,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
         bonded: True if the member is this node, or is connected to it and not silent.
         is_leader: True if this node considers the member the leader.
         machine_version: The version of its code, or None if it is not connected.
+        name: Its last known name, or empty.
         addresses: Its last known addresses.
         version: Its version of mosaik, or None if it has not said.
         match_index: The highest index that the leader knows to be durable on it, or None if unknown.
@@ -56,6 +57,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     bonded: bool
     is_leader: bool
     machine_version: int | None = None
+    name: str = ""
     addresses: tuple[str, ...] = ()
     version: str | None = None
     match_index: int | None = None
@@ -168,6 +170,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
             the log index of that comparison, by peer id in hex. See `StateMachine.state_digest`.
         pending: The number of commands submitted through this node that have no outcome yet.
         clients: The number of clients that are connected to this node.
+        client_names: Their number by name, for the 100 most frequent names.
         watchers: The number of watch requests that wait on this node.
         leases: The number of leases, or None unless the machine is a `KeyValue`.
         events: The newest events, oldest first.
@@ -207,6 +210,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     diverged: Mapping[str, int] = {}
     pending: int = 0
     clients: int = 0
+    client_names: Mapping[str, int] = {}
     watchers: int = 0
     leases: int | None = None
     events: tuple[EventReport, ...] = ()

@@ -20,6 +20,7 @@ export function nodeView(node) {
   return [
     item("network", node.network),
     item("node", shortId(node.peer), { class: "id", title: node.peer }),
+    item("name", node.name),
     item("version", node.version),
     item("up", age(node.time - node.started_at)),
   ];
@@ -55,13 +56,15 @@ export function figuresView(group) {
   const leader = group.leader && html("span", { class: "id", title: group.leader }, shortId(group.leader));
   const leases = group.leases === null ? "" : `, ${counted(group.leases, "lease")}`;
   const failed = group.activity.counters.commands_failed;
+  const names = Object.keys(group.client_names);
+  const clients = names.length ? `; ${names.slice(0, 3).join(", ")}${names.length > 3 ? ", …" : ""}` : "";
   return [
     figure("Leader", leader ?? "None", `this node: ${group.role}`, !leader && "critical"),
     figure("Voters connected", `${connected} of ${voters.length}`, voters.length ? `the quorum is ${quorum}` : "not a member yet", votersTone),
     figure("Term", count(group.term), `${counted(group.activity.counters.leader_changes, "leader")} seen`),
     figure("Commit index", count(group.commit_index), `${count(Math.max(group.commit_index - group.applied, 0))} not yet applied`),
     figure("Pending commands", count(group.pending), failed ? `${count(failed)} failed with an exception` : "through this node", failed > 0 && "warning"),
-    figure("Clients", count(group.clients), counted(group.watchers, "watcher") + leases),
+    figure("Clients", count(group.clients), counted(group.watchers, "watcher") + leases + clients),
   ];
 }
 
@@ -90,6 +93,7 @@ export function membersView(group) {
         "th",
         { scope: "row" },
         html("span", { class: "id", title: member.peer }, shortId(member.peer)),
+        ` ${member.name}`,
         member.peer === group.peer && html("span", { class: "muted" }, " this node"),
       ),
       html("td", {}, html("span", { class: `badge ${member.is_leader ? "accent" : "neutral"}` }, role)),

@@ -63,6 +63,7 @@ class SimClient:
             else rng.sample(context.addresses, 2),
             key=GROUP_KEY,
             machine=KeyValue(history_events=HISTORY_EVENTS),
+            node_name=self.name,
             timeout=_TIMEOUT,
             identity=self._secret,
             transport=lambda _secret, _network: transport,

@@ -90,7 +90,7 @@ def patch_system(
         (multiplex, "FRAGMENT", FRAGMENT),
         (multiplex, "WINDOW", 2 * FRAGMENT),
         (quiescence, "_IDLE_HEARTBEATS", _IDLE_HEARTBEATS),
-        (lock, "_owner", lambda: "a simulated process"),
+        (lock, "_owner", lambda _: "a simulated process"),
         (lifecycle, "Consensus", create_core),
     ]
     originals = [(module, name, getattr(module, name)) for module, name, _ in patches]
