@@ -453,11 +453,11 @@ def new_leader_transfers_only_after_replies() -> None:
 @rule(
     "one of two voters has left only when the other has stored the whole log and the removal",
     bug(
-        "the removal is confirmed before it is committed",
+        "the removal is confirmed as soon as it is requested",
         edits(
-            reconfigure._remove,
-            "    return True",
-            "    _confirm_removal(core, replica, replica)\n    return True",
+            reconfigure.request_removal,
+            "    next_change(core)",
+            "    _confirm_removal(core, replica, waiter)\n    next_change(core)",
         ),
     ),
 )
