@@ -6,7 +6,7 @@ import asyncio
 import inspect
 from collections.abc import Callable, Iterator
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -38,7 +38,7 @@ def test_default_ttl_outlasts_every_default_failover(handle: Callable[..., objec
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     config = ConsensusConfig(bootstrap_expect=3, bootstrap_delay=0.5)
-    monkeypatch.setattr(SimNode, "_consensus_config", lambda _: config)
+    monkeypatch.setattr(SimNode, "_consensus_config", Mock(return_value=config))
     monkeypatch.setattr(client_module, "_TIMEOUT", 10.0)
     with simulated(lambda: KeyValue(history_events=client_module.HISTORY_EVENTS)) as cluster:
         yield cluster

@@ -75,6 +75,9 @@ def patch_system(
     def fdatasync(descriptor: int) -> None:
         context.synced_files[descriptor] = os.pread(descriptor, os.fstat(descriptor).st_size, 0)
 
+    def owner(_: object) -> str:
+        return "a simulated process"
+
     patches: list[tuple[Any, str, Any]] = [
         (time, "monotonic", monotonic),
         (time, "perf_counter", perf_counter),
@@ -90,7 +93,7 @@ def patch_system(
         (multiplex, "FRAGMENT", FRAGMENT),
         (multiplex, "WINDOW", 2 * FRAGMENT),
         (quiescence, "_IDLE_HEARTBEATS", _IDLE_HEARTBEATS),
-        (lock, "_owner", lambda _: "a simulated process"),
+        (lock, "_owner", owner),
         (lifecycle, "Consensus", create_core),
     ]
     originals = [(module, name, getattr(module, name)) for module, name, _ in patches]
