@@ -52,7 +52,6 @@ class When(Handle[aio_when.When]):
     voter = waits(aio_when.When.voter)
     quorum_lost = waits(aio_when.When.quorum_lost)
     quorum_restored = waits(aio_when.When.quorum_restored)
-    node_name = Attribute[str]()
     machine_version = waits(aio_when.When.machine_version)
 
     def committed(self) -> CommittedWatcher:
@@ -82,6 +81,7 @@ class Group(Closing[aio.Group[C, Q, R]], Generic[C, Q, R]):
     committed = Attribute[Index]()
     log_position = Attribute[Cursor]()
     machine_version = Attribute[int]()
+    node_name = Attribute[str]()
 
     feed = waits(aio.Group[C, Q, R].feed)
     feed_many = waits(aio.Group[C, Q, R].feed_many)

@@ -126,9 +126,7 @@ class _WireTicket(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     data: Annotated[bytes, Meta(max_length=MAX_TICKET_SIZE)]
 
 
-class _Wire(
-    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, omit_defaults=True
-):
+class _Wire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """The signed part of an entry, with a limit on every field."""
 
     format: Annotated[int, Meta(ge=1, le=255)]
@@ -139,8 +137,8 @@ class _Wire(
     addresses: Annotated[tuple[_Address, ...], Meta(max_length=16)]
     tags: Annotated[tuple[_Id, ...], Meta(max_length=256)]
     groups: Annotated[tuple[_Id, ...], Meta(max_length=MAX_GROUPS)]
+    name: Annotated[str, Meta(max_length=MAX_NAME, pattern=rf"\A[{NAME_CHARACTERS}]*\Z")]
     tickets: Annotated[tuple[_WireTicket, ...], Meta(max_length=MAX_TICKETS)]
-    name: Annotated[str, Meta(max_length=MAX_NAME, pattern=rf"\A[{NAME_CHARACTERS}]*\Z")] = ""
 
 
 class _WireSigned(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
