@@ -93,6 +93,17 @@ def test_abandoned_and_cancelled_commands_block_nothing() -> None:
         assert first.result().result == 1
 
 
+def test_command_that_timed_out_as_offline_is_not_sent_to_the_next_leader() -> None:
+    with simulated(Counter) as cluster:
+        leader, node = cluster.leader, cluster.followers[0]
+        leader.crash()
+        cluster.run_until(lambda: len(cluster.group(node).bonds()) == 1)
+        first = add(cluster, node, 1)
+        with pytest.raises(Offline):
+            cluster.finish(add(cluster, node, 10, timeout=0.001))
+        assert cluster.finish(add(cluster, node, 100)).result == first.result().result + 100 == 101
+
+
 def test_command_in_doubt_is_not_repeated_in_a_new_session(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session_table, "MAX_SESSIONS", 1)
     with simulated(Counter, snapshot_entries=10) as cluster:

@@ -162,7 +162,7 @@ class CommandQueue:
                 self.end_hold()
 
     def take_batch(self, room: int) -> tuple[Batch, list[bytes]]:
-        """Dequeue a batch of about ``room`` bytes. A request that fits into one batch is never split across two."""
+        """Dequeue a batch of about ``room`` bytes. A request that fits into one batch is never split."""
         queue = self.requests
         spans: deque[Span] = deque()
         payloads: list[bytes] = []
