@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from mosaik import GroupKey, Machine, Network, blocking, command
 from mosaik.config import Config, StorageSection
-from mosaik.errors import ConfigError, GroupError
+from mosaik.errors import CommandFailed, ConfigError, GroupError
 from mosaik.groups.bonds.statuses import PeerStatuses
 from mosaik.monitoring import app
 from mosaik.monitoring.monitor import Monitor, NodeStatus
@@ -202,6 +202,10 @@ class Leaky(Machine, name="leaky"):
         raise ValueError(self.text)
 
 
+class LeakyAndStopping(Leaky):
+    stop_on_exception = True
+
+
 async def test_no_response_contains_a_key_a_ticket_a_password_or_data(tmp_path: Path) -> None:
     identity, key, issuer = SecretKey.generate(), GroupKey.generate(), Es256SigningKey.random()
     ticket = JwtTicketBuilder(issuer).expires_in(600).build(identity.peer).data
@@ -219,8 +223,13 @@ async def test_no_response_contains_a_key_a_ticket_a_password_or_data(tmp_path: 
         await group.execute(Leaky.store(data))
         responses = [(await http.get(path)).content for path in REPORTS]
         # Errors take other paths into a report: a machine that raises, and a store that cannot open.
-        with pytest.raises(GroupError):
+        with pytest.raises(CommandFailed):
             await group.execute(Leaky.fail())
+        responses += [(await http.get(path)).content for path in REPORTS]
+        stopping = join(network, machine=LeakyAndStopping())
+        await stopping.execute(LeakyAndStopping.store(data))
+        with pytest.raises(GroupError):
+            await stopping.execute(LeakyAndStopping.fail())
         builder = network.groups().with_key(GroupKey.generate()).with_state_machine(Leaky())
         async with builder.with_log_storage(f"mariadb://app:{password}@127.0.0.1:1/db").join():
             await get_until(http, "/status", 200, "StorageUnavailable")
