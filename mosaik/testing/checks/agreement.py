@@ -181,6 +181,12 @@ def first_difference(
         reached: The index that some of the runs are known to have applied. The others end at their
             last record.
     """
+    # A command that failed wherever it ran has no effect, and later runs skip it.
+    applied = {at for trace in traces.values() for at, record in trace.items() if not record.failed}
+    traces = {
+        name: {at: record for at, record in trace.items() if at in applied}
+        for name, trace in traces.items()
+    }
     differences = [
         _first_command_difference(traces, reached or {}),
         *(_restore_difference(name, traces, reached or {}) for name in traces),

@@ -17,6 +17,7 @@ from typing import Any, BinaryIO, Final, cast
 
 import msgspec
 
+from mosaik.errors import Rejected
 from mosaik.machines.state_machine import ApplyContext, Internals, StateMachine, internals_of
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
@@ -56,6 +57,7 @@ class TraceRecord(msgspec.Struct, frozen=True, array_like=True):
             of an `apply_batch` call.
         version: The version of the machine's code.
         precedes_migration: Whether the state was migrated before the next command.
+        failed: Whether it raised an exception other than `Rejected`.
     """
 
     index: int
@@ -66,6 +68,7 @@ class TraceRecord(msgspec.Struct, frozen=True, array_like=True):
     raised: bool = False
     version: int = 1
     precedes_migration: bool = False
+    failed: bool = False
 
 
 class QueryMutation(msgspec.Struct, frozen=True, array_like=True):
@@ -167,7 +170,8 @@ class TracingMachine(StateMachine[Any, Any, Any]):
         self._machine.reset()
         self._end_run()
 
-    def last_applied(self) -> LogId | None:
+    def traced_last_applied(self) -> LogId | None:
+        """Stand in for `last_applied`, if the wrapped machine overrides that."""
         last = self._machine.last_applied()
         if last is not None:
             self._begin_run_with_state("last_applied()")
@@ -226,7 +230,8 @@ class TracingMachine(StateMachine[Any, Any, Any]):
         result_digest, _ = digest_with_opaque(type(result) if raised else result)
         self._index = context.cursor.index
         record = TraceRecord(self._index, result_digest, state, command, _safe_repr(result), raised)
-        self._append(record)
+        failed = raised and not isinstance(result, Rejected)
+        self._append(msgspec.structs.replace(record, failed=failed))
         if state is not None:
             self._last_state = state
 
@@ -266,9 +271,11 @@ def trace_machine(
     raised.
     """
     overrides_batch = type(machine).apply_batch is not StateMachine[Any, Any, Any].apply_batch
-    kind = type(
-        type(machine).__name__, (_BatchTracingMachine if overrides_batch else TracingMachine,), {}
-    )
+    members: dict[str, object] = {"stop_on_exception": machine.stop_on_exception}
+    if type(machine).last_applied is not StateMachine[Any, Any, Any].last_applied:
+        members["last_applied"] = TracingMachine.traced_last_applied
+    base = _BatchTracingMachine if overrides_batch else TracingMachine
+    kind = type(type(machine).__name__, (base,), members)
     return cast("type[TracingMachine]", kind)(machine, data_dir)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from math import inf
+from operator import attrgetter
 from typing import Any, cast
 
 import pytest
@@ -103,7 +104,7 @@ class Runtime:
         )
         self.host = MachineHost(port, machine)
         # The scripted core has no members, so no leader could clear this replica.
-        vars(self.host.failures).update(poll=lambda: None, limit=lambda view: view.applicable_index)
+        vars(self.host.failures).update(poll=lambda: None, limit=attrgetter("applicable_index"))
         self.requests = Requests(port, self.host)
         self.snapshots = SnapshotManager(port, self.host, SnapshotPolicy())
         self.driver = Driver(

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, ClassVar
+from unittest.mock import Mock
 
 import pytest
 
@@ -25,6 +26,7 @@ from mosaik import (
 from mosaik.coordination import watch
 from mosaik.groups.runtime.machine.failures.rule import Evidence, blockers
 from mosaik.primitives.membership import Member, Replica, Role
+from mosaik.testing import Cluster, assert_replicas_agree
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
 from tests.groups.runtime.snapshots import harness
 from tests.groups.runtime.snapshots.harness import AnyGroup, Gate, corrupt, files, running
@@ -276,7 +278,7 @@ async def test_member_that_applied_and_went_silent_blocks_the_verdict_and_is_nam
 ) -> None:
     (_, _, leader), (_, _, other), (node, _, silent) = await three(world)
     vars(silent._running.machine)["fallback"] = 1
-    vars(silent._running.host.failures)["on_message"] = lambda *_: None
+    vars(silent._running.host.failures)["on_message"] = Mock()
     await silent.execute(Ledger.divide(0))
     node.crash()
     with caplog.at_level(logging.ERROR):
@@ -285,3 +287,14 @@ async def test_member_that_applied_and_went_silent_blocks_the_verdict_and_is_nam
     assert node.peer.short in problems["command_undecided"]
     assert await leader.query(Ledger.all(), Consistency.WEAK) == [1]
     await close_all([leader, other, silent])
+
+
+@pytest.mark.slow
+async def test_instrumented_processes_void_a_command_and_their_traces_agree(tmp_path: Path) -> None:
+    machine, root = "tests.groups.runtime.machine.test_failures:Ledger", Path(__file__).parents[4]
+    async with Cluster(tmp_path, machine=machine, path=[root], instrumented=True) as cluster:
+        async with cluster.client() as client:
+            await client.execute(Ledger.divide(1))
+            await fails(client.execute(Ledger.divide(0)))
+            await client.execute(Ledger.divide(2))
+        await assert_replicas_agree(cluster)
