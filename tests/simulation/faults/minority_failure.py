@@ -97,7 +97,7 @@ def _isolate(world: World, nodes: Sequence[SimNode]) -> _Undo:
     return world.network.partition([node.peer for node in nodes], others, one_way=one_way)
 
 
-def _hang_disks(_: World, nodes: Sequence[SimNode]) -> _Undo:
+def _hang_disks(world: World, nodes: Sequence[SimNode]) -> _Undo:
     """Make writes hang without reporting an error."""
     normal = nodes[0].disk.commit_seconds
     for node in nodes:
@@ -106,6 +106,7 @@ def _hang_disks(_: World, nodes: Sequence[SimNode]) -> _Undo:
     def undo() -> None:
         for node in nodes:
             node.disk.commit_seconds = normal
+        world.run_for(_HANG_SECONDS)  # The writes that have begun still hang.
 
     return undo
 
