@@ -68,6 +68,9 @@ def check_minority_failure(world: World, probe: _Probe) -> None:
             Property.LIVENESS,
             f"{leader.name} did not step down after a minority failure: {failure}",
         )
+    if fail is _hang_disks:
+        # The write cannot be undone. It stalls, and must return early in the next check.
+        world.run_for(1.3 * WRITE_STALL_TIMEOUT)
     undo()
 
 
