@@ -171,7 +171,7 @@ def uncommitted_entries_are_applied(patch: pytest.MonkeyPatch) -> None:
     """The node applies its whole log, regardless of the commit index."""
 
     def advance(applier: Applier, target: int, started: float | None = None) -> None:
-        source: Any = applier._source
+        source: Any = applier.source
         original(
             applier,
             max(target, source._core.view.last_index) if source is not None else target,
