@@ -37,7 +37,7 @@ MAX_BATCH_COMMANDS: Final = 512
 #: The most bytes in a batch, unless a single command is larger.
 MAX_BATCH_BYTES: Final = 512 * 1024
 #: The most bytes of calls that share a request. It is never split, and a renewal may be behind it.
-_MAX_JOINED_BYTES: Final = 128 * 1024
+_MAX_JOINED_BYTES: Final = 256 * 1024
 #: Commands to validate in one turn of the event loop. This takes less than half a millisecond.
 VALIDATED_PER_TURN: Final = 1024
 #: The results that a call raises.
