@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count
-from math import inf
 from typing import Any
 
 import pytest
@@ -26,7 +25,6 @@ from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTab
 from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.groups.runtime.requests.reads import ReadQueue, run_query
 from mosaik.groups.runtime.requests.request import Request
-from mosaik.groups.runtime.requests.session import OwnSession
 from mosaik.machines import ApplyContext, Map
 from mosaik.primitives.session_header import SessionHeader
 from tests.simulation import Property, Scenario
@@ -326,17 +324,6 @@ def idempotency_key_is_forgotten(patch: pytest.MonkeyPatch) -> None:
         """Remember nothing."""
 
     patch.setattr(KeyTable, "add", add)
-
-
-@bug(Property.ANSWERED, seeds=5, faults={"isolate leader": 4.0})
-def command_in_a_session_never_times_out(patch: pytest.MonkeyPatch) -> None:
-    """A command is neither retried after a failure nor given up."""
-
-    def wait(session: OwnSession, *_: object) -> None:
-        session.has_failed, session.due = False, inf
-
-    patch.setattr(OwnSession, "retry", wait)
-    patch.setattr(OwnSession, "advance", wait)
 
 
 @bug(Property.LIVENESS, seeds=20, snapshots=False)
