@@ -77,6 +77,12 @@ class EntryKind(IntEnum):
     VOID = 7
 
 
+class InternalCommand:
+    """The base of a command that mosaik itself proposes, such as the firing of a timer."""
+
+    __slots__ = ()
+
+
 _KINDS: dict[int, EntryKind] = {int(kind): kind for kind in EntryKind}
 
 

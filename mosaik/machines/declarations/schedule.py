@@ -28,6 +28,7 @@ from mosaik.errors import ConfigError
 from mosaik.machines.calls import Command
 from mosaik.machines.declarations.methods import NAME_FIELD
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records
+from mosaik.primitives.entry import InternalCommand
 
 #: The limit for all timers. Each counts with its key, its command and `_OVERHEAD` bytes.
 _MAX_BYTES: Final = 128 << 20
@@ -38,7 +39,9 @@ _MAX_DELAY: Final = 1e10
 _MARK: Final = b"\0timers"
 
 
-class FireTimer(msgspec.Struct, Command[None], frozen=True, tag="@timer", tag_field=NAME_FIELD):
+class FireTimer(
+    msgspec.Struct, Command[None], InternalCommand, frozen=True, tag="@timer", tag_field=NAME_FIELD
+):
     """The log entry that runs the command of the timer `key`, if that is the earliest and is due."""
 
     key: str

@@ -43,7 +43,7 @@ from msgspec.structs import replace
 
 from mosaik.errors import CodecError, CorruptEntry, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.entry import Corruption, EntryKind, unseal
+from mosaik.primitives.entry import Corruption, EntryKind, InternalCommand, unseal
 from mosaik.primitives.session_header import command_of
 from mosaik.storage.backends.user.thread import StoreThread
 from mosaik.storage.contract import Description
@@ -245,7 +245,8 @@ class StorageEngine:
                 command = decode(payload)
             except (CodecError, Corruption):
                 continue
-            yield index, command
+            if not isinstance(command, InternalCommand):
+                yield index, command
 
     @cached_property
     def _declared_decoder(self) -> Callable[[bytes], Any] | None:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import pickle
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import assert_type
 
 import msgspec
 
-from mosaik import GroupKey, Network
+from mosaik import GroupKey, Machine, Network, command, query
+from mosaik.errors import CommandFailed
 from mosaik.machines import Counter, Map
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
@@ -73,3 +75,44 @@ async def test_commands_of_groups_that_share_a_store_have_their_machines_types(
         await counter.execute(Counter.Increment(3))
         await names.execute(Map.Insert("a", b"b"))
     assert seen == [Counter.Increment(3), Map.Insert("a", b"b")]
+
+
+class Alarm(Machine, name="alarm"):
+    rings: int = 0
+
+    @command
+    def set(self) -> None:
+        self.schedule(Alarm.ring(), after=0.0, key="alarm")
+
+    @command
+    def ring(self) -> None:
+        self.rings += 1
+
+    @command
+    def crash(self) -> None:
+        raise ZeroDivisionError
+
+    @query
+    def count(self) -> int:
+        return self.rings
+
+
+async def test_commands_omit_timers_and_voids_and_include_those_with_a_key(tmp_path: Path) -> None:
+    seen: list[object] = []
+
+    class Untyped(DictStore):
+        def write(self, batch: Batch) -> None:
+            seen.extend(each for _, each in batch.commands())
+            super().write(batch)
+
+    async with Network("test", data_dir=tmp_path) as network, asyncio.timeout(30):
+        builder = network.groups().with_key(GroupKey.generate())
+        builder = builder.with_consensus_config(fast(bootstrap_expect=1))
+        group = builder.with_state_machine(Alarm()).with_log_storage(Untyped()).join()
+        await group.when().online()
+        await group.execute(Alarm.set(), idempotency_key="once")
+        while not await group.query(Alarm.count()):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        with suppress(CommandFailed):
+            await group.execute(Alarm.crash())
+    assert seen == [Alarm.set(), Alarm.crash()]
