@@ -16,7 +16,8 @@ An untrusted store keeps its log, term and vote, and goes on working. Two rules 
 
 A write also fails for other reasons, such as a lost connection. So the record of a `Storage` is provisional
 unless the error speaks of I/O. It is removed if the reopened store shows that the batch was not applied,
-because the store then serves only what it has synced.
+because the store then serves only what it has synced. Rule ERR-01 of the conformance kit fails a store whose
+failed sync would be mistaken for such an error.
 
 A sync that fails just as the process is killed goes unrecorded. A remote store of a node without a data
 directory has no watermark, and its record ends with the process.
@@ -34,6 +35,7 @@ from shlex import quote
 from typing import Final
 
 from mosaik._util.fs import make_directory, sync_directory
+from mosaik.errors import MosaikError
 from mosaik.primitives.position import IndexRange
 from mosaik.storage.contract import Capability
 from mosaik.storage.engine import Adapter, Engine
@@ -42,7 +44,7 @@ from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.state import LogSlot, LogState
 
 #: Drivers have no common type for EIO. A false match errs on the safe side.
-_IO_ERROR: Final = re.compile(r"i[/_]?o[ _]?err|\beio\b|input/output|(?<!a)sync", re.IGNORECASE)
+_IO_ERROR: Final = re.compile(r"i[/_]?o[ _]?err|\beio\b|input/output|(?<!\ba)sync", re.IGNORECASE)
 #: The file that makes a record provisional. It holds the store's revision before the failed batch.
 _PROVISIONAL: Final = "revision"
 
@@ -157,10 +159,14 @@ class SyncFailure:
 
 
 def _is_io_error(error: BaseException) -> bool:
+    """Return True if the error, or any that led to it, speaks of I/O."""
     # Not the adapter's own message, which has the names of the application's class and file.
-    while error.__cause__ is not None:
-        error = error.__cause__
-    return getattr(error, "errno", None) == errno.EIO or bool(_IO_ERROR.search(repr(error)))
+    link = error if isinstance(error, MosaikError) else error.__cause__
+    chain: list[BaseException] = []
+    while link is not None and link not in chain:
+        chain.append(link)
+        link = link.__cause__ or link.__context__
+    return any(getattr(e, "errno", None) == errno.EIO or _IO_ERROR.search(repr(e)) for e in chain)
 
 
 def _replace_file(path: Path, content: bytes) -> None:

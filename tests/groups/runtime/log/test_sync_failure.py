@@ -91,13 +91,22 @@ def is_untrusted(store: Holed) -> bool:
         return handle.shared.sync_failure.is_untrusted
 
 
+def chained(error: Exception, link: str, earlier: Exception) -> Exception:
+    setattr(error, link, earlier)
+    return error
+
+
 @pytest.mark.parametrize(
     ("error", "is_visible", "expected"),
     [
         (RuntimeError("commit failed"), True, True),
         (OSError(errno.EIO, "?"), False, True),
         (RuntimeError("disk I/O error"), False, True),
+        (RuntimeError("fdatasync failed"), False, True),
+        (chained(OSError(errno.EIO, "?"), "__cause__", RuntimeError("code -2")), False, True),
+        (chained(RuntimeError("no rollback"), "__context__", OSError(errno.EIO, "?")), False, True),
         (ConnectionError("reset by peer"), False, False),
+        (RuntimeError("async call timed out"), False, False),
     ],
 )
 def test_store_is_untrusted_unless_the_failed_batch_left_no_trace(
@@ -229,3 +238,17 @@ async def test_sole_voter_stops_until_its_log_is_copied(world: World, tmp_path: 
         await asyncio.to_thread(copy_store, source, target, data_dir=node.data_dir)
         async with join(node, target, 1) as group:
             assert await increment(group) == 3  # The command of the failed write is in the log.
+
+
+def test_copy_after_a_power_loss_keeps_the_vote(tmp_path: Path) -> None:
+    store = Holed(str(tmp_path / "log"))
+    fail_write(store, RuntimeError("commit failed"))
+    with closing(open_storage(store, peer=PEER)) as handle:
+        log, source = handle.log(identity()), handle.describe().url
+        while log.last_id.index > 2:
+            log.truncate(log.last_id.index)
+        voted = replace(log.hard_state, term=9, voted_for=Replica(PEER, bytes(16), 0))
+        log.write(WriteBatch(hard_state=voted))
+    store.lose_power()
+    target = source.replace(str(store.path), str(tmp_path / "new"))
+    assert [each.hard_state for each in copy_store(source, target).logs] == [voted]
