@@ -117,7 +117,7 @@ class Watermark:
         self._pending: dict[bytes, Mark] = {}
         self._pending_since = 0.0
         self._committed = False
-        self._unsynced = False
+        self._unsynced = self._sync_failed = False
         self._count = len(pairs)
         self.header = header
         for pair in pairs[1:]:
@@ -300,8 +300,13 @@ class Watermark:
         self._unsynced = True
 
     def _sync(self) -> None:
-        os.fdatasync(self._descriptor)
-        self._unsynced = False
+        # A full disk does not poison the store, so a failed sync may be followed by another.
+        is_retry, self._sync_failed = self._sync_failed, True
+        if is_retry:
+            self.sync()
+        else:
+            os.fdatasync(self._descriptor)
+        self._unsynced = self._sync_failed = False
 
 
 def _log_body(log: bytes, mark: Mark) -> bytes:
