@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 _WIDTH: Final = 96
 _CLASS: Final = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")
-#: The exit status if nothing failed, but a declared guarantee could not be verified.
+#: The exit status if nothing failed, but a declared guarantee was not verified.
 _NOT_VERIFIED: Final = 7
 #: The rules of ``--quick``: those that new stores fail most often, and that take at most seconds.
 _QUICK: Final = (
@@ -91,8 +91,8 @@ def check(
     Existing stores are never touched. Stores outside {dir} are not removed, and their names start
     with "kit", so use a dedicated database on a server.
 
-    Exits with status 1 if the backend fails, and 7 if a guarantee that it declares cannot be verified
-    and is not waived.
+    Exits with status 1 if the backend fails, and 7 if a guarantee that it declares is neither
+    verified nor waived. That includes one whose rules --quick or --only left out.
     """
     from mosaik.testing.storage import BackendUnderTest, Guarantee, check_backend
 
@@ -152,10 +152,10 @@ def _select_rules(only: Sequence[str]) -> Sequence[Rule]:
 
 @contextmanager
 def _hide_warnings() -> Generator[None]:
-    """Hide the warnings that the rules provoke on purpose."""
+    """Hide the warnings and errors that the rules provoke on purpose."""
     logger = logging.getLogger("mosaik")
     level = logger.level
-    logger.setLevel(logging.ERROR)
+    logger.setLevel(logging.CRITICAL)
     try:
         yield
     finally:
@@ -192,7 +192,8 @@ def _lines(card: ReportCard, verbose: bool) -> Generator[str]:
                         line, _WIDTH, initial_indent="  ", subsequent_indent="  "
                     )
     yield ""
-    for guarantee in card.unverified:
-        yield f"{guarantee} could not be verified. To accept that, pass --waive {guarantee}."
-    if card.passed and any(each.detail == NOT_SELECTED for each in card.results):
+    if not any(each.detail == NOT_SELECTED for each in card.results):
+        for guarantee in card.unverified:
+            yield f"{guarantee} could not be verified. To accept that, pass --waive {guarantee}."
+    elif not card.failed:
         yield "No declared guarantee has failed so far. Run all rules to verify them."

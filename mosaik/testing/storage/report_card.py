@@ -108,14 +108,13 @@ class ReportCard(msgspec.Struct, frozen=True):
 
     @property
     def unverified(self) -> list[Guarantee]:
-        """The claimed or required guarantees of which a selected rule could not be checked, unless waived."""
-        unchecked = {
-            result.guarantee
-            for result in self.results
-            if result.outcome is RuleOutcome.NOT_VERIFIED and result.detail != NOT_SELECTED
-        }
+        """The claimed or required guarantees whose verdict is `NOT_VERIFIED`, unless they are waived."""
         needed = {Guarantee.FUNCTIONAL, *self.claims} - self.waived
-        return [guarantee for guarantee in Guarantee if guarantee in unchecked & needed]
+        return [
+            guarantee
+            for guarantee, verdict in self.verdicts.items()
+            if guarantee in needed and verdict is GuaranteeVerdict.NOT_VERIFIED
+        ]
 
     @property
     def passed(self) -> bool:

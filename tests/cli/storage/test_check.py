@@ -14,7 +14,7 @@ from mosaik.testing.storage.report_card import NOT_SELECTED
 
 
 def test_check_prints_verdict_for_each_guarantee(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["storage", "check", "memory", "--only", "GROUP", "--only", "READ-06"]) == 0
+    assert main(["storage", "check", "memory", "--only", "GROUP", "--only", "READ-06"]) == 7
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == "memory://{dir}/store · memory"
     assert lines[2].split() == [
@@ -31,9 +31,9 @@ def test_check_prints_verdict_for_each_guarantee(capsys: pytest.CaptureFixture[s
 
 
 def test_check_prints_report_card_as_json(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["storage", "check", "memory", "--only", "LOG-01", "--json"]) == 0
+    assert main(["storage", "check", "memory", "--only", "LOG-01", "--json"]) == 7
     card = json.loads(capsys.readouterr().out)
-    assert card["passed"] is True
+    assert (card["passed"], card["unverified"]) == (False, ["functional"])
     assert card["verdicts"]["power-safe"] == "not verified"
     tried = [each for each in card["results"] if each["outcome"] != "not verified"]
     assert [(each["rule"], each["outcome"]) for each in tried] == [("LOG-01", "passed")]
@@ -68,7 +68,7 @@ def test_url_template_refuses_specific_store(url: str) -> None:
 
 def test_check_never_prints_password(capsys: pytest.CaptureFixture[str]) -> None:
     url = "memory://me:se{cr@et@{name}.example"
-    assert main(["storage", "check", url, "--only", "LOG-01"]) == 0
+    assert main(["storage", "check", url, "--only", "LOG-01"]) == 7
     assert "memory://me:***@{name}.example" in (out := capsys.readouterr().out)
     assert "et@" not in out
     with pytest.raises(ConfigError) as caught:
@@ -80,10 +80,12 @@ def test_check_exits_with_status_seven_on_unverified_claim_unless_waived(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def run_rule(rule: Rule, *_: object, **__: object) -> RuleResult:
-        return RuleResult(rule.id, "", rule.guarantee, RuleOutcome.NOT_VERIFIED, "no tracer")
+        if rule.id.startswith("POWER"):
+            return RuleResult(rule.id, "", rule.guarantee, RuleOutcome.NOT_VERIFIED, "no tracer")
+        return RuleResult(rule.id, "", rule.guarantee, RuleOutcome.PASSED)
 
     monkeypatch.setattr(report_card, "run_rule", run_rule)
-    command = ["storage", "check", "sqlite", "--only", "POWER"]
+    command = ["storage", "check", "sqlite"]
     assert main(command) == 7
     assert "pass --waive power-safe" in capsys.readouterr().out
     assert main([*command, "--waive", "kill-safe"]) == 7
@@ -99,7 +101,7 @@ def test_quick_check_runs_some_rules_and_verifies_nothing(
         return RuleResult(rule.id, "", rule.guarantee, RuleOutcome.PASSED)
 
     monkeypatch.setattr(report_card, "run_rule", run_rule)
-    assert main(["storage", "check", "sqlite", "--quick"]) == 0
+    assert main(["storage", "check", "sqlite", "--quick"]) == 7
     out = capsys.readouterr().out
     assert "power-safe            not verified  3 passed, " in out
     assert "  verified" not in out

@@ -323,6 +323,6 @@ def test_thorough_option_checks_every_crash_state(
     monkeypatch.setattr(power, "record", recorded)
     monkeypatch.setattr(power, "Reopener", LosslessReopener)
     for options, count in ((), minimum + 60), (("--thorough",), every):
-        assert main(["storage", "check", "memory", "--only", "POWER-03", *options]) == 0
+        assert main(["storage", "check", "memory", "--only", "POWER-03", *options]) == 7
         assert f"; {count} crash states tested" in capsys.readouterr().out
     assert every > minimum + 60

@@ -31,6 +31,7 @@ def card(
         RuleResult(f"LOG-{at:02}", "A statement.", guarantee, each)
         for at, each in enumerate(outcomes)
     ]
+    results.append(RuleResult("LOG-99", "A statement.", Guarantee.FUNCTIONAL, PASSED))
     return ReportCard("memory", "memory", claims, results)
 
 
@@ -71,6 +72,7 @@ def test_functional_guarantee_needs_no_claim() -> None:
         (FAILED, False, True),
         (UNVERIFIED, True, False),
         (UNVERIFIED, False, True),
+        (INAPPLICABLE, True, False),
     ],
 )
 def test_card_passes_when_claims_match_outcomes(

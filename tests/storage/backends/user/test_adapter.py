@@ -557,8 +557,9 @@ def test_check_command_takes_a_class_from_the_working_directory() -> None:
         [Path(sys.executable).with_name("mosaik"), *command],
         cwd=ROOT / "examples",
         capture_output=True,
-        check=True,
+        check=False,
     )
+    assert done.returncode == 7, done.stderr
     kept = [
         each["rule"] for each in json.loads(done.stdout)["results"] if each["outcome"] == "passed"
     ]
