@@ -21,7 +21,7 @@ behind them.
 
 A declared guarantee that could not be verified is not a success: the command exits with status 7, and the
 pytest class fails. To accept it, name the guarantee with `--waive` or in the class attribute `waive`. A rule
-that fails cannot be waived. `--quick` runs a few rules for a first verdict, and verifies no guarantee.
+that fails cannot be waived. `--quick` and `--only` leave rules out, so they exit with status 7 at best.
 
 Terms used below:
 
@@ -50,8 +50,10 @@ _INTRODUCTIONS = {
         "was created. POSIX does not promise that, but ext4, XFS and Btrfs do it, and LevelDB "
         "relies on it for each new log. A rename or a new directory always needs a sync of the "
         "parent directory.\n\n"
-        "The largest workload writes about 5 MB, or 21 MB with `--thorough`. Work that an engine "
-        "defers until there is more data is covered only if you lower that threshold for the test."
+        "The largest workload writes about 5 MB in a dozen commits, or 21 MB with `--thorough`. Work "
+        "that an engine defers until there is more data, or more commits, is covered only if you "
+        "lower that threshold for the test. Tracing slows a store down, so one that skips a sync "
+        "soon after the last one may pass too."
     ),
     Guarantee.SYNC_FAILURE_SAFE: (
         "After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean. "

@@ -40,7 +40,7 @@ CAUGHT_BY = {
     ),
     "acks-full": (
         "ERR-04",
-        "error=ENOSPC:when=2: expected step 9, observed the state of step 8",
+        "(journal) failed with ENOSPC: expected step 9, observed the state of step 8",
     ),
     "admits-all": ("IDENT-01", "a store that was in use: expected StorageLocked, observed opened"),
     "buffers": ("READ-06", "a log lacks the last vote, truncation or other change"),
@@ -81,10 +81,13 @@ CAUGHT_BY = {
     ),
     "shares-rows": ("KILL-01", "the log's record knows no such term there"),
     "splits-batches": ("POWER-03", "was acknowledged, but observed a storage error: CorruptEntry"),
-    "swallows-errors": ("ERR-01", "error=EIO:when=2: expected StoragePoisoned, observed ack 9"),
+    "swallows-errors": (
+        "ERR-01",
+        "(journal) failed with EIO: expected StoragePoisoned, observed ack 9",
+    ),
     "swallows-writes": (
         "ERR-03",
-        "error=EIO:when=2: expected step 9, observed the state of step 8",
+        "(journal) failed with EIO: expected step 9, observed the state of step 8",
     ),
     "syncs-as-it-lies": (
         "ERR-02",
@@ -96,13 +99,16 @@ CAUGHT_BY = {
     ),
     "tidies-quietly": (
         "ERR-10",
-        "after fsync:error=EIO:when=1: expected StoragePoisoned, observed ack 9",
+        "failed with EIO: expected StoragePoisoned, observed ack 9",
     ),
     "tidies-up": (
         "FORK-01",
         "after a forked child exited and its parent was killed: expected step 24",
     ),
-    "tries-again": ("ERR-01", "error=EIO:when=2: expected StoragePoisoned, observed ack 9"),
+    "tries-again": (
+        "ERR-01",
+        "(journal) failed with EIO: expected StoragePoisoned, observed ack 9",
+    ),
     "truncates-lazily": (
         "POWER-01",
         "was acknowledged after pwrite64(journal) without a completed sync",
@@ -203,7 +209,7 @@ def run_by_id(scheme: str, id_: str, seed: int = 0) -> RuleResult:
 
 def skip_without_strace(id_: str) -> None:
     """Skip the test if the rule needs strace and strace is unavailable."""
-    if id_.startswith(("POWER", "CREATE", "BATCH-05", "ERR-0", "ERR-10", "KILL-03")):
+    if id_.startswith(("POWER", "CREATE", "BATCH-05", "ERR-0", "ERR-1", "KILL-03")):
         try:
             require_strace()
         except NotVerifiable as reason:

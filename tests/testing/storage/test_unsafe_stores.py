@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from functools import cache
+from pathlib import Path
 from typing import Any, Final
 
 import pytest
@@ -31,6 +32,8 @@ CAUGHT_BY: Final[dict[type[Any], tuple[str, str]]] = {
     stores.SyncsOnlyWhenNew: ("POWER-01", r"step 9 was acknowledged after write\(log\) without"),
     stores.DeletesWithoutSync: ("POWER-01", r"step 10 was acknowledged after write\(log\) without"),
     stores.RetriesSync: ("ERR-01", r"expected StoragePoisoned, observed ack 9"),
+    stores.HidesTheCause: ("ERR-01", r"fsync\(log\) failed with EIO: .* still trusts"),
+    stores.TakesFailedSyncForFullDisk: ("ERR-11", r"fsync\(log\) failed with ENOSPC.*power lost"),
     stores.CompressesAndNeverFrees: ("SPACE-01", r"were pruned, the files take \d+ MiB"),
     stores.CreatesInPlace: ("CREATE-01", r"the store was new, but .*unknown format"),
     stores.SqliteOff: ("POWER-01", r"step 1 was acknowledged after .*store-wal.* without"),
@@ -68,8 +71,20 @@ def test_unsafe_store_fails_intended_rule(store: type[Any]) -> None:
         (stores.CreatesInPlace, "POWER-03"),
         (stores.SqliteWal, "POWER-01"),
         (stores.SqliteWal, "ERR-01"),
+        (stores.SqliteWal, "ERR-11"),
     ],
 )
 def test_store_that_syncs_passes_power_rule(store: type[Any], id_: str) -> None:
     result = run(store, id_)
     assert result.outcome is RuleOutcome.PASSED, result.detail
+
+
+def test_store_with_files_outside_its_directory_is_not_verified(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    skip_without_strace("POWER")
+    monkeypatch.setenv("BLOB_DIR", str(tmp_path))
+    rule = next(each for each in rules() if each.id == "POWER-01")
+    result = run_rule(rule, BackendUnderTest.for_class(stores.SpillsElsewhere))
+    assert result.outcome is RuleOutcome.NOT_VERIFIED, result.detail
+    assert f"the store writes to {tmp_path}" in result.detail

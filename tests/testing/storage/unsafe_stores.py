@@ -6,6 +6,7 @@ when it opens. Most faults stay hidden until an entry, a batch or the store cros
 
 from __future__ import annotations
 
+import errno
 import os
 import pickle
 import sqlite3
@@ -18,6 +19,7 @@ from typing import Any, Final
 from uuid import uuid4
 
 from mosaik._util.fs import make_directory, sync_directory
+from mosaik.errors import StorageFull
 from mosaik.storage import Batch
 
 KIB: Final = 1 << 10
@@ -237,6 +239,40 @@ class RetriesSync(Journal):
         with suppress(OSError):
             return append(self.log, b"", sync=sync)
         return append(self.log, b"", sync=sync)
+
+
+class HidesTheCause(Journal):
+    """A binding that reports only a status code, after its engine has rolled the batch back."""
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        size = self.log.stat().st_size
+        with suppress(OSError):
+            return super().commit(delete, rows, sync=sync)
+        os.truncate(self.log, size)
+        raise RuntimeError("commit failed with status -2")
+
+
+class TakesFailedSyncForFullDisk(Journal):
+    """NFS reports a full disk only at the sync. Here that counts as a write that changed nothing."""
+
+    def write(self, batch: Batch[Any]) -> None:
+        try:
+            super().write(batch)
+        except OSError as error:
+            if error.errno == errno.ENOSPC:
+                raise StorageFull("no space") from error
+            raise
+
+
+class SpillsElsewhere(Journal):
+    """ZODB's `blob_dir`: large values go to a directory of their own, and are never synced."""
+
+    def save(self, data: bytes) -> Any:
+        if len(data) <= 32 * KIB:
+            return data
+        path = Path(os.environ["BLOB_DIR"], uuid4().hex)
+        append(path, data, sync=False)
+        return path, 0, len(data)
 
 
 class CompressesAndNeverFrees(Journal):

@@ -111,9 +111,9 @@ def inject_faults(
         worker, directory, before = prepare_writer(context, NotApplicable)
         with trace_syscalls(worker, fault, content=not large) as faulted:
             reply = _run_step(context, worker, large=large)
-        if not any(call.is_injected for call in faulted):
+        if (hit := next((call for call in faulted if call.is_injected), None)) is None:
             raise NotVerifiable(f"the fault {fault} was never triggered")
-        yield FaultedCommit(worker, reply, directory, before, faulted, fault)
+        yield FaultedCommit(worker, reply, directory, before, faulted, f"{hit} failed with {error}")
         worker.close()
 
 

@@ -6,6 +6,7 @@ import resource
 from itertools import count
 from typing import Final
 
+from mosaik.storage import Capability
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import write_tree
@@ -42,7 +43,9 @@ def _kill_and_expect(context: RuleContext, commit: FaultedCommit, minimum: int) 
     expect_stored(context, commit.directory, minimum, STEP, f"after {commit.fault}")
 
 
-def _require_poisoned_commit(context: RuleContext, commit: FaultedCommit) -> None:
+def _require_poisoned_commit(
+    context: RuleContext, commit: FaultedCommit, *, untrusted: bool = False
+) -> None:
     """Check that the commit poisoned the store, and that its batch is wholly present or absent."""
     if not commit.reply.startswith(f"failed {STEP} StoragePoisoned"):
         raise RuleViolation(
@@ -54,16 +57,28 @@ def _require_poisoned_commit(context: RuleContext, commit: FaultedCommit) -> Non
         raise RuleViolation(
             f"after {commit.fault}: the poisoned store still serves reads: {observed}"
         )
+    if untrusted:  # In the same process: the fault may have hit the record of the failure, too.
+        commit.worker.request("close")
+        commit.worker.open(commit.directory)
+        if not any(commit.directory.rglob("*.sync-failure")):
+            raise RuleViolation(
+                f"after {commit.fault}: mosaik took the error for a harmless one, and still trusts "
+                f"the store\nMissing: raise OSError(errno.EIO) from the driver's error"
+            )
     _kill_and_expect(context, commit, STEP - 1)
 
 
 @rule("ERR-01", Guarantee.POWER_SAFE)
 def sync_fails(context: RuleContext) -> None:
     """A failed sync poisons the store: neither that batch nor any later one is acknowledged. After
-    reopening, the batch is wholly present or wholly absent.
+    reopening, the batch is wholly present or wholly absent, and a store that does not declare
+    `sync-failure-safe` is untrusted.
     """
+    declared = context.backend.describe().capabilities
+    is_fragile = Capability.POWER_SAFE in declared and Capability.SYNC_FAILURE_SAFE not in declared
     for commit in inject_faults(context, FAILING_SYNCS, "EIO"):
-        _require_poisoned_commit(context, commit)
+        hit_store = "watermark" not in commit.fault
+        _require_poisoned_commit(context, commit, untrusted=is_fragile and hit_store)
 
 
 @rule("ERR-10", Guarantee.SYNC_FAILURE_SAFE)
@@ -138,6 +153,23 @@ def disk_full(context: RuleContext) -> None:
                 f"{commit.reply}"
             )
         _kill_and_expect(context, commit, STEP)
+
+
+@rule("ERR-11", Guarantee.POWER_SAFE)
+def disk_full_at_sync(context: RuleContext) -> None:
+    """If only the sync finds the disk full, as on NFS or a thin volume, the store is poisoned, or the
+    batch survives a power failure once a retry has been acknowledged.
+    """
+    for commit in inject_faults(context, FAILING_SYNCS, "ENOSPC"):
+        if commit.reply.startswith(f"failed {STEP} StoragePoisoned"):
+            continue
+        with trace_syscalls(commit.worker) as retry:
+            if commit.reply != f"ack {STEP}":
+                commit.worker.run(context.seed, STEP, 1)
+            served = commit.worker.read(context.seed, STEP, commit.directory)
+            commit.worker.kill()
+        end = commit.replay().add_calls(retry).disk.add_crash_point("the next commit")
+        check_power_loss(context, commit, [end], served, STEP)
 
 
 @rule("ERR-05", Guarantee.KILL_SAFE)

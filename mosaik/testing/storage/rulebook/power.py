@@ -93,6 +93,7 @@ def record(context: RuleContext, *, heavy: bool = False) -> Recording:
             worker.call("close")  # A background compaction must not change the files any more.
         on_disk = read_tree(directory)
         worker.kill()
+    _require_contained(calls, directory)
     disk = SyscallReplay(directory).add_process(calls).disk
     end = disk.add_crash_point("the end of the run")
     modelled = end.tree({change.number for change in [*end.unsynced, *end.never_synced]})
@@ -102,6 +103,15 @@ def record(context: RuleContext, *, heavy: bool = False) -> Recording:
     }:
         raise NotVerifiable("the store changes its files in ways that cannot be traced")
     return Recording(directory, calls, disk, store_ids, seed, steps)
+
+
+def _require_contained(calls: Sequence[Syscall], directory: Path) -> None:
+    """Refuse a store that keeps a file elsewhere, where no simulated power failure would reach it."""
+    opened = {call.opened.path for call in calls if call.opened}
+    written = {call.descriptors[0].path for call in calls if call.name in WRITES}
+    for path in map(Path, sorted(opened & written)):
+        if not path.is_relative_to(directory) and path.is_file():
+            raise NotVerifiable(f"the store writes to {path}; keep all of its files in {{dir}}")
 
 
 @rule("POWER-01", Guarantee.POWER_SAFE)
