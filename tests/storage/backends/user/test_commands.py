@@ -111,7 +111,7 @@ async def test_commands_omit_timers_and_voids_and_include_those_with_a_key(tmp_p
         group = builder.with_state_machine(Alarm()).with_log_storage(Untyped()).join()
         await group.when().online()
         await group.execute(Alarm.set(), idempotency_key="once")
-        while not await group.query(Alarm.count()):  # noqa: ASYNC110
+        while not await group.query(Alarm.count()):
             await asyncio.sleep(0.01)
         with suppress(CommandFailed):
             await group.execute(Alarm.crash())
