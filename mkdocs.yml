@@ -94,6 +94,7 @@ nav:
       - reference/metrics.md
       - reference/storage-backends.md
       - reference/storage-rules.md
+      - reference/storage-engines.md
       - reference/store-format.md
       - reference/network.md
       - reference/compatibility.md
