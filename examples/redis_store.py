@@ -6,10 +6,12 @@ The server needs `appendonly yes` and `appendfsync always`. "Write a log store" 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, cast
 from urllib.parse import urlsplit
 
 import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 from mosaik.errors import StorageLocked
 from mosaik.storage import Batch
@@ -29,20 +31,23 @@ class RedisStore:
     durable = True
 
     def __init__(self, url: str) -> None:
-        parts = urlsplit(url)
-        self.address, self.name = f"redis://{parts.netloc}", parts.path.strip("/")
+        self.url = urlsplit(url)
+        self.name = self.url.path.strip("/")
         self.log_key, self.state_key = f"{self.name}:log", f"{self.name}:state"
 
     def open(self) -> None:
         # No retries: after a lost reply, only mosaik can decide what to write next.
-        self.db: Any = redis.Redis(
-            **redis.connection.parse_url(self.address),
+        client = redis.Redis(
+            host=self.url.hostname or "localhost",
+            port=self.url.port or 6379,
+            password=self.url.password,
             client_name=self.name,
             socket_timeout=10,
-            retry=None,
+            retry=Retry(NoBackoff(), 0),
         )
+        self.db = cast("Any", client)  # its methods are typed for both blocking and async use
         # The connection's name is the lock, so a killed node releases it.
-        if [client["name"] for client in self.db.client_list()].count(self.name) > 1:
+        if [each["name"] for each in self.db.client_list()].count(self.name) > 1:
             self.db.close()
             raise StorageLocked(f"another client is connected as {self.name}")
 
