@@ -203,5 +203,5 @@ class BackendInContainer(BackendUnderTest):
             with suppress(StorageUnavailable):
                 self.describe()
                 break
-            time.sleep(0.1)
+            time.sleep(0.1)  # Docker cannot tell when the server is ready.
         return True

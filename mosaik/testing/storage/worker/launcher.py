@@ -88,7 +88,7 @@ class Launcher:
         while server and server.poll() is None and time.monotonic() < deadline:
             with suppress(StorageUnavailable):
                 return open_storage(place.url, peer=peer, data_dir=data_dir)
-            time.sleep(_POLL_INTERVAL)
+            time.sleep(_POLL_INTERVAL)  # Only a retry shows that it has recovered.
         return open_storage(place.url, peer=peer, data_dir=data_dir)
 
     def _start(self, place: Place) -> None:
@@ -119,7 +119,7 @@ class Launcher:
                         f"the server did not listen on port {place.port}; its output ends with "
                         f"{output.read().decode(errors='replace').strip()!r}"
                     )
-                time.sleep(_POLL_INTERVAL)
+                time.sleep(_POLL_INTERVAL)  # Nothing signals that a port has opened.
 
     def stop(self, directory: str | None = None, how: int = signal.SIGTERM) -> None:
         """Stop the server for a directory, or all servers, with the signal `how`."""
