@@ -201,7 +201,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         Args:
             command: A command of this machine, such as ``Jobs.expire(job)``. It is encoded at once,
                 with its dicts and sets sorted.
-            after: The delay in seconds of log time. Zero or less means as soon as possible.
+            after: The delay in seconds of log time, up to 1e10. Zero or less means as soon as possible.
             key: The timer's name, of up to 1,024 characters. It replaces a timer with that key.
 
         Raises:

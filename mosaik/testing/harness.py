@@ -76,7 +76,7 @@ class MachineHarness(Generic[C, Q, R]):
     @overload
     def execute(self, command: C) -> R: ...
     def execute(self, command: Any) -> Any:
-        """Apply a command and return its result. An exception that would stop a node is raised as is.
+        """Apply a command and return its result. An exception that would fail it is raised as is.
 
         Raises:
             Rejected: The machine refused the command.
@@ -98,8 +98,8 @@ class MachineHarness(Generic[C, Q, R]):
             (result,) = self.machine.apply_batch([(self._decode(payload), context)])
         except Exception as error:  # Application code may raise anything.
             error.add_note(
-                f"In a group, {preview(command)} would stop every node. To refuse a command, "
-                "raise mosaik.Rejected."
+                f"In a group, {preview(command)} would raise CommandFailed and make every node rebuild "
+                "its state, or stop a node that cannot. To refuse a command, raise mosaik.Rejected."
             )
             raise
         if isinstance(result, Rejected):

@@ -307,7 +307,7 @@ def test_request_of_the_wrong_kind_is_refused_with_the_remedy(
         getattr(MachineHarness(Seats), method)(request_)
 
 
-def test_harness_notes_that_an_exception_in_a_command_would_stop_the_group() -> None:
+def test_harness_notes_that_an_exception_in_a_command_would_fail_it() -> None:
     with pytest.raises(KeyError) as raised:
         MachineHarness(Seats).execute(Seats.add("A1", extra="meal"))
-    assert "would stop every node" in raised.value.__notes__[0]
+    assert "would raise CommandFailed" in raised.value.__notes__[0]

@@ -205,7 +205,8 @@ def command(method: Any = None, /, *, name: str | None = None, since: int = 1) -
     """Declare a method of a `Machine` as a command, which every member applies in log order.
 
     The method must be deterministic, and its arguments and result must be annotated. It refuses a
-    command by raising `Rejected` before it changes any state. Any other exception stops the node.
+    command by raising `Rejected` before it changes any state. Any other exception is a bug, and
+    the caller gets `CommandFailed`.
 
     Args:
         method: The method, when the decorator is used without arguments.
