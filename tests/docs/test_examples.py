@@ -19,8 +19,12 @@ from tests.docs.pages import ROOT
 @pytest.mark.timeout(340)
 @pytest.mark.parametrize(
     ("example", "modules"),
-    [("replicated-sqlite", []), ("reservations", ["fastapi", "uvicorn", "httpx"])],
-    ids=["replicated-sqlite", "reservations"],
+    [
+        ("replicated-sqlite", []),
+        ("reservations", ["fastapi", "uvicorn", "httpx"]),
+        ("job-queue", ["fastapi", "uvicorn", "httpx", "celery", "redis"]),
+    ],
+    ids=["replicated-sqlite", "reservations", "job-queue"],
 )
 def test_example_passes_its_tests(tmp_path: Path, example: str, modules: list[str]) -> None:
     for module in modules:
@@ -41,3 +45,5 @@ def test_example_passes_its_tests(tmp_path: Path, example: str, modules: list[st
             with suppress(ProcessLookupError):  # After a timeout, its nodes are still running.
                 os.killpg(process.pid, signal.SIGKILL)
     assert process.returncode == 0, output
+    if skipped := [line for line in output.splitlines() if line.startswith("SKIPPED")]:
+        pytest.skip("; ".join(skipped))

@@ -1,0 +1,71 @@
+"""The web front. It keeps no state, so any number of copies can run."""
+
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from typing import Annotated
+
+from fastapi import BackgroundTasks, FastAPI, Header, HTTPException, Request
+from fastapi.responses import JSONResponse
+from jobs import Channel, Job, Jobs
+from pydantic import BaseModel, Field
+from worker import drain
+
+from mosaik import Client, CommandFailed, IdempotencyConflict, MosaikError
+from mosaik.errors import CodecError
+
+client = Client.from_config("mosaik.toml", machine=Jobs())
+
+
+@asynccontextmanager
+async def lifespan(_: FastAPI) -> AsyncGenerator[None]:
+    """Connect at startup, so that a wrong address or key shows at once."""
+    async with client:
+        yield
+
+
+app = FastAPI(title="Job queue", lifespan=lifespan)
+
+
+class Notification(BaseModel, extra="forbid"):
+    """The body of `POST /jobs`."""
+
+    channel: Channel
+    text: str = Field(max_length=1000)
+    priority: int = Field(default=0, ge=0, le=9)
+
+
+@app.exception_handler(MosaikError)
+async def error_response(_: Request, error: MosaikError) -> JSONResponse:
+    """After a 503, the caller repeats its request with the same key, whatever became of the first."""
+    match error:
+        case IdempotencyConflict():
+            status = 409
+        case CodecError():  # such as an id beyond 64 bits
+            status = 422
+        case CommandFailed():  # a bug in the machine, which a repeat would meet again
+            status = 500
+        case _:
+            status = 503
+    return JSONResponse({"detail": str(error)}, status)
+
+
+@app.post("/jobs", status_code=202)
+async def submit(
+    body: Notification,
+    idempotency_key: Annotated[str, Header(min_length=1, max_length=200)],
+    background: BackgroundTasks,
+) -> dict[str, int]:
+    """Add a job. A repeat with the same `Idempotency-Key` header adds none, and gets the same id."""
+    command = Jobs.submit(body.channel, body.text, body.priority)
+    applied = await client.execute(command, idempotency_key=idempotency_key)
+    background.add_task(drain.delay)  # After the response: the job is safe even if Redis is down.
+    return {"id": applied.result}
+
+
+@app.get("/jobs/{job_id}")
+async def read(job_id: int) -> Job:
+    """Return a job. One that has ended is kept for a day."""
+    job = await client.query(Jobs.job(job_id))
+    if job is None:
+        raise HTTPException(404, f"there is no job {job_id}")
+    return job
