@@ -138,8 +138,10 @@ class MemberSearch(Generic[C]):
                 found.result().link.close(CloseReason.SUCCESS, "the client was closed")
             raise
         finally:
-            for each in (*redials, stopped, found):
-                each.cancel()
+            for redial in redials:
+                redial.cancel()
+            stopped.cancel()
+            found.cancel()
         return None if found.cancelled() else found.result()
 
     async def _visit(

@@ -18,6 +18,7 @@ from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.status.build import build_report
 from mosaik.machines import KeyValue
 from tests.coordination.cluster import Cluster, simulated
+from tests.simulation.checks.key_value import HISTORY_EVENTS
 from tests.simulation.world import client as client_module
 from tests.simulation.world.client import SimClient
 from tests.simulation.world.node import SimNode
@@ -40,7 +41,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     config = ConsensusConfig(bootstrap_expect=3, bootstrap_delay=0.5)
     monkeypatch.setattr(SimNode, "_consensus_config", Mock(return_value=config))
     monkeypatch.setattr(client_module, "_TIMEOUT", 10.0)
-    with simulated(lambda: KeyValue(history_events=client_module.HISTORY_EVENTS)) as cluster:
+    with simulated(lambda: KeyValue(history_events=HISTORY_EVENTS)) as cluster:
         yield cluster
 
 

@@ -100,4 +100,6 @@ def test_failed_assertion_gets_a_note_with_the_diverging_entry(tmp_path: Path) -
     done = run(tmp_path, "-k", "survive_a_killed_leader")
     assert done.returncode == 1, done.stdout
     assert re.search(r"^E +assert \d+ == 70$", done.stdout, re.MULTILINE)
-    assert re.search(r"^E +the replicas diverge at entry \d+, Bank.pay\(", done.stdout, re.MULTILINE)
+    assert re.search(
+        r"^E +the replicas diverge at entry \d+, Bank.pay\(", done.stdout, re.MULTILINE
+    )

@@ -71,11 +71,11 @@ class Schedule:
         self.staged: Final[dict[str, Timer | None]] = {}
         self._bytes = self._staged_bytes = 0
 
-    def start(self, key: str, command: bytes, now_ms: int, after: float) -> None:
+    def start(self, key: object, command: bytes, now_ms: int, after: object) -> None:
         """Stage a timer. Raise `ConfigError` if it exceeds a limit."""
-        if not isinstance(key, str) or len(key) > _MAX_KEY:  # pyright: ignore[reportUnnecessaryIsInstance]  # untyped callers
+        if not isinstance(key, str) or len(key) > _MAX_KEY:
             raise ConfigError(f"key must be a str of up to {_MAX_KEY} characters, not {key!r:.100}")
-        if not isinstance(after, int | float) or not abs(after) <= _MAX_DELAY:  # pyright: ignore[reportUnnecessaryIsInstance]  # as above
+        if not isinstance(after, int | float) or not abs(after) <= _MAX_DELAY:
             raise ConfigError(f"after must be seconds up to {_MAX_DELAY:g}, not {after!r:.100}")
         key = key.encode().decode()  # A subclass of str may not survive a snapshot.
         # At least a millisecond, so that a new timer never precedes one that is already due.

@@ -52,7 +52,7 @@ def check_machine(
         raise ConfigError(
             f"check_machine needs {error.name}; to add it: pip install 'mosaik-raft[testing]'"
         ) from error
-    if not callable(factory) or not isinstance(factory(), Machine):  # pyright: ignore[reportUnnecessaryIsInstance]  # untyped callers
+    if not isinstance(factory() if callable(factory) else None, Machine):
         raise ConfigError(
             f"check_machine takes the class of a Machine or a function that creates one, not {factory!r}"
         )

@@ -73,7 +73,7 @@ async def test_calls_take_typed_arguments_and_print_json(run: Run) -> None:
     assert await run("execute", "buy", '{"order": {"count": 3}, "price": 0.1}') == '"0.3"\n'
     (order,) = json.loads(await run("query", "history"))
     assert order["count"] == 3
-    assert UUID(order["id"])
+    assert str(UUID(order["id"])) == order["id"]
     assert json.loads(await run("query", "grid")) == "{(1, 2): 'a'}"
 
 

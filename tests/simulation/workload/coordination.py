@@ -193,6 +193,10 @@ class _ObservedClient:
     def _cluster(self) -> Any:
         return cluster_of(self._client)
 
+    @property
+    def node_name(self) -> str:
+        return self._client.node_name
+
     async def execute(self, command: Any, /) -> Applied[Any]:
         return await self._observe(command, self._client.execute(command))
 

@@ -42,7 +42,7 @@ CAUGHT_BY: Final[dict[type[Any], tuple[str, str]]] = {
 
 
 @cache
-def backend(store: type[Any]) -> BackendUnderTest:
+def backend(store: type) -> BackendUnderTest:
     """Return a backend that shares one fork server, which takes longer to start than most rules."""
     subject = BackendUnderTest.for_class(store)
     if store is not stores.Journal:
@@ -51,7 +51,7 @@ def backend(store: type[Any]) -> BackendUnderTest:
     return subject
 
 
-def run(store: type[Any], id_: str) -> RuleResult:
+def run(store: type, id_: str) -> RuleResult:
     skip_without_strace(id_)
     return run_rule(next(each for each in rules() if each.id == id_), backend(store))
 

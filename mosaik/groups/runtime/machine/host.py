@@ -173,9 +173,8 @@ class MachineHost:
         self._clock: LeaderClock | None = None
         self._loop: Final = asyncio.get_running_loop()
         internals = internals_of(machine)
-        self._alarm: Final = internals.schedule and Alarm(
-            internals.schedule, port.turns, self._propose
-        )
+        schedule = internals.schedule
+        self._alarm: Final = Alarm(schedule, port.turns, self._propose) if schedule else None
         internals.set_query_context(lambda: self.applier.context_at(self._log_time()))
 
     def _log_time(self) -> int:

@@ -61,9 +61,11 @@ async def replay(
     if applier.applied < known.start:  # The newest snapshot was unusable.
         end, known = known.end, Lookahead(progress.set)
         known.restart(applier.applied)
-        while known.search(source, end, min(end, _stored(port))) or known.end < end:
+        known.search(source, end, min(end, _stored(port)))
+        while known.end < end:
             await progress.wait()
             progress.clear()
+            known.search(source, end, min(end, _stored(port)))
     applier.voids = dict(known.voids)
     applier.attach(source)
     try:
