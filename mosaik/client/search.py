@@ -138,8 +138,8 @@ class MemberSearch(Generic[C]):
                 found.result().link.close(CloseReason.SUCCESS, "the client was closed")
             raise
         finally:
-            for redial in redials:
-                redial.cancel()
+            for task in redials:
+                task.cancel()
             stopped.cancel()
             found.cancel()
         return None if found.cancelled() else found.result()

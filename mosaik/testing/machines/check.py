@@ -52,7 +52,8 @@ def check_machine(
         raise ConfigError(
             f"check_machine needs {error.name}; to add it: pip install 'mosaik-raft[testing]'"
         ) from error
-    if not isinstance(factory() if callable(factory) else None, Machine):
+    given: object = factory
+    if not callable(given) or not isinstance(given(), Machine):
         raise ConfigError(
             f"check_machine takes the class of a Machine or a function that creates one, not {factory!r}"
         )
