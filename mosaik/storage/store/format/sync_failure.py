@@ -151,9 +151,11 @@ class SyncFailure:
         if not self.is_untrusted:
             return ""
         clear = f"delete {self.directory}" if self.directory else "restart the process"
+        # The URL of an instance without a path does not say where its data is.
+        source = "URL" if self._url.startswith("python://?") else quote(self._url)
         return (
             "Check the disk. Stop the node, but not its machine, move the log to a new store with "
-            f"`mosaik log copy {quote(self._url)} NEW_URL --data-dir DIR`, and start the node on that. "
+            f"`mosaik log copy {source} NEW_URL --data-dir DIR`, and start the node on that. "
             f"Only if the logged error was not a failure of the disk, {clear} instead"
         )
 
