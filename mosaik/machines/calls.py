@@ -69,3 +69,11 @@ def preview(command: object) -> str:
     brief = reprlib.Repr()
     brief.maxstring = brief.maxother = 200
     return f"{brief.repr(command):.200}"
+
+
+def text_of(error: BaseException | None) -> str:
+    """Return a bounded and encodable ``str`` of an application's exception, even if that raises."""
+    try:
+        return str(error)[:1000].encode(errors="replace").decode()
+    except Exception:  # noqa: BLE001 - `__str__` is application code
+        return "<str() raised an exception>"

@@ -28,7 +28,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import repeat
 from typing import Any, Final, Protocol
@@ -42,7 +42,7 @@ from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.session_table import SessionState, SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
-from mosaik.machines.calls import preview
+from mosaik.machines.calls import preview, text_of
 from mosaik.machines.declarations.schedule import FireTimer
 from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.machines.values.copying import detach
@@ -483,6 +483,8 @@ class _Executor:
         encoded: dict[int, bytes] | None = None,
     ) -> list[Any]:
         """Call the machine. ``encoded`` receives each result but the atoms, before it can be modified."""
+        if self._void is not None:
+            return [self._fail(commands[0], entries.times_ms[0], self._void, encoded)]
         decoded, at = self._decode(entries.first, commands), entries.first - self._first
         self.commands[at : at + len(decoded)] = decoded
         if self._version < self._code.version:
@@ -493,13 +495,6 @@ class _Executor:
                         return [refusal]
                     decoded = decoded[:count]
                     break
-        if self._void is not None:
-            schedule, failure = internals_of(self._machine).schedule, CommandFailed(self._void)
-            if schedule is not None and isinstance(decoded[0], FireTimer):
-                schedule.take(decoded[0], entries.times_ms[0])
-            if encoded is not None:
-                encoded[0] = self._sessions.codec.encode(failure)
-            return [failure]
         if self._one_by_one:
             return self._apply_each(entries, decoded, until, encoded)
         results = self._apply_many(list(zip(decoded, self._contexts(entries), strict=False)))
@@ -510,6 +505,21 @@ class _Executor:
                 (at, encode(it)) for at, it in enumerate(results) if type(it) not in ATOMS
             )
         return results
+
+    def _fail(
+        self, command: bytes, time_ms: int, message: str, encoded: dict[int, bytes] | None
+    ) -> CommandFailed:
+        """Return the result of a voided command, and use up its timer."""
+        with suppress(
+            CodecError
+        ):  # Corrected code may refuse the argument that caused the failure.
+            self.commands[0] = self._codec.decode(command)
+        schedule, failure = internals_of(self._machine).schedule, CommandFailed(message)
+        if schedule is not None and isinstance(self.commands[0], FireTimer):
+            schedule.take(self.commands[0], time_ms)
+        if encoded is not None:
+            encoded[0] = self._sessions.codec.encode(failure)
+        return failure
 
     def _decode(self, first: int, encoded: Sequence[bytes]) -> list[Any]:
         try:
@@ -601,8 +611,8 @@ class _Executor:
         )
         self.raised = ApplyError(
             f"{type(self._machine).__name__} raised {type(error).__name__} while it applied "
-            f"{where}: {error}.{command} {remedy}. Fix the machine on every node and restart "
-            "them. The log is intact.",
+            f"{where}: {text_of(error)}.{command} {remedy}. Fix the machine on every node and "
+            "restart them. The log is intact.",
             index=first,
         )
         return self.raised

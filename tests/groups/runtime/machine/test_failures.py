@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
 from unittest.mock import Mock
@@ -74,6 +75,26 @@ class Gated(Ledger):
         super().restore(chunks)
         if self.gates:
             self.gates.pop()()
+
+
+@dataclass
+class Divisor:
+    value: int
+    least: ClassVar[int] = 0
+
+    def __post_init__(self) -> None:
+        if self.value < self.least:
+            raise ValueError("too small")
+
+
+class Awkward(Ledger):
+    @command
+    def divide_by(self, divisor: Divisor) -> int:
+        return self.divide(divisor.value)
+
+    @command
+    def raise_unprintable(self) -> None:
+        raise KeyError(10**5000)
 
 
 async def fails(call: Any) -> None:
@@ -208,6 +229,23 @@ async def test_retry_with_the_key_of_a_failed_command_fails_alike_even_with_fixe
             if isinstance(machine, Fixed):
                 await group.snapshot()
             assert await client.query(Ledger.all()) == []
+
+
+async def test_exception_that_cannot_be_printed_fails_only_its_command(tmp_path: Path) -> None:
+    async with running(tmp_path, Awkward()) as group:
+        with pytest.raises(CommandFailed, match=r"^KeyError: "):
+            await group.execute(Awkward.raise_unprintable())
+
+
+async def test_restart_with_code_that_cannot_decode_a_failed_command_skips_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running(tmp_path, Awkward()) as group:
+        await fails(group.execute(Awkward.divide_by(Divisor(0))))
+        await group.execute(Awkward.divide_by(Divisor(1)))
+    monkeypatch.setattr(Divisor, "least", 1)
+    async with running(tmp_path, Awkward()) as group:
+        assert await group.query(Ledger.all()) == [1]
 
 
 async def test_restart_with_broken_code_stops_the_node(tmp_path: Path) -> None:

@@ -24,13 +24,11 @@ from mosaik.groups.runtime.machine.failures.judge import Judge
 from mosaik.groups.runtime.machine.failures.lookahead import Lookahead
 from mosaik.groups.runtime.machine.failures.rebuild import can_rebuild
 from mosaik.groups.runtime.port import CorePort
+from mosaik.machines.calls import text_of
 from mosaik.primitives.ids import short
 from mosaik.primitives.membership import Replica
 
 log = logging.getLogger("mosaik.groups")
-
-#: The most characters of an exception's text that a verdict holds.
-_MAX_MESSAGE: Final = 1000
 
 
 class Failure:
@@ -39,8 +37,7 @@ class Failure:
     def __init__(self, error: ApplyError, overdue_at: float) -> None:
         self.error: Final = error
         self.index: Final = error.index
-        text = f"{type(error.__cause__).__name__}: {error.__cause__}"
-        self.message: Final = text[:_MAX_MESSAGE].encode(errors="replace").decode()
+        self.message: Final = f"{type(error.__cause__).__name__}: {text_of(error.__cause__)}"
         self.overdue_at: Final = overdue_at
         self.is_overdue = False
         #: The last report of it on each bond.
