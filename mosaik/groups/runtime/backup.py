@@ -1,7 +1,8 @@
 """Online backup of a running group.
 
-A backup holds the log up to the commit index at its start. That prefix never changes, so it can be
-read in slices on the store's thread, between the node's writes, and still be consistent.
+A backup holds the log up to an applied index that covers the commit index at its start. That prefix never
+changes, so it can be read in slices on the store's thread, between the node's writes, and still be
+consistent. It holds no failed command without its verdict, which would stop the restored node or succeed.
 
 If the node has a snapshot, the backup holds the newest one and the entries after it. Both are pinned
 while they are read. A pin holds back only a bounded amount of log, so a very slow backup fails.
@@ -18,6 +19,7 @@ import msgspec
 from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.open import OpenedLog
+from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.storage.backup import (
     SNAPSHOT_ERRORS,
@@ -46,20 +48,31 @@ async def _wait_for_catch_up(running: RunningGroup) -> None:
         ) from None
 
 
+async def _wait_for_end(running: RunningGroup) -> int:
+    """Return the index at which a backup can end. Under a stream of failures, it is that of a snapshot."""
+    applier, manager = running.host.applier, running.snapshots
+    await _wait_for_catch_up(running)
+    wanted = applier.applied
+    while running.host.failures.lookahead.last_verdict > applier.applied:
+        valid = manager.inventory.valid if manager.inventory is not None else ()
+        if (newest := max(map(index_of, valid), default=0)) >= wanted:
+            return newest
+        manager.want(wanted)
+        await _wait_for_catch_up(running)
+    return applier.applied
+
+
 async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of a backup of the committed log, or of the whole log if the cluster is lost."""
     if running.store is None:
         raise running.store_unavailable()
-    lost = running.view is not None and running.view.lost
-    if not lost:  # A lost cluster has no leader to confirm the commit index.
-        await _wait_for_catch_up(running)
-    opened, view = running.opened, running.view
-    if opened is None or view is None:
+    if running.view is not None and running.view.lost:  # No leader can confirm the commit index.
+        committed = running.view.last_index
+    else:
+        committed = await _wait_for_end(running)
+    opened = running.opened
+    if opened is None or running.view is None:
         raise running.store_unavailable()
-    # After the store was reopened, the core's commit index may lag behind the applied index.
-    committed = (
-        view.last_index if lost else max(view.applicable_index, running.host.applier.applied)
-    )
     head = BackupHeader.now(opened.describe().url, bytes(running.node.peer), hot=True)
     manager = running.snapshots
     inventory = manager.inventory

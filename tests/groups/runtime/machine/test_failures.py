@@ -24,9 +24,12 @@ from mosaik import (
     command,
     query,
 )
+from mosaik.admin.restore import restore_store
 from mosaik.coordination import watch
+from mosaik.groups.runtime import backup
 from mosaik.groups.runtime.machine.failures.rule import Evidence, blockers
 from mosaik.primitives.membership import Member, Replica, Role
+from mosaik.storage.backup import check_backup
 from mosaik.testing import Cluster, assert_replicas_agree
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
 from tests.groups.runtime.snapshots import harness
@@ -245,6 +248,29 @@ async def test_restart_with_code_that_cannot_decode_a_failed_command_skips_it(
         await group.execute(Awkward.divide_by(Divisor(1)))
     monkeypatch.setattr(Divisor, "least", 1)
     async with running(tmp_path, Awkward()) as group:
+        assert await group.query(Ledger.all()) == [1]
+
+
+@pytest.mark.parametrize("order", [(1, 0), (0, 1, 0)], ids=["undecided", "verdict ahead"])
+async def test_backup_between_a_command_and_its_verdict_restores_without_the_command(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, order: tuple[int, ...]
+) -> None:
+    async with running(tmp_path / "old", Ledger(), enabled=False) as group:
+        catch_up, calls = backup._wait_for_catch_up, [Ledger.divide(by) for by in order]
+
+        async def catch_up_to_first_success(_: object) -> None:
+            monkeypatch.setattr(backup, "_wait_for_catch_up", catch_up)
+            batch = [group.execute(each, idempotency_key=str(n)) for n, each in enumerate(calls)]
+            asyncio.gather(*batch, return_exceptions=True)
+            await batch[-2]
+
+        monkeypatch.setattr(backup, "_wait_for_catch_up", catch_up_to_first_success)
+        await group.backup(file := tmp_path / "backup")
+        assert await harness.pruned_index(group) == 0
+    restore_store(
+        file, check_backup(file), "sqlite", data_dir=tmp_path / "new", new_clusters=[group.id]
+    )
+    async with running(tmp_path / "new", Fixed()) as group:
         assert await group.query(Ledger.all()) == [1]
 
 

@@ -27,11 +27,12 @@ class Lookahead:
     """What the entries after ``start``, up to ``end``, say about the commands after ``start``.
 
     ``voids`` has the message of each voided command, and ``members`` the members of each configuration,
-    by index. ``on_read`` is called when a read from the store has advanced the search.
+    by index. ``last_verdict`` is the index of the newest ``VOID`` entry found. ``on_read`` is called when a
+    read from the store has advanced the search.
     """
 
     def __init__(self, on_read: Callable[[], None]) -> None:
-        self.start = self.end = 0
+        self.start = self.end = self.last_verdict = 0
         self.voids: Final[dict[int, str]] = {}
         self.members: Final[dict[int, tuple[Member, ...]]] = {}
         self._on_read = on_read
@@ -49,6 +50,7 @@ class Lookahead:
     def restart(self, index: int) -> None:
         """Search again after ``index``."""
         self.start, self.end, self._read = index, index, None
+        self.last_verdict = 0
         self.voids.clear()
         self.members.clear()
 
@@ -82,6 +84,7 @@ class Lookahead:
         for run in runs_of(entries):
             self.end = run.last
             if run.kind is EntryKind.VOID:
+                self.last_verdict = run.last
                 for void in map(void_codec.decode, run.payloads):
                     if void.term == run.term:
                         self.voids.setdefault(void.command_index, void.message)
