@@ -283,7 +283,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             definition.schema,
             definition.result_type,
             definition.state.default_fingerprints,
-            definition.state.describe_types,
+            definition.describe_types,
             self.__events.history,
             schedule=self.__timers,
             set_query_context=partial(vars(self).__setitem__, "_Machine__query_context"),

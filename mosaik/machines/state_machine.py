@@ -127,8 +127,8 @@ class Internals(NamedTuple):
         state_defaults: Returns a fingerprint of each part of the state after `reset`, by its name.
             The log records them with each version. A node whose code gives a recorded name another
             fingerprint stops, because it would replay the log to another state.
-        state_types: Returns the classes that each part of the state may hold, by its path. The log
-            records them too. A node whose code no longer allows one of them stops.
+        state_types: Returns the classes that each part of the state may hold, by its path, and the
+            numbers of enum members. The log records them too. A node whose code drops one stops.
         event_history: The events that `Group.read_events` serves. They are part of the state. This
             and `leader_timers` are the same objects for the life of the machine.
         leader_timers: The timers for which the leader proposes commands.

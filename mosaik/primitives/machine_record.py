@@ -79,10 +79,15 @@ def describe_changed_default(
 def describe_changed_type(
     machine: str, types: Mapping[str, str], recorded: Iterable[tuple[str, str]]
 ) -> str:
-    """Describe a part of the state that may hold what its type no longer allows, or return ""."""
+    """Describe a narrowed type in the state or a renumbered "@Enum.MEMBER", or return ""."""
     for path, before in recorded:
         old, new = set(before.split(" | ")), set(types.get(path, "Any").split(" | "))
         if "Any" not in old | new and not old <= new:
+            if path.startswith("@"):
+                return (
+                    f"the value of {path[1:]} was changed from {before} to {types[path]}, so stored "
+                    "values would become other members. Restore it, and add new members at the end"
+                )
             return (
                 f"the type of {machine}.{path} was changed from {before} to {types[path]}, but the stored "
                 "values keep their type. Restore the type or declare a union of both, and convert the "

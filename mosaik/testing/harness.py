@@ -87,7 +87,7 @@ class MachineHarness(Generic[C, Q, R]):
         """
         (payload,) = self._codec.encode([command])
         self._codec.validate([command], [payload])
-        self._require_in_force(command)
+        self._require_in_force(self._decode(payload))  # It may hold the value of an enum member.
         self._index += 1
         context = self._context()
         if self.machine.supports_snapshots:

@@ -14,6 +14,7 @@ from collections.abc import (
     MutableSet,
 )
 from functools import cached_property, reduce
+from itertools import chain
 from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
@@ -30,7 +31,7 @@ from mosaik.machines.declarations.annotations import (
 from mosaik.machines.declarations.methods import NAME_FIELD, Method
 from mosaik.machines.declarations.schedule import FireTimer
 from mosaik.machines.declarations.state import Attribute, DeclaredState
-from mosaik.machines.values.classes import require_storable_state
+from mosaik.machines.values.classes import kinds_within, numbers_within, require_storable_state
 from mosaik.machines.values.sets import stable_set_type
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import is_too_deep
@@ -191,6 +192,17 @@ class Definition:
             if each.method.since <= version
             for path, shape in describe_schema(each.call_type, version).items()
         }
+
+    def describe_types(self) -> dict[str, str]:
+        """Return the kinds of values in each part of the state, and the numbers of all enum members."""
+        state = {name: each.of for name, each in self.state.attributes.items()}
+        handlers = (*self.commands.values(), *self.queries.values())
+        types = (*state.values(), self.command_type, *(each.result_type for each in handlers))
+        parts = [kinds_within(of, name, set()) for name, of in state.items()]
+        kinds: dict[str, set[str]] = {}
+        for path, kind in chain(*parts, *map(numbers_within, types)):
+            kinds.setdefault(path, set()).add(kind)
+        return {path: " | ".join(sorted(each)) for path, each in sorted(kinds.items())}
 
     def require_no_later_fields(self) -> None:
         """Raise `ConfigError` if an argument or a field within one is newer than the machine."""

@@ -31,7 +31,7 @@ from typing import Annotated, Any, Final, get_args, get_origin
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.declarations.annotations import bare
 from mosaik.machines.values.capture import Capture
-from mosaik.machines.values.classes import Classes, is_immutable, kinds_within
+from mosaik.machines.values.classes import Classes, is_immutable
 from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.guarded import GUARDED, guard
 from mosaik.machines.values.sets import stable_set_type
@@ -103,14 +103,6 @@ class DeclaredState:
     def default_fingerprints(self) -> dict[str, str]:
         """Return a short hash of each default, which is equal in every process."""
         return dict(sorted(self._fingerprints.items()))
-
-    def describe_types(self) -> dict[str, str]:
-        """Return the kinds of values that each part of the state may hold, joined by " | ", by its path."""
-        kinds: defaultdict[str, set[str]] = defaultdict(set)
-        for name, attribute in self.attributes.items():
-            for path, kind in kinds_within(attribute.of, name, set()):
-                kinds[path].add(kind)
-        return {path: " | ".join(sorted(each)) for path, each in sorted(kinds.items())}
 
     def reset(self, values: dict[str, Any]) -> None:
         values.update({name: each.initial() for name, each in self.attributes.items()})

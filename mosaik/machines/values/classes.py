@@ -76,6 +76,14 @@ def kinds_within(of: Any, path: str, seen: set[Any]) -> Iterable[tuple[str, str]
             seen.discard(repr(member))  # A record is described only once, which bounds the size.
 
 
+def numbers_within(of: Any) -> Iterable[tuple[str, str]]:
+    """Yield "@Enum.MEMBER" and the number of each member. `auto()` changes them when one is inserted."""
+    for _, _, cls in _classes_within(of):
+        for name, member in cls.__members__.items() if issubclass(cls, Enum) else ():
+            if type(member.value) is int:
+                yield f"@{_name_of(cls)}.{name}", str(member.value)
+
+
 def _kind(cls: Any) -> str:
     if not isinstance(cls, type) or cls is object or cls.__module__ == abc.__name__:
         return "Any"

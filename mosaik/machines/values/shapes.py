@@ -122,7 +122,15 @@ class _Member(Shape):
         return (value.name or "",), (value.value if type(value.value) in ATOMS else None,)
 
     def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
-        return self.cls[names[0]] if parts[0] is None else self.cls(parts[0])
+        if parts[0] is None:
+            return self.cls[names[0]]
+        named = self.cls.__members__.get(names[0])
+        if named is not None and named.value != parts[0]:  # The value may be another member's now.
+            raise ValueError(
+                f"{self.cls.__name__}.{names[0]} was saved as {parts[0]!r}, but is {named.value!r}; "
+                "give it its earlier value"
+            )
+        return self.cls(parts[0])
 
 
 class _NamedTuple(Shape):

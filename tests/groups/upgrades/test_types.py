@@ -226,3 +226,37 @@ def test_harness_refuses_a_narrower_state_type_and_accepts_a_wider_one() -> None
         (Any, int),
     ]:
         MachineHarness(holding(old)).restart(holding(new))
+
+
+def numbering(members: str, where: str) -> Any:
+    status: Any = enum.Enum("Status", members)  # It numbers them as `auto()` does.
+    held, taken, given = (status if where == it else int for it in ("state", "argument", "result"))
+
+    class Jobs(Machine, name="jobs"):
+        jobs: list[held] = []
+
+        @command
+        def finish(self, how: taken | None = None) -> given | None:
+            self.jobs.append(status.DONE)
+
+    return Jobs
+
+
+@pytest.mark.parametrize("where", ["state", "argument", "result"])
+def test_renumbered_member_of_an_enum_is_refused(where: str) -> None:
+    with pytest.raises(ConfigError, match=r"Status\.DONE was changed from 2 to 1"):
+        MachineHarness(numbering("NEW DONE", where)).restart(numbering("DONE NEW", where))
+    MachineHarness(numbering("NEW DONE", where)).restart(numbering("NEW FINISHED", where))
+
+
+def test_snapshot_is_not_restored_as_another_member_of_an_enum() -> None:
+    old = numbering("NEW DONE", "state")()
+    old.finish()
+    numbering("NEW DONE FAILED", "state")().restore(old.snapshot())
+    with pytest.raises(CodecError, match=r"Status\.DONE was saved as 2, but is 3"):
+        numbering("NEW RUNNING DONE", "state")().restore(old.snapshot())
+
+
+def test_harness_refuses_a_new_member_that_is_passed_as_its_value() -> None:
+    with pytest.raises(VersionNotInForce):
+        MachineHarness(NEW.Queue, version=1).execute(NEW.Queue.submit(NEW.Job("sms", "slow")))
