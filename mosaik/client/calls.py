@@ -111,6 +111,12 @@ class Deadlines:
         self.stop()
         self.due, self._timer = due, self._loop.call_at(due, self._on_timer)
 
+    def restart(self, call: Call, started: float) -> None:
+        """Count the timeout of a call that has just expired from a later time."""
+        call.started = started
+        heappush(self._heap, (started + call.timeout, call.id))
+        self.wake_at(self._heap[0][0])
+
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()

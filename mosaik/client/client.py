@@ -420,19 +420,25 @@ class Client(Generic[C, Q, R]):
             kind, query, payload, version, limit, with_index=with_index
         )
 
-    async def read_events(self, request: EventRequest) -> EventPage:
+    async def read_events(
+        self, request: EventRequest, *, timeout: Seconds | None = None
+    ) -> EventPage:
         """Return the next events of the state machine, waiting for one; see `Group.read_events`.
 
         The request moves to another member if necessary. Cancelling it frees it on the member too.
 
+        Args:
+            timeout: The time after which to give up, by default ``request.wait`` plus the client's
+                timeout. It starts again while bulk data delays the reply on a slow link.
+
         Raises:
             Compacted: The events after ``request.since`` are not in the history.
-            QueryOffline: No member with a quorum answered within ``request.wait`` plus the timeout.
+            QueryOffline: No member with a quorum answered within the timeout.
             ConfigError: The machine has no events, or the client has too many watches.
             GroupTerminated: The client is closed.
         """
         payload = event_request_codec.encode(request)
-        limit = seconds("timeout", request.wait + self._timeout)
+        limit = seconds("timeout", request.wait + self._timeout if timeout is None else timeout)
         page: EventPage = await self._dispatcher().submit(Kind.EVENTS, request, payload, 1, limit)
         return page
 

@@ -125,8 +125,8 @@ class Dispatcher:
         #: True if a command has returned to the queue, and later ones may still be with the member.
         self._is_rewinding = False
         self._seen = 0
-        #: Why the last attempt failed.
-        self._reason = ""
+        #: Why the last attempt failed, and the loop time at which a member last did not serve a call.
+        self._reason, self._unserved_at = "", 0.0
         self._flusher: asyncio.Handle | None = None
         self._is_draining = False
         self._connecting = 0
@@ -218,7 +218,12 @@ class Dispatcher:
 
     def _expire(self, calls: list[Call]) -> None:
         delay = self._describe_delay()
+        bulk_at = 0.0 if self.connection is None else self.connection.lanes.bulk_at
         for call in calls:
+            if call.kind is _EVENTS and self._unserved_at < call.started < bulk_at:
+                # The page is on its way. A new request would only wait behind it.
+                self._deadlines.restart(call, bulk_at)
+                continue
             error = self._failure(call, f"timed out after {call.timeout:g} s ({delay})")
             error.__cause__ = self.dial_error
             self._finish(call, error)
@@ -394,7 +399,7 @@ class Dispatcher:
     def _on_other_reply(self, call: Call | None, reply: Reply) -> None:
         outcome = reply.outcome
         if reply.data and (outcome is Outcome.NOT_SERVED or outcome is Outcome.UNKNOWN):
-            self._reason = reply.data.decode(errors="replace")
+            self._reason, self._unserved_at = reply.data.decode(errors="replace"), self._loop.time()
             self._pause()
         if call is None:
             return

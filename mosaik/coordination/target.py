@@ -64,6 +64,12 @@ class _Member(Target, Protocol):
     def execute(self, command: Any, /, *, timeout: float = ...) -> Awaitable[Applied[Any]]: ...
 
 
+class _Client(Protocol):
+    """A `Client`. Only it can tell a slow link from a group that does not answer."""
+
+    def read_events(self, request: EventRequest, /, *, timeout: float) -> Awaitable[EventPage]: ...
+
+
 def check_target(target: Target) -> Target:
     """Return the target, or raise `ConfigError` unless it is an asynchronous client or group."""
     kind = type(target)
@@ -123,6 +129,14 @@ async def query(target: Target, request: Query[R]) -> R:
     except CodecError as error:
         _explain(error)
         raise
+
+
+async def read_events(target: Target, request: EventRequest, timeout: float) -> EventPage:
+    """Return the next events. Raise `QueryOffline` or `TimeoutError` if no quorum answers in time."""
+    if not _is_member(target):
+        return await cast("_Client", target).read_events(request, timeout=timeout)
+    async with asyncio.timeout(timeout):
+        return await target.read_events(request)
 
 
 def _explain(error: CodecError) -> None:

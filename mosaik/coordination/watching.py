@@ -5,12 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from msgspec.structs import replace
 
-from mosaik.coordination.target import RETRY_DELAY, Target, check_target, require_cluster
+from mosaik.coordination.target import (
+    RETRY_DELAY,
+    Target,
+    check_target,
+    read_events,
+    require_cluster,
+)
 from mosaik.errors import CodecError, ConfigError, QueryOffline
 from mosaik.machines.events import MAX_WAIT, Event, EventPage, EventRequest, StoredEvent
 from mosaik.machines.values.unknown import decode_event
@@ -86,14 +91,14 @@ class Watch(Generic[V]):
         await asyncio.sleep(0)
         # The first request does not wait, or it could move to another cluster unnoticed.
         request, cause = self._request if self._cluster else replace(self._request, wait=0.0), None
-        with suppress(TimeoutError):
-            async with asyncio.timeout(self._timeout):
-                while True:
-                    try:
-                        return await self._target.read_events(request)
-                    except QueryOffline as error:
-                        request, cause = replace(request, wait=0.0), error
-                    await asyncio.sleep(RETRY_DELAY)
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + self._timeout
+        while (left := deadline - clock()) > 0:
+            try:
+                return await read_events(self._target, request, min(left, 2 * MAX_WAIT))
+            except (QueryOffline, TimeoutError) as error:
+                request, cause = replace(request, wait=0.0), error
+            await asyncio.sleep(RETRY_DELAY)
         raise QueryOffline(
             f"the watch of {request.key!r} reached no quorum for {self._timeout:g} s, so its events "
             "may be delayed. Iterate again to continue",

@@ -8,13 +8,15 @@ from typing import Any
 
 import pytest
 
+from mosaik import Consistency
 from mosaik._util.pacing import Window
 from mosaik.coordination import KV, Lock
+from mosaik.errors import QueryOffline
 from mosaik.groups.clients import connection
 from mosaik.groups.runtime.requests.request import Request
 from mosaik.machines import KeyValue
 from mosaik.machines.events import EventRequest
-from mosaik.machines.key_value import Put
+from mosaik.machines.key_value import Get, Put
 from tests.client.processes import with_clients
 
 #: Each load takes longer than a TTL of 10 s at these bytes per second.
@@ -114,3 +116,41 @@ def test_planted_bug_is_detected(bug: str, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(cls, name, replacement)
     with pytest.raises(AssertionError):  # The lock is lost, or the client reconnects forever.
         assert scenario(load)
+
+
+@pytest.mark.parametrize("is_upload", [False, True], ids=["large event", "own upload"])
+def test_watch_outlasts_its_timeout_while_the_link_moves_data(is_upload: bool) -> None:
+    async def watch(client: Any) -> bytes | None:
+        upload = asyncio.ensure_future(many_writes(client, 4 if is_upload else 1))
+        await asyncio.sleep(0.1)
+        event = await anext(KV(client).watch("key", since=0, timeout=3))
+        await upload
+        return event.value
+
+    with with_clients(KeyValue) as (cluster, clients):
+        leader, value = cluster.leader, bytes(1 if is_upload else 250_000)
+        cluster.run(leader, KV(cluster.group(leader)).put("key", value))
+        process = clients.new(leader)
+        process.run(lambda client: client.connect())
+        cluster.world.network.rates[process.client.peer] = CLIENT_RATE
+        assert process.run(watch) == value
+
+
+def test_watch_without_a_quorum_times_out_although_the_link_moves_data() -> None:
+    async def read_forever(client: Any) -> None:
+        while True:
+            await client.query(Get("key"), Consistency.WEAK)
+
+    with with_clients(KeyValue) as (cluster, clients):
+        leader, followers = cluster.leader, cluster.followers
+        revision = cluster.run(leader, KV(cluster.group(leader)).put("key", bytes(20_000)))
+        process = clients.new(leader)
+        events = KV(process.client).watch("key", since=revision, timeout=4)
+        process.start(read_forever)
+        cluster.world.network.rates[process.client.peer] = CLIENT_RATE
+        for node in followers:
+            node.crash()
+        began = cluster.now
+        with pytest.raises(QueryOffline):
+            process.run(lambda _: anext(events))
+        assert cluster.now - began < 4.5

@@ -38,6 +38,7 @@ class Lanes:
 
     Attributes:
         heard_at, confirmed_at: The loop time at which a piece last arrived, and last confirmed bytes.
+        bulk_at: The loop time at which bulk data last advanced, in either direction.
     """
 
     def __init__(self, link: Link, on_frame: Callable[[bytes], None]) -> None:
@@ -51,6 +52,7 @@ class Lanes:
         self._probes: deque[tuple[int, int, float]] = deque()
         self._partial = bytearray()
         self.heard_at = self.confirmed_at = self._clock()
+        self.bulk_at = 0.0
         link.on_frame = self._on_piece
 
     @property
@@ -97,6 +99,7 @@ class Lanes:
         if not flags & _URGENT:
             self._received += len(body)
             if flags & _CONFIRM:
+                self.bulk_at = self.heard_at
                 self.send_urgent(b"")
             if flags & _MORE or self._partial:
                 body = self._assemble(body, is_last=not flags & _MORE)
@@ -122,5 +125,6 @@ class Lanes:
         while self._probes and self._probes[0][0] <= confirmed:
             _, size, sent_at = self._probes.popleft()
             self._window.measure(size, sent_at, now)
+            self.bulk_at = now
         if self._queue:
             self.flush()

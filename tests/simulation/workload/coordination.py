@@ -226,8 +226,10 @@ class _ObservedClient:
     def query(self, query: Any, /) -> Awaitable[Any]:
         return self._client.query(query)
 
-    def read_events(self, request: EventRequest, /) -> Awaitable[EventPage]:
-        return self._client.read_events(request)
+    def read_events(
+        self, request: EventRequest, /, *, timeout: float | None = None
+    ) -> Awaitable[EventPage]:
+        return self._client.read_events(request, timeout=timeout)
 
 
 class _Application:
