@@ -147,6 +147,23 @@ async def test_one_of_two_voters_is_removed_while_it_runs(trio: Trio, is_leader:
             await operator.remove(stays.peer)
 
 
+async def test_only_durable_voter_of_two_is_not_removed() -> None:
+    world, groups = World(), list[Group[Any, Any, Any]]()
+    volatile, durable = await world.node(), await world.node()
+    for node, store in ((volatile, "memory"), (durable, FakeStore())):
+        builder = node.groups.with_key(KEY).with_consensus_config(fast(bootstrap_expect=1))
+        groups.append(builder.with_state_machine(Counter()).with_log_storage(store).join())
+        await until(lambda: groups[-1]._running.state.voter.value)
+    try:
+        async with Trio(world, {}, {}).operator(volatile) as operator:
+            with pytest.raises(GroupError, match="only durable copy"):
+                await operator.remove(durable.peer)
+    finally:
+        for node in (volatile, durable):
+            node.crash()
+        await world.close()
+
+
 async def test_voter_with_a_full_disk_is_not_counted_for_a_removal_or_a_transfer(
     trio: Trio,
 ) -> None:

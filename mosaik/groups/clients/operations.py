@@ -54,7 +54,7 @@ class RemoveMember(_Operation, frozen=True, tag=1):
 
     async def run(self, running: RunningGroup) -> None:
         peer, configuration = self.peer, _configuration(running)
-        _require_member(configuration, peer)
+        member = _require_member(configuration, peer)
         remaining = [voter.peer for voter in configuration.voters if voter.peer != peer]
         if not remaining:
             raise GroupError(f"{peer.short} is the only voter; removing it would end the cluster")
@@ -64,6 +64,14 @@ class RemoveMember(_Operation, frozen=True, tag=1):
                 "remove these voters first"
             )
         if peer == running.node.peer and len(remaining) == 1 and len(configuration.voters) == 2:
+            if (
+                not member.volatile
+                and _require_member(configuration, PeerId.from_bytes(remaining[0])).volatile
+            ):
+                raise GroupError(
+                    f"removing {peer.short} would delete the only durable copy of the log, because "
+                    "the other voter keeps it in memory; remove that one instead"
+                )
             await leave(running, end_cluster=False)
         elif is_connected(running, peer):
             raise GroupError(
