@@ -153,7 +153,7 @@ async def _serve(
     control: bool,
     apply_trace: bool,
 ) -> None:
-    """Join the configured groups, and run until a signal arrives or one of them ends."""
+    """Join the configured groups, and run until a signal arrives or one of them fails."""
     stop, renew = asyncio.Event(), asyncio.Event()
     loop = asyncio.get_running_loop()
     for signum in (signal.SIGTERM, signal.SIGINT):
@@ -202,6 +202,9 @@ async def _leave(group: Group[Any, Any, Any], report: ReportEvent) -> None:
     """Leave the group before the node stops. If the group does not confirm that, keep the log."""
     try:
         await group.leave()
+    except GroupTerminated as error:
+        if error.__cause__ is not None:  # Otherwise it has left already.
+            raise
     except (ConfigError, OutcomeUnknown) as error:
         logging.getLogger("mosaik.node").warning(
             "could not leave the group, so this node stops and keeps its log: %s", error
@@ -221,8 +224,15 @@ async def _renew_tickets(
 
 
 async def _watch(group: Group[Any, Any, Any], report: ReportEvent) -> None:
-    """Report each change of leader and of online state, until the group ends."""
-    await asyncio.gather(_watch_leader(group, report), _watch_online(group, report))
+    """Report each change of leader and of online state, until the group fails."""
+    try:
+        await asyncio.gather(_watch_leader(group, report), _watch_online(group, report))
+    except GroupTerminated as error:
+        if error.__cause__ is not None:
+            raise
+    # An operator has removed the node. If it exited, a supervisor would start it and it would join again.
+    report("left")
+    await asyncio.Event().wait()
 
 
 async def _watch_leader(group: Group[Any, Any, Any], report: ReportEvent) -> None:

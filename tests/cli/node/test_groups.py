@@ -12,11 +12,15 @@ import pytest
 
 from mosaik import Client, GroupKey, Network, Operator, blocking
 from mosaik.cli import main
+from mosaik.cli.node import run
 from mosaik.config import Config
 from mosaik.coordination import KV
 from mosaik.errors import ConfigError
+from mosaik.groups.runtime.changes import leave
 from mosaik.machines import Counter
 from mosaik.testing import free_ports
+from tests.client.member import member
+from tests.waiting import until
 
 FILE = """
 [network]
@@ -125,3 +129,18 @@ def test_node_runs_every_configured_group_and_refuses_a_shared_key(path: Path) -
     path.write_text(path.read_text().replace("locks.key", "group.key"))
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     assert "two groups have the same key" in done.stderr
+
+
+async def test_node_keeps_running_after_a_removal_has_made_it_leave() -> None:
+    events: list[str] = []
+
+    def report(event: str, **_: object) -> None:
+        events.append(event)
+
+    async with member(Counter()) as node:
+        watching = asyncio.create_task(run._watch(node.group, report))
+        await until(lambda: "online" in events)
+        await leave(node.group._running, end_cluster=True)
+        await until(lambda: "left" in events or watching.done())
+        assert watching.cancel()
+        await run._leave(node.group, report)  # As with leave_on_shutdown.
