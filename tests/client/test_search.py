@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from mosaik import Client, Group, GroupKey, Network, Operator
+from mosaik import Client, ConsensusConfig, Group, GroupKey, Network, Operator
 from mosaik.client import router
 from mosaik.client.search import MemberSearch
 from mosaik.config import Config
@@ -23,6 +23,7 @@ from tests.client.processes import AnyClient, ClientProcess, Clients, with_clien
 from tests.coordination.cluster import Cluster
 from tests.simulation.world.network import BALANCERS, address_of
 from tests.simulation.world.node import GROUP_KEY, NETWORK_ID, SimNode
+from tests.waiting import until
 
 OTHER_KEY = GroupKey.from_secret("the key of another group")
 
@@ -195,3 +196,23 @@ async def test_node_does_not_refuse_a_new_client_of_a_group_that_it_has_run(
             async with asyncio.timeout(30):
                 with pytest.raises(WrongKey):
                     await connect(network, GroupKey.generate(), 60)
+
+
+async def test_new_client_waits_while_a_first_start_awaits_its_first_group(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(acceptor, "_STARTING", 0)
+    monkeypatch.setattr(router, "_CONFIRM_REFUSAL", 0)
+    hub, groups = MemoryHub(), list[Group[Any, Any, Any]]()
+    async with Network("app", transport=hub.bind, config=Config()) as network:
+        options: Any = {"bootstrap": network.addresses, "transport": hub.bind, "timeout": 60}
+        client = Client("app", key=KEY, machine=Counter(), **options)
+        call = client.execute(Counter.Increment(1))
+        for key, config in ((OTHER_KEY, ConsensusConfig(bootstrap_expect=3)), (KEY, ALONE)):
+            builder = network.groups().with_key(key).with_consensus_config(config)
+            groups.append(builder.with_state_machine(Counter()).join())
+            if key is OTHER_KEY:
+                await until(lambda: client._dispatcher().dial_error is not None)
+                await asyncio.sleep(0.01)
+        assert (await call).result == 1
+        await client.close()

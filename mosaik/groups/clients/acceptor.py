@@ -141,7 +141,10 @@ class ClientAcceptor:
                 break
         else:
             _limited_log.warning("the client %s has the key of no group", link.remote.short)
-            is_starting = time.monotonic() < self._started_at + _STARTING
+            # An application may join its next group only when the previous one is online.
+            is_starting = time.monotonic() < self._started_at + _STARTING or not all(
+                running.state.online.value for running in groups
+            )
             code = KEY_NOT_YET_KNOWN if is_starting else CloseReason.INVALID_PROOF
             link.close(code, "no group here has this key")
             return

@@ -336,7 +336,8 @@ class SimNode(MonitoredNode):
         if gap:
             context.ledger.counts["restarts with two joins"] += 1
             acceptor: Any = groups._clients  # pyright: ignore[reportPrivateUsage]
-            running, first = acceptor._groups, SimpleNamespace(config=_FIRST_GROUP, has_ended=False)
+            running, state = acceptor._groups, SimpleNamespace(online=SimpleNamespace(value=True))
+            first = SimpleNamespace(config=_FIRST_GROUP, has_ended=False, state=state)
             acceptor._groups = lambda: [first, *running()]
             await asyncio.sleep(gap)  # virtual time
 
