@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 import pytest
 
 from mosaik.coordination import KV, Delete, Event, Lock, Put, Watch, watch
+from mosaik.coordination.target import execute
 from mosaik.errors import Compacted, ConfigError, GroupTerminated, QueryOffline, Rejected
 from mosaik.machines import Counter, KeyValue, Machine, command
 from mosaik.machines.events import EventHistory, EventRequest
@@ -190,13 +191,13 @@ def test_machine_events_survive_a_snapshot_and_omit_rejected_commands() -> None:
     with simulated(Seats, snapshot_entries=1000) as cluster:
         node = cluster.followers[0]
         group = cluster.group(node)
-        cluster.run(node, group.execute(Seats.reserve("A1", "ann")))
+        cluster.run(node, execute(group, Seats.reserve("A1", "ann")))
         with pytest.raises(Rejected):
-            cluster.run(node, group.execute(Seats.reserve("A1", "bob")))
+            cluster.run(node, execute(group, Seats.reserve("A1", "bob")))
         cluster.run(node, group.snapshot())
         cluster.restart(node)
         group = cluster.group(node)
-        cluster.run(node, group.execute(Seats.reserve("A2", "cy")))
+        cluster.run(node, execute(group, Seats.reserve("A2", "cy")))
         assert cluster.run(node, take(watch(group, "seats/", type=Reserved, since=0), 2)) == [
             Event(1, "seats/A1", Reserved("ann")),
             Event(2, "seats/A2", Reserved("cy")),
@@ -217,9 +218,9 @@ def test_emit_accepts_any_key_and_size_and_watchers_miss_nothing() -> None:
     with simulated(Notes) as cluster:
         node = cluster.followers[0]
         group = cluster.group(node)
-        cluster.run(node, group.execute(Notes.write("\0first", 2 << 20)))
+        cluster.run(node, execute(group, Notes.write("\0first", 2 << 20)))
         events = watch(group, type=bytes, since=0)
         assert cluster.run(node, take(events, 1)) == [Event(1, "\0first", bytes(2 << 20))]
-        assert cluster.run(node, group.execute(Notes.write("huge", 19 << 20))).result == 2
+        assert cluster.run(node, execute(group, Notes.write("huge", 19 << 20))) == 2
         with pytest.raises(Compacted):
             cluster.run(node, take(events, 1))
