@@ -120,6 +120,16 @@ async def test_undecodable_command_never_enters_the_log() -> None:
         assert node.group.log_position == before
 
 
+async def test_refused_lock_waits_leave_nothing_on_the_member() -> None:
+    async with member(Counter()) as node:
+        link = await raw_link(node)
+        link.send(frame(Request(1, Kind.LOCK_WAIT, b"", 2)))
+        (reply,) = await receive(link)
+        (served,) = node.group._running.state.clients
+        assert reply.outcome is Outcome.ERROR
+        assert not vars(served)["_lock_waits"]
+
+
 async def test_commands_of_one_frame_have_their_own_outcomes() -> None:
     async with member(Counter()) as node:
         link, add = await raw_link(node), Codec[object](Counter().command_type).encode(ADD)

@@ -218,6 +218,7 @@ class ClientConnection:
             )
 
     def _refuse_version(self, request: Request) -> None:
+        self._lock_waits.discard(request.id)
         machine = self._group.running.machine
         error = VersionNotInForce(
             f"the request needs version {request.version} of {type(machine).__name__}, but the "
