@@ -21,7 +21,6 @@ from mosaik.machines.values.shapes import (
     STANDARD,
     Names,
     Shape,
-    Split,
     UnsupportedValue,
     shape_of,
 )
@@ -35,9 +34,14 @@ _ORDINARY: Final[dict[type, Shape]] = {
 
 def copy_value(value: Any) -> Any:
     """Return a deep copy. Unlike `deepcopy`, it runs no `__post_init__` and does not recurse."""
+    if type(value) in ATOMS:
+        return value
     copies: dict[int, Any] = {}
+    if (started := _start(value, copies)) is None:
+        return copies[id(value)]
     stack: list[tuple[Shape, Names, Any, Any, list[Any]]] = []
-    remaining, done = iter((value,)), list[Any]()
+    shape, names, empty, parts = started
+    remaining, done = iter(parts), list[Any]()
     while True:
         for part in remaining:
             if type(part) in ATOMS:
@@ -45,30 +49,29 @@ def copy_value(value: Any) -> Any:
             elif id(part) in copies or (started := _start(part, copies)) is None:
                 done.append(copies[id(part)])
             else:
-                shape, names, empty, parts = started
                 stack.append((shape, names, empty, remaining, done))
+                shape, names, empty, parts = started
                 remaining, done = iter(parts), []
                 break
         else:
+            copy = shape.build(empty, names, done)
             if not stack:
-                return done[0]
-            parts = done
+                return copy
             shape, names, empty, remaining, done = stack.pop()
-            done.append(shape.build(empty, names, parts))
+            done.append(copy)
 
 
 def _start(value: Any, copies: dict[int, Any]) -> tuple[Shape, Names, Any, Sequence[Any]] | None:
     """Add the copy of a value to `copies` and return None, or return what remains to be copied."""
     cls: Any = value.__class__
     shape = shape_of(cls)
-    split: Split | None = None
-    with suppress(UnsupportedValue):
-        if shape is not None:
-            split = ((), ()) if shape.is_scalar else shape.split(value)
-    if shape is None or split is None:
+    try:
+        names, parts = ((), ()) if shape is None or shape.is_scalar else shape.split(value)
+    except UnsupportedValue:
+        shape, names, parts = None, (), ()
+    if shape is None:
         copies[id(value)] = _copy_other(value)
         return None
-    names, parts = split
     shape = _ORDINARY.get(cls, shape)
     if not ATOMS.issuperset(map(type, parts)):
         is_created = shape.is_mutable or shape.is_object

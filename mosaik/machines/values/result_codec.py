@@ -30,8 +30,8 @@ from msgspec.structs import astuple
 from mosaik.errors import Rejected
 from mosaik.machines.values.classes import Classes
 from mosaik.machines.values.copying import declared_types, find_rejection, lineage, rebuild
-from mosaik.machines.values.shapes import ATOMS, UnsupportedValue
-from mosaik.machines.values.stream import Reader, Writer, flat_tokens, pack, unpack
+from mosaik.machines.values.shapes import ATOMS, Shape, UnsupportedValue
+from mosaik.machines.values.stream import Reader, Writer, flat_shape, pack, unpack
 from mosaik.primitives.encoding.records import fields_of
 
 #: A larger result is unavailable. It could exceed the size limit of a chunk.
@@ -59,7 +59,7 @@ class ResultCodec:
         #: The first token of each struct that is only its fields, and the class for each header.
         self._tokens: dict[type, tuple[int, bytes]] = {}
         #: The other classes whose last result had only atoms.
-        self._flat: set[type] = set()
+        self._flat: dict[type, Shape | None] = {}
         self._structs: dict[bytes, Any] = {}
 
     def encode(self, result: Any) -> bytes:
@@ -74,9 +74,12 @@ class ResultCodec:
                 if ATOMS.issuperset(map(type, values)):
                     encoded = _encode((token, *values))
                     return encoded if len(encoded) <= _MAX_RESULT else b""
-            elif cls in self._flat and (tokens := flat_tokens(self._classes, result)):
-                encoded = _encode(tokens)
-                return encoded if len(encoded) <= _MAX_RESULT else b""
+            elif (shape := self._flat.get(cls)) is not None:
+                names, values = shape.split(result)
+                if ATOMS.issuperset(map(type, values)):
+                    token = len(values), self._classes.header(shape.cls, names)
+                    encoded = _encode((token, *values))
+                    return encoded if len(encoded) <= _MAX_RESULT else b""
         except Exception:  # noqa: BLE001, S110 - such as a large integer; the walk decides
             pass
         if isinstance(result, UnavailableResult):
@@ -104,9 +107,9 @@ class ResultCodec:
             names = cls.__struct_fields__
             self._tokens[cls] = len(names), self._classes.header(cls, names)
         elif ATOMS.issuperset(map(type, tokens[1:])) and cls not in ATOMS:
-            self._flat.add(cls)
+            self._flat[cls] = flat_shape(cls)
         else:
-            self._flat.discard(cls)
+            self._flat.pop(cls, None)
         return pack(tokens)
 
     def decode(self, encoded: bytes) -> Any:

@@ -118,15 +118,10 @@ def _steps(stack: list[_Frame]) -> str:
     return "".join(shape.step(names, parts, at - 1) for shape, names, parts, at, _ in stack[1:30])
 
 
-def flat_tokens(classes: Classes, value: Any) -> list[Any] | None:
-    """Return the tokens of a value whose parts are atoms, or None. It is much faster than a `Writer`."""
-    shape, later, _, _ = _describe(value.__class__)
-    if later or shape.is_unordered or isinstance(value, defaultdict):
-        return None
-    names, parts = shape.split(value)
-    if not ATOMS.issuperset(map(type, parts)):
-        return None
-    return [(len(parts), classes.header(shape.cls, names)), *parts]
+def flat_shape(cls: Any) -> Shape | None:
+    """Return a class's shape if a `Writer` writes a value of atoms as just its header and its parts."""
+    shape, later, _, _ = _describe(cls)
+    return None if later or shape.is_unordered or issubclass(cls, defaultdict) else shape
 
 
 class Writer:
