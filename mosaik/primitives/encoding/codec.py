@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import lru_cache
+from operator import eq
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
@@ -352,7 +353,7 @@ class Codec(Generic[T]):
             raise FrameTooLarge(f"an encoded value exceeds the limit of {self.limit} bytes")
         try:
             values = list(map(self._decode, encoded))
-            if self._unknown is not None:
+            if self._unknown is not None and not self._encode_to(values, encoded):
                 for value, each in zip(values, encoded, strict=True):
                     self._require_known_fields(value, each, self._unknown)
         except Exception as error:  # see `decode`
@@ -372,6 +373,13 @@ class Codec(Generic[T]):
         except ValueError as error:
             return str(error)
         return ""
+
+    def _encode_to(self, values: Sequence[T], encoded: Sequence[bytes]) -> bool:
+        """Do the first test of `_require_known_fields` for many values, without a Python loop."""
+        try:
+            return all(map(eq, map(self._encode, values), encoded))
+        except Exception:  # noqa: BLE001 - as there
+            return False
 
     def _require_known_fields(self, value: T, encoded: bytes, unknown: UnknownFields) -> None:
         # A value that encodes to the same bytes has lost nothing. That is the usual case, and much
