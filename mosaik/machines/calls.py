@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import reprlib
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar
 
 C_co = TypeVar("C_co", covariant=True)
@@ -58,6 +59,7 @@ def describe_misuse(request: object, expected: type) -> str:
     return "to build one, call a decorated method on the class, not on an instance"
 
 
+@lru_cache(maxsize=1024)
 def name_of(cls: Any) -> str:
     """Return the name by which operators know a class of commands or queries."""
     tag = cls.__struct_config__.tag if hasattr(cls, "__struct_config__") else None

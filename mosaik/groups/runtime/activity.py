@@ -12,6 +12,7 @@ from bisect import bisect_left, bisect_right
 from collections import Counter, deque
 from collections.abc import Sequence
 from math import inf
+from types import EllipsisType
 from typing import Final
 
 import msgspec
@@ -183,16 +184,27 @@ class CommandCounts:
             start = bisect_right(
                 range(count), self._last, key=lambda at: (times_ms[at], first + at)
             )
-        self._last = max(self._last, (times_ms[count - 1], first + count - 1))
-        classes = zip(map(type, commands[start:]), map(type, results[start:]), strict=False)
+        if start == count:
+            return
+        self._last = times_ms[count - 1], first + count - 1
+        commands, results = commands[start:count], results[start:]
+        command_classes, result_classes = {*map(type, commands)}, {*map(type, results)}
+        if len(command_classes) == len(result_classes) == 1:  # Much faster than a `Counter`.
+            self._add(command_classes.pop(), result_classes.pop(), len(results))
+            return
+        classes = zip(map(type, commands), map(type, results), strict=True)
         for (command, result), number in Counter(classes).items():
-            if command is not type(...):
-                name = name_of(command)
-                if name not in self.by_name and len(self.by_name) >= _MAX_NAMES:
-                    name = "@other"
-                counts = self.by_name.setdefault(name, {"succeeded": 0, "rejected": 0, "failed": 0})
-                outcome = "rejected" if issubclass(result, MosaikError) else "succeeded"
-                counts["failed" if result is CommandFailed else outcome] += number
+            self._add(command, result, number)
+
+    def _add(self, command: type, result: type, number: int) -> None:
+        if command is EllipsisType:
+            return
+        name = name_of(command)
+        if (counts := self.by_name.get(name)) is None:
+            name = name if len(self.by_name) < _MAX_NAMES else "@other"
+            counts = self.by_name.setdefault(name, {"succeeded": 0, "rejected": 0, "failed": 0})
+        outcome = "rejected" if issubclass(result, MosaikError) else "succeeded"
+        counts["failed" if result is CommandFailed else outcome] += number
 
 
 class Activity:
