@@ -127,10 +127,10 @@ def result_unavailable(index: int) -> ResultUnavailable:
 
 def resolve_batch(pending: Pending[Any], first: int, last: int, results: list[Any]) -> None:
     """Resolve the future of applied commands with their range, or fail it with `BatchRejected`."""
-    rejections = [each for each in results if isinstance(each, _NOT_RESULTS)]
-    if not rejections:
+    if not any(issubclass(cls, _NOT_RESULTS) for cls in {*map(type, results)}):
         pending.set_result(AppliedRange(first, last, results))
         return
+    rejections = [each for each in results if isinstance(each, _NOT_RESULTS)]
     for each in rejections:
         if isinstance(each, ResultUnavailable):
             pending.set_exception(each)

@@ -30,6 +30,7 @@ from mosaik.errors import (
 )
 from mosaik.groups.results import Pending, resolve_batch
 from mosaik.groups.runtime.activity import Counters
+from mosaik.machines.values.shapes import ATOMS
 from mosaik.primitives.position import Applied, Index, IndexRange
 
 #: The most commands in a batch. A leader can append this many in one turn without stalling its loop.
@@ -225,7 +226,7 @@ def resolve_each(request: Request, outcomes: Outcomes) -> None:
     for pending, applied, result in zip(futures, indices, results, strict=True):
         if pending.done():
             continue
-        if isinstance(result, _REFUSALS):
+        if type(result) not in ATOMS and isinstance(result, _REFUSALS):
             pending.set_exception(result)
         else:
             applied.result = result
