@@ -13,8 +13,9 @@ GROUP_ACCESS_HELP: Final = "Accept key files that their Unix group can access."
 GROUP_HELP: Final = "The name of a configured group, or a group's hex id or a prefix of it."
 
 
-def _group_id(_context: click.Context, _option: click.Parameter, group: str | None) -> str | None:
-    if group and group in (config := load_config(None, {})).group_names:
+def group_id_of(group: str) -> str:
+    """Return the hex id of the configured group with this name, or else the text itself."""
+    if group in (config := load_config(None, {})).group_names:
         return load_group(config.for_group(group))[0].group_id.hex()
     return group
 
@@ -53,7 +54,7 @@ group_access_option: Final = click.option(
 )
 #: For commands that work on a store. They get an id.
 group_option: Final = click.option(
-    "--group", metavar="NAME|ID", callback=_group_id, help=GROUP_HELP
+    "--group", metavar="NAME|ID", callback=lambda _, __, it: it and group_id_of(it), help=GROUP_HELP
 )
 json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 #: Without the option, the environment or the configuration file decides.

@@ -15,6 +15,7 @@ from mosaik.cli.cluster.connection import with_machine
 from mosaik.client import Client
 from mosaik.machines import StateMachine
 from mosaik.machines.calls import name_of
+from mosaik.machines.declarations.schedule import FireTimer
 from mosaik.primitives.encoding.annotations import (
     annotations_within,
     bare_type,
@@ -65,6 +66,7 @@ def _build(of: Any, name: str, arguments: str) -> Any:
     calls = {
         name_of(class_in(it)): bare_type(it) for it in union_members(of) if is_record(class_in(it))
     }
+    calls.pop(name_of(FireTimer), None)
     if name not in calls:
         raise click.BadParameter(did_you_mean(name, calls), param_hint=f"NAME {name!r}")
     fields = {each.name: each.annotation for each in bound_fields(calls[name])}

@@ -15,6 +15,7 @@ from mosaik.admin.restore import RestoreResult, restore_store, select_new_cluste
 from mosaik.cli.options import (
     data_dir_option,
     group_access_option,
+    group_id_of,
     json_option,
     snapshots_option,
     yes_option,
@@ -153,7 +154,7 @@ class _FileOrURL(click.Path):
 @click.option(
     "--group",
     "groups",
-    metavar="ID",
+    metavar="NAME|ID",
     multiple=True,
     help="The group for --new-cluster, if the backup holds several; repeatable.",
 )
@@ -183,7 +184,7 @@ def restore(
     original_peer = contents.header.peer
     if groups and not new_cluster:
         raise ConfigError("--group requires --new-cluster")
-    new_clusters = select_new_clusters(contents, groups) if new_cluster else []
+    new_clusters = select_new_clusters(contents, [*map(group_id_of, groups)]) if new_cluster else []
     if data_dir is not None and not (data_dir / KEY_NAME).exists():
         print_warning(
             f"{data_dir} has no node key, so the store will belong to a new node; the backup is of node "

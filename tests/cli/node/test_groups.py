@@ -102,6 +102,9 @@ async def test_name_selects_the_group_for_nodes_clients_and_commands(
     assert "colour" in await run("log dump sqlite --data-dir data --group locks")
     assert "colour" not in await run("log dump sqlite --data-dir data --group default")
     assert f"{locks.id.short}: the log already has" in await run("log rebind --group locks")
+    await run("log backup sqlite all.backup --data-dir data")
+    restore = "log restore all.backup sqlite --data-dir new --new-cluster --yes --group locks"
+    assert locks.id.short in await run(restore)
 
 
 def test_blocking_node_takes_overrides_and_joins_a_named_group(path: Path) -> None:
