@@ -29,6 +29,8 @@ from typing import Any, Final, TypeGuard, get_origin
 import msgspec
 
 from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.values.shapes import FIELDS_SET
+from mosaik.primitives.encoding.records import fields_of, is_model
 
 _SIZE: Final = 8
 _PROTOCOL: Final = 4
@@ -205,6 +207,12 @@ def _reduce(value: object) -> tuple[Any, ...]:
         reduced = value.__reduce_ex__(_PROTOCOL) if reduce is None else reduce(value)
     except Exception:  # noqa: BLE001 - any failure means that it cannot be pickled
         return ()
+    if is_model(cls := type(value)):
+        # A snapshot does not keep that a field with `Since` was set to its default.
+        later = {each.name for each in fields_of(cls) if each.since > 1}
+        if later:
+            state: Any = reduced[2]
+            state[FIELDS_SET] = state[FIELDS_SET] - later
     return (reduced,) if isinstance(reduced, str) else reduced
 
 

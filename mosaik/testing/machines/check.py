@@ -28,11 +28,13 @@ def check_machine(
     * a step takes two seconds of CPU time;
     * a query or a rejected command changes the state;
     * a replica that is restored from a snapshot differs;
-    * the state or a command's result depends on the wall clock, a random value or hash order;
+    * the state or a command's result depends on the clock, its zone, a random value or hash order;
+    * an event cannot be encoded;
     * the invariant does not hold.
 
     The check of hash order starts two processes with `multiprocessing`, which import the factory and
     the main script. If they cannot, or if no valid arguments are found for a method, there is a warning.
+    There is also one for a result that cannot be sent to a client.
 
     Args:
         factory: Returns a new machine on each call, such as its class. It runs at its newest version.

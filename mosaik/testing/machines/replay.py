@@ -5,6 +5,7 @@ from __future__ import annotations
 import multiprocessing
 import os
 import pickle
+import time
 from collections.abc import Callable, Generator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -24,17 +25,28 @@ Log = list[tuple[bytes, ApplyContext]]
 
 #: Set in the worker processes, which may import a module that calls `check_machine`.
 WORKER_VARIABLE: Final = "MOSAIK_REPLAY_WORKER"
-#: They differ in every field and in the weekday, and the log time lies between them.
+#: Times that differ in every field and in the weekday, with the log time between them. Their local zones
+#: are more than a day apart.
 _CLOCKS: Final = (
-    datetime(1971, 1, 2, 3, 4, 5, 6000, UTC),
-    datetime(2200, 11, 25, 14, 37, 48, 901_000, UTC),
+    (datetime(1971, 1, 2, 3, 4, 5, 6000, UTC), "WEST+12"),
+    (datetime(2200, 11, 25, 14, 37, 48, 901_000, UTC), "EAST-12:45"),
 )
 
 
-def _replay(factory: Factory, log: Log, clock: datetime) -> dict[str, str]:
+@contextmanager
+def _wall_clock(now: datetime, zone: str) -> Generator[None]:
+    try:
+        with time_machine.travel(now.timestamp(), tick=False), patch.dict(os.environ, TZ=zone):
+            time.tzset()
+            yield
+    finally:
+        time.tzset()
+
+
+def _replay(factory: Factory, log: Log, clock: tuple[datetime, str]) -> dict[str, str]:
     """Return the digest of each result and of each part of the final state."""
     digests: dict[str, str] = {}
-    with time_machine.travel(clock, tick=False):
+    with _wall_clock(*clock):
         machine = factory()
         machine.reset()
         for version in range(2, machine.version + 1):
@@ -59,7 +71,8 @@ def require_any_clock(factory: Factory, log: Log) -> None:
     """Raise `AssertionError` if replays with different wall clocks differ."""
     early, late = (_replay(factory, log, clock) for clock in _CLOCKS)
     cause = (
-        "the clock or a random value. Use the context's time_ms, or pass the value as an argument"
+        "the clock, the local time zone, a random value or a global variable. Use the context's "
+        "time_ms in UTC, or pass the value as an argument"
     )
     _require_equal(early, late, cause)
 

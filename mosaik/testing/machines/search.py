@@ -27,7 +27,8 @@ from hypothesis import HealthCheck, Phase, Verbosity, given, seed, settings
 from hypothesis import strategies as st
 from hypothesis.errors import Flaky, HypothesisException
 
-from mosaik.errors import Rejected
+from mosaik.errors import MosaikError, Rejected
+from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.declarations.schedule import FireTimer
 from mosaik.machines.state_machine import internals_of
@@ -98,13 +99,18 @@ class _Run(MachineHarness[Any, Any, Any]):
         self.steps: Final[list[Any]] = []
         self.log: Final[Log] = []
         self.values: Final = Values()
+        self.results: Final[list[tuple[Any, Any]]] = []
 
     def execute(self, command: Any) -> Any:
         payload = self._codec.encode_checked(command)
         try:
-            return super().execute(command)
+            result = super().execute(command)
         finally:
             self.log.append((payload, self._context()))
+        history = internals_of(self.machine).event_history
+        if history is not None and history.compacted:
+            raise AssertionError("an event is lost, because it cannot be encoded or is too large")
+        return result
 
     def take(self, step: Any) -> None:
         self.steps.append(step)
@@ -112,12 +118,11 @@ class _Run(MachineHarness[Any, Any, Any]):
             self.advance(step)
             return
         self.values.remember(step)
-        with suppress(Rejected):
-            if not issubclass(step.__class__, Query):
-                self.values.remember(self.execute(step))
-                return
-            with suppress(LookupError):
-                self.values.remember(self.query(step))
+        is_query = issubclass(step.__class__, Query)
+        with suppress(Rejected, LookupError) if is_query else suppress(Rejected):
+            result = self.query(step) if is_query else self.execute(step)
+            self.values.remember(result)
+            self.results.append((step, result))
 
     def until_timer(self, seconds: float) -> float:
         schedule = internals_of(self.machine).schedule
@@ -161,6 +166,18 @@ class Search:
             if refusal is not None:
                 remedy = "Pass a sequence of steps as examples= to check it"
                 _warn(f"generated no valid {class_in(of).__name__} ({refusal!s:.300}). {remedy}")
+        self._warn_of_unsendable_results()
+
+    def _warn_of_unsendable_results(self) -> None:
+        """They are no failure, because a member's own calls get any result."""
+        codec, problems = OutcomeCodec(self._factory()), dict[str, Exception]()
+        for step, result in (each for run in self._passed for each in run.results):
+            try:
+                codec.encode_result(result)
+            except MosaikError as error:
+                problems[step.__class__.__name__] = error
+        for name, problem in problems.items():
+            _warn(f"got a result from {name} that only a member can use: {problem}")
 
     def _search_hash_order(self, workers: ExitStack) -> None:
         try:

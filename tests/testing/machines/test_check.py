@@ -14,10 +14,10 @@ import msgspec
 import pytest
 from pydantic import AwareDatetime, BaseModel, Field
 
-from mosaik import Digest, Machine, command
+from mosaik import Digest, Machine, Since, command, query
 from mosaik.errors import ConfigError
 from mosaik.machines import Counter
-from mosaik.testing import check_machine
+from mosaik.testing import MachineHarness, check_machine
 from mosaik.testing.machines import search
 from mosaik.testing.machines.values import Source
 from tests.testing.machines import specimens
@@ -192,3 +192,52 @@ def test_check_without_hypothesis_names_the_extra(monkeypatch: pytest.MonkeyPatc
     monkeypatch.delitem(sys.modules, search.__name__)
     with pytest.raises(ConfigError, match=r"needs hypothesis.*mosaik-raft\[testing\]"):
         check_machine(Total)
+
+
+class Careless(Machine, name="careless"):
+    names: dict[str, int] = {}
+
+    @command
+    def today(self) -> int:
+        return datetime.fromtimestamp(self.context.time_ms / 1000).day  # noqa: DTZ006 - the bug
+
+    @command
+    def announce(self) -> None:
+        self.emit("key", object())
+
+    @query
+    def view(self) -> Any:
+        return range(len(self.names))
+
+
+def test_check_finds_local_time_and_restores_the_zone() -> None:
+    before = datetime.now().astimezone().tzinfo
+    assert "time zone" in report_of(Careless, examples=[Careless.today()])
+    assert datetime.now().astimezone().tzinfo == before
+
+
+def test_check_finds_an_event_that_cannot_be_encoded() -> None:
+    assert "event is lost" in report_of(Careless, examples=[Careless.announce()])
+
+
+def test_check_warns_about_a_result_that_no_client_can_get() -> None:
+    with pytest.warns(UserWarning, match="check_machine") as caught:
+        check_machine(lambda: Careless(), examples=[Careless.view()])
+    assert "Careless.view that only a member can use" in str(caught[-1].message)
+
+
+class Note(BaseModel):
+    text: Annotated[str, Since(2)] = ""
+
+
+def test_later_field_that_is_set_to_its_default_is_no_difference_after_a_restore() -> None:
+    class Notes(Machine, name="notes", version=2):
+        notes: list[Note] = []
+
+        @command
+        def add(self) -> None:
+            self.notes.append(Note(text=""))
+
+    harness = MachineHarness(Notes)
+    harness.execute(Notes.add())
+    harness.execute(Notes.add())
