@@ -65,6 +65,9 @@ def node(
 
     The options override the configuration file. If the group requires tickets, SIGHUP reloads the
     ticket and the issuer's keys.
+
+    If a state machine's exception ends its group, the node keeps serving its status and its other
+    groups, and exits with status 1 on the signal.
     """
     from mosaik.cli.node.run import exit_with_parent, run_node
 

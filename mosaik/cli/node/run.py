@@ -24,12 +24,14 @@ from mosaik.cli.config import load_key_and_machine
 from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.cli.output import format_error
 from mosaik.config import Config, LoggingSection
-from mosaik.errors import ConfigError, GroupTerminated, MosaikError, OutcomeUnknown
+from mosaik.errors import ApplyError, ConfigError, GroupTerminated, MosaikError, OutcomeUnknown
 from mosaik.groups import Group
 from mosaik.groups.runtime.lifecycle import ENDED
 from mosaik.network import Network
 
 T = TypeVar("T")
+#: The groups that an exception from their state machine has ended, with their errors.
+_Halted = dict[Group[Any, Any, Any], GroupTerminated]
 
 _PR_SET_PDEATHSIG: Final = 1
 #: Seconds for which the event loop may hold the GIL while the store's thread waits for it after a
@@ -117,25 +119,22 @@ def _log_fatal_error_once() -> Generator[None]:
     suppressed: list[logging.LogRecord] = []
 
     def intercept(record: logging.LogRecord) -> bool:
-        if record.msg != ENDED:
+        # After an exception from the machine, the node may run for long. Log its traceback now.
+        if record.msg != ENDED or any(isinstance(each, ApplyError) for each in record.args or ()):
             return True
         suppressed.append(record)
         return False
 
     logger.addFilter(intercept)
-    printed = False
     try:
         yield
-    except GroupTerminated:
-        printed = True
+    except GroupTerminated as error:
+        suppressed[:] = [each for each in suppressed if error.__cause__ not in (each.args or ())]
         raise
     finally:
         logger.removeFilter(intercept)
-        for record in suppressed:
-            if not printed:  # the node was already stopping, or failed for another reason
-                logger.handle(record)
-            elif record.exc_info:
-                logger.error("the state machine raised an exception", exc_info=record.exc_info)
+        for record in suppressed:  # the node was already stopping, or failed for another reason
+            logger.handle(record)
 
 
 def run_async(main: Coroutine[Any, Any, T]) -> T:
@@ -181,13 +180,19 @@ async def _serve(
         reports: Sequence[ReportEvent] = named if config.groups else [report]
         # Exempt all objects so far from collection. Scanning them stalls the loop for 10 to 20 ms.
         gc.freeze()
-        coroutines: list[Coroutine[Any, Any, Any]] = [*map(_watch, groups, reports), stop.wait()]
+        halted: _Halted = {}
+        # A program that controls the node, such as a test, learns of a failure from the exit.
+        watch = _watch if control else partial(_watch, halted=halted)
+        coroutines: list[Coroutine[Any, Any, Any]] = [*map(watch, groups, reports), stop.wait()]
         coroutines.append(_renew_tickets(renew, network, reload))
         if control:
             coroutines.append(serve_requests(groups[0], machines[0], report))
         await run_together(coroutines, until=asyncio.FIRST_COMPLETED)
         if config.group.leave_on_shutdown:
-            await asyncio.gather(*map(_leave, groups, reports))
+            pairs = zip(groups, reports, strict=True)
+            await asyncio.gather(*(_leave(*pair) for pair in pairs if pair[0] not in halted))
+    if halted:
+        raise next(iter(halted.values()))
     report("stopped")
 
 
@@ -223,15 +228,25 @@ async def _renew_tickets(
         network.renew_tickets(reload)
 
 
-async def _watch(group: Group[Any, Any, Any], report: ReportEvent) -> None:
-    """Report each change of leader and of online state, until the group fails."""
+async def _watch(
+    group: Group[Any, Any, Any], report: ReportEvent, halted: _Halted | None = None
+) -> None:
+    """Report each change of leader and of online state, until the group fails.
+
+    A failure of the state machine is put into ``halted``, if given, and not raised. A restart of the
+    node would repeat it, and hide the status that explains it.
+    """
     try:
         await asyncio.gather(_watch_leader(group, report), _watch_online(group, report))
     except GroupTerminated as error:
-        if error.__cause__ is not None:
+        if error.__cause__ is None:
+            # An operator has removed the node. If it exited, a supervisor would make it join again.
+            report("left")
+        elif halted is not None and isinstance(error.__cause__, ApplyError):
+            halted[group] = error
+            report("halted", index=error.__cause__.index)
+        else:
             raise
-    # An operator has removed the node. If it exited, a supervisor would start it and it would join again.
-    report("left")
     await asyncio.Event().wait()
 
 

@@ -1,8 +1,8 @@
 """The JSON-lines protocol between a node and the program that started it.
 
 With ``--events``, the node writes one JSON object per event to standard output, in order:
-``listening``, ``leader``, ``online``, ``offline``, ``left`` and ``stopped``. If the node has named
-groups, an event of a group has its name as ``group``.
+``listening``, ``leader``, ``online``, ``offline``, ``halted``, ``left`` and ``stopped``. If the node
+has named groups, an event of a group has its name as ``group``.
 
 With ``--control``, it also reads one request per line from standard input, such as ``{"id": 1,
 "op": "query", "value": …}``. Each request gets a ``response`` event with the same id and a

@@ -63,6 +63,7 @@ _MAX_BACKUPS: Final = 2
 _STARTING: Final = 3.0
 #: The most ended groups that are remembered.
 _MAX_ENDED: Final = 4096
+_NOT_RUNNING: Final = "the group is not running here now"
 
 
 class ClientAcceptor:
@@ -82,11 +83,13 @@ class ClientAcceptor:
         self._started_at = time.monotonic()
         #: The key fingerprint and the machine of groups in the manifest, and of those that have ended.
         self._recorded: list[tuple[bytes, str]] | None = None
-        self._ended: deque[tuple[bytes, str]] = deque(maxlen=_MAX_ENDED)
+        #: Each ended group, the newest first, also has what its clients are told.
+        self._ended: deque[tuple[tuple[bytes, str], str]] = deque(maxlen=_MAX_ENDED)
 
     def on_ended(self, running: RunningGroup) -> None:
         """Remember a group that has ended."""
-        self._ended.append(_family(running))
+        why = f"; it ended because of {running.cause_summary}" if running.cause is not None else ""
+        self._ended.appendleft((_family(running), _NOT_RUNNING + why))
 
     def accept(self, link: Link) -> None:
         """Start the handshake of an incoming link."""
@@ -101,8 +104,8 @@ class ClientAcceptor:
     async def _handshake(self, link: Link) -> None:
         try:
             hello = hello_codec.decode(await link.receive(_HELLO_TIMEOUT))
-            if await self._is_absent(link, hello):
-                link.close(CloseReason.GROUP_NOT_FOUND, "the group is not running here now")
+            if absence := await self._absence(link, hello):
+                link.close(CloseReason.GROUP_NOT_FOUND, absence)
             elif not link.closed:
                 self._route(link, hello)
         except CodecError as error:
@@ -115,20 +118,24 @@ class ClientAcceptor:
         finally:
             self._half_open.pop(link, None)
 
-    async def _is_absent(self, link: Link, hello: Hello) -> bool:
-        """Return True if the client asks for a group that this node has run, and does not run now."""
+    async def _absence(self, link: Link, hello: Hello) -> str:
+        """Return a reason if the client asks for a group that this node has run, and does not run now."""
 
         def is_among(families: Iterable[tuple[bytes, str]]) -> bool:
             keys = {key for key, machine in families if hello.machine.hex() in ("", machine)}
             return any(hmac.compare_digest(hello.hint, key_hint(key, link)) for key in keys)
 
         if is_among(_family(each) for each in self._groups() if not each.has_ended):
-            return False
+            return ""
         if self._recorded is None and (data_dir := self._node.data_dir) is not None:
             with suppress(StorageError):
                 entries = await asyncio.to_thread(Manifest(data_dir).entries)
                 self._recorded = [(bytes.fromhex(e.key), e.machine) for e in entries if not e.reset]
-        return is_among([*map(_family, self._groups()), *self._ended, *(self._recorded or ())])
+        for family, reason in dict.fromkeys(self._ended):
+            if is_among([family]):
+                return reason
+        is_known = is_among([*map(_family, self._groups()), *(self._recorded or ())])
+        return _NOT_RUNNING if is_known else ""
 
     def _route(self, link: Link, hello: Hello) -> None:
         me, network = self._node.peer, self._node.network_id

@@ -211,6 +211,14 @@ class RunningGroup:
     def settings(self) -> ConsensusConfig:
         return self.port.settings
 
+    @property
+    def cause_summary(self) -> str:
+        """Describe `cause` without its text, which may contain application data."""
+        error, name = self.cause, type(self.cause).__name__
+        if not isinstance(error, ApplyError):
+            return name
+        return f"{name} ({type(error.__cause__ or error).__name__} at index {error.index})"
+
     # -- opening, serving and reopening -------------------------------------------------------------
 
     async def _run(self, after: asyncio.Task[None] | None) -> None:
@@ -473,7 +481,7 @@ class RunningGroup:
     async def _shut_down(self) -> None:
         self.has_ended = True
         if self.cause is not None:
-            message = f"ended because of {type(self.cause).__name__}"
+            message = f"ended because of {self.cause_summary}"
             self.activity.remember("ended", message, logging.ERROR)
         elif self._served:
             applied = self.host.applier.applied

@@ -179,7 +179,7 @@ def find_problems(running: RunningGroup, view: View, report: GroupReport) -> tup
 def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
     """Yield the problems of this node itself, which its peers cannot see."""
     if running.cause is not None:
-        yield problem("ended", error=type(running.cause).__name__)
+        yield problem("ended", error=running.cause_summary)
     if running.has_ended:
         return
     if running.view is None:

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import httpx
 import pytest
 
 from mosaik import Client, GroupKey, Network, Operator, blocking
@@ -15,10 +16,11 @@ from mosaik.cli import main
 from mosaik.cli.node import run
 from mosaik.config import Config
 from mosaik.coordination import KV
-from mosaik.errors import ConfigError
+from mosaik.errors import ConfigError, DialError
 from mosaik.groups.runtime.changes import leave
 from mosaik.machines import Counter
 from mosaik.testing import free_ports
+from mosaik.testing.processes.process import Process
 from tests.client.member import member
 from tests.waiting import until
 
@@ -147,3 +149,46 @@ async def test_node_keeps_running_after_a_removal_has_made_it_leave() -> None:
         await until(lambda: "left" in events or watching.done())
         assert watching.cancel()
         await run._leave(node.group, report)  # As with leave_on_shutdown.
+
+
+BRITTLE = """
+from mosaik.machines import Counter
+class Brittle(Counter):
+    stop_on_exception = True
+    def apply(self, command, context):
+        raise LookupError("private")
+"""
+
+
+@pytest.mark.slow
+async def test_node_whose_machine_raised_serves_status_and_other_groups_until_a_signal(
+    path: Path,
+) -> None:
+    (path.parent / "brittle.py").write_text(BRITTLE)
+    path.write_text(path.read_text().replace("mosaik.machines:Counter", "brittle:Brittle"))
+    address, log = f"127.0.0.1:{free_ports(1)[0]}", path.parent / "node.log"
+    command = [sys.executable, "-m", "mosaik", "node", "--events", "--leave-on-shutdown"]
+    node = Process([*command, "--monitoring", address], log=log)
+    await node.start()
+    try:
+        await node.wait_for_event("online")
+        async with Client.from_config(path, machine=Counter()) as client:
+            sent = asyncio.ensure_future(client.execute(Counter.Increment(1)))
+            why = f"LookupError at index {(await node.wait_for_event('halted'))['index']}"
+            sent.cancel()
+        async with Client.from_config(path, group="locks") as client:
+            await KV(client).put("colour", b"magenta")
+        async with httpx.AsyncClient(base_url=f"http://{address}", trust_env=False) as http:
+            for page, code in {"/status": 200, "/dashboard/data": 200, "/readyz": 503}.items():
+                response = await http.get(page)
+                assert (response.status_code, why in response.text) == (code, True), page
+                assert "private" not in response.text
+            assert '"ended"' in (await http.get("/metrics")).text
+            assert (await http.get("/healthz")).is_success
+        with pytest.raises(DialError, match=why):
+            async with Operator.from_config(path) as operator:
+                await operator.status()
+        assert 'raise LookupError("private")' in log.read_text()
+        assert await node.stop() == 1
+    finally:
+        await node.kill()
