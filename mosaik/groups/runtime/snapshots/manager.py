@@ -69,6 +69,8 @@ _MAX_FETCHES: Final = 3
 _READ_PAUSES: Final = (0.1, 0.5, 1.0, 1.0, 2.0, 2.0, 5.0, 5.0)
 #: A snapshot follows a replay of this many bytes of entries: a few hundred small commands.
 _LONG_REPLAY: Final = 32 * 1024
+#: Writing this many bytes of a snapshot takes longer than replaying one byte of entries.
+_REPLAY_COST: Final = 8
 
 
 class SnapshotManager:
@@ -560,7 +562,8 @@ class SnapshotManager:
         size = await self._host.replay(start)
         self.is_restoring = self._is_replaying = False
         self._host.on_restored()
-        if size >= _LONG_REPLAY and self.inventory is not None and self._can_record(self._view()):
+        is_long = size >= max(_LONG_REPLAY, self._last_size // _REPLAY_COST)
+        if is_long and self.inventory is not None and self._can_record(self._view()):
             await self._take(self.inventory)
 
     async def _wait_for_store(self, error: Exception, retries: int) -> None:

@@ -189,6 +189,19 @@ async def test_second_failure_replays_only_the_commands_since_the_first(tmp_path
         assert Ledger.calls == [0]
 
 
+async def test_replay_that_is_short_beside_the_state_is_not_followed_by_a_snapshot(
+    tmp_path: Path,
+) -> None:
+    machine = Ledger()
+    async with running(tmp_path, machine) as group:
+        machine.items += [2**60] * 150_000
+        await group.snapshot()
+        await group.execute_many([Ledger.divide(1)] * 1000)
+        for _ in range(2):  # The second rebuild would wait for a snapshot after the first.
+            await fails(group.execute(Ledger.divide(0)))
+        assert group._running.activity.counters.snapshots_taken == 1
+
+
 async def test_rebuild_from_older_snapshot_finds_the_verdicts_again(tmp_path: Path) -> None:
     async with running(tmp_path, Ledger()) as group:
         await group.snapshot()
