@@ -108,8 +108,10 @@ def test_synced_file_may_be_lost_with_its_unsynced_parent(machine: Machine) -> N
     directory = machine.create("d", directory=True)
     node = machine.create("d/a")
     machine.write(node, 0, b"x")
-    machine.sync(node, directory)
+    machine.sync(node)
     assert trees(machine.disk.add_crash_point("")) == [{}, {"d": None, "d/a": b"x"}]
+    machine.sync(directory)
+    assert trees(machine.disk.add_crash_point("")) == [{"d": None, "d/a": b"x"}]
 
 
 def test_any_subset_of_few_unsynced_writes_may_persist(machine: Machine) -> None:

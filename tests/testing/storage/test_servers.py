@@ -33,8 +33,8 @@ __all__ = ["fake_docker"]
 
 URL = "python://127.0.0.1:{port}/{name}?class=redis_store:RedisStore"
 REDIS = "redis-server --bind 127.0.0.1 --port {port} --dir {dir} --hz 100"
-ALWAYS = "--appendonly yes --appendfsync always --appenddirname ."
-EVERYSEC = "--appendonly yes --appendfsync everysec --appenddirname ."
+ALWAYS = "--appendonly yes --appendfsync always"
+EVERYSEC = "--appendonly yes --appendfsync everysec"
 NO_PERSISTENCE = "--appendonly no --save ''"
 
 

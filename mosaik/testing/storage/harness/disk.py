@@ -8,8 +8,8 @@ before the sync began. A directory works the same way, with names instead of byt
 renaming or removing a file is durable once the directory has been synced.
 
 There is one exception, which POSIX does not promise but ext4, XFS and Btrfs make: syncing a new file
-also persists the name under which it was created. LevelDB relies on that for each new log. It does
-not extend to a rename, or to the name of a new directory.
+or directory also persists the name under which it was created. LevelDB relies on that for each new log,
+and Redis for the directory of its log. It does not extend to a rename, or to a new parent.
 
 A *failed* sync makes a file's pending changes *doubtful*. The kernel marks their pages clean, so no
 later sync writes them, and they may or may not be on disk. Directory changes stay pending instead.
@@ -375,7 +375,7 @@ class DiskModel:
             if tracked.state is SyncState.PENDING and tracked.ended < began
         }
         if state is SyncState.DURABLE:
-            done |= {node.creation for node in synced if not node.directory}
+            done |= {node.creation for node in synced}
         self.set_state(done, state)
         for node in synced:
             node.is_synced = True
