@@ -73,3 +73,14 @@ async def test_call_of_a_redefined_machine_says_to_join_again(tmp_path: Path) ->
         with pytest.raises(CodecError, match="was redefined; join"):
             await group.execute(define(1).add())
         await group.close()
+
+
+async def test_restart_for_a_redefined_machine_warns_that_it_discards_a_log_in_memory(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(sys, "ps1", ">>> ", raising=False)
+    async with Network("cell") as network:
+        _groups = [
+            network.groups().with_key(KEY).with_state_machine(define(1)()).join() for _ in range(2)
+        ]
+    assert "discards its log in memory" in caplog.text

@@ -121,6 +121,8 @@ class Groups:
             running.release_dropped()
             if is_interactive() and _is_redefined(type(running.machine), type(machine)):
                 message = "restarting the group, because its machine's class was redefined"
+                if running.storage.ends_with_group:
+                    message += '. That discards its log in memory; "sqlite" would keep it'
                 running.activity.record("redefined", message, logging.WARNING)
                 running.close_soon()
         if running is None or running.has_ended or running.closing:
