@@ -20,6 +20,10 @@ def group_id_of(group: str) -> str:
     return group
 
 
+def _group_id(_context: click.Context, _option: click.Parameter, group: str | None) -> str | None:
+    return group and group_id_of(group)
+
+
 def _flag_or_configured(_context: click.Context, _option: click.Parameter, flag: bool) -> bool:
     return flag or load_config(None, {}).network.allow_group_access
 
@@ -54,7 +58,7 @@ group_access_option: Final = click.option(
 )
 #: For commands that work on a store. They get an id.
 group_option: Final = click.option(
-    "--group", metavar="NAME|ID", callback=lambda _, __, it: it and group_id_of(it), help=GROUP_HELP
+    "--group", metavar="NAME|ID", callback=_group_id, help=GROUP_HELP
 )
 json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 #: Without the option, the environment or the configuration file decides.

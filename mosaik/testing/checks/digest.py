@@ -210,9 +210,9 @@ def _reduce(value: object) -> tuple[Any, ...]:
     if is_model(cls := type(value)):
         # A snapshot does not keep that a field with `Since` was set to its default.
         later = {each.name for each in fields_of(cls) if each.since > 1}
-        if later:
-            state: Any = reduced[2]
-            state[FIELDS_SET] = state[FIELDS_SET] - later
+        for state in reduced[2:3] if later else ():
+            if _is_attributes(state) and state and FIELDS_SET in state:
+                state[FIELDS_SET] = state[FIELDS_SET] - later
     return (reduced,) if isinstance(reduced, str) else reduced
 
 
