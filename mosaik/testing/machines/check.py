@@ -54,7 +54,7 @@ def check_machine(
         raise ConfigError(
             f"check_machine needs {error.name}; to add it: pip install 'mosaik-raft[testing]'"
         ) from error
-    given: object = factory
+    given: Any = factory
     if not callable(given) or not isinstance(given(), Machine):
         raise ConfigError(
             f"check_machine takes the class of a Machine or a function that creates one, not {factory!r}"
