@@ -52,6 +52,7 @@ ELSEWHERE = {
     Property.LEASE_LASTS,
     Property.TTL_NEEDS_LEADER,
     Property.WATCH,
+    Property.VOIDED,
 }
 
 

@@ -69,6 +69,19 @@ class Cluster:
     def run(self, node: SimNode, work: Awaitable[T]) -> T:
         return self.finish(self.start(node, work))
 
+    def submit(
+        self, node: SimNode, command: Any, timeout: float | None = None
+    ) -> asyncio.Task[Any]:
+        """Start a command on a node's own loop. The task returns its result."""
+
+        async def execute() -> Any:
+            return (await self.group(node).execute(command, timeout=timeout)).result
+
+        return self.start(node, execute())
+
+    def execute(self, node: SimNode, command: Any, timeout: float | None = None) -> Any:
+        return self.finish(self.submit(node, command, timeout))
+
     def run_for(self, seconds: float) -> None:
         self.world.run_for(seconds)
 

@@ -89,13 +89,13 @@ def test_execute_without_quorum_says_whether_the_command_may_be_applied() -> Non
     command: Any = Transaction((), ())
     with simulated() as cluster:
         used, unused = cluster.followers
-        cluster.run(used, cluster.group(used).execute(command))
+        cluster.execute(used, command)
         cluster.isolate(used)
         cluster.isolate(unused)
         with pytest.raises(OutcomeUnknown):
-            cluster.run(used, cluster.group(used).execute(command, timeout=1))
+            cluster.execute(used, command, timeout=1)
         with pytest.raises(Offline):
-            cluster.run(unused, cluster.group(unused).execute(command, timeout=1))
+            cluster.execute(unused, command, timeout=1)
 
 
 def test_execute_replaces_an_evicted_session(monkeypatch: pytest.MonkeyPatch) -> None:

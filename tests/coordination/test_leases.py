@@ -26,10 +26,6 @@ Scenario = Callable[[Cluster], None]
 Bug = Callable[[pytest.MonkeyPatch], None]
 
 
-def execute(cluster: Cluster, node: SimNode, command: Any) -> Any:
-    return cluster.run(node, cluster.group(node).execute(command)).result
-
-
 def exists(cluster: Cluster, node: SimNode, key: str) -> bool:
     return cluster.run(node, KV(cluster.group(node)).get(key)) is not None
 
@@ -40,25 +36,25 @@ def exists(cluster: Cluster, node: SimNode, key: str) -> bool:
 def renewal_races_with_expiry(cluster: Cluster) -> None:
     """The TTL passes while a renewal is in the leader's log, but not committed."""
     leader = cluster.leader
-    lease = execute(cluster, leader, Grant(1))
+    lease = cluster.execute(leader, Grant(1))
     granted = cluster.now
-    execute(cluster, leader, Put("a", b"", lease=lease))
+    cluster.execute(leader, Put("a", b"", lease=lease))
     cluster.run_for(granted + 0.9 - cluster.now)
     heal = cluster.isolate(leader)
-    renewal = cluster.start(leader, cluster.group(leader).execute(Renew(lease)))
+    renewal = cluster.submit(leader, Renew(lease))
     last = cluster.group(leader).log_position.index
     cluster.run_until(lambda: cluster.group(leader).log_position.index == last + 2)
     heal()
-    assert cluster.finish(renewal).result
+    assert cluster.finish(renewal)
     assert exists(cluster, leader, "a"), "violation: a renewed lease was revoked"
 
 
 def paused_leader_resumes(cluster: Cluster) -> None:
     """The lease is renewed with a new leader while the old one is paused past the TTL."""
     old = cluster.leader
-    lease = execute(cluster, old, Grant(1.5))
+    lease = cluster.execute(old, Grant(1.5))
     granted = cluster.now
-    execute(cluster, old, Put("a", b"", lease=lease))
+    cluster.execute(old, Put("a", b"", lease=lease))
     cluster.run_for(0.02)
     # The replies to this read arrive during the pause. Afterwards they pass for a live quorum.
     with cluster.loop(old).as_running():
@@ -69,7 +65,7 @@ def paused_leader_resumes(cluster: Cluster) -> None:
     cluster.run_for(0.02)
     heal = cluster.isolate(old)  # So its timer fires before it hears of the renewal.
     new = cluster.leader
-    assert execute(cluster, new, Renew(lease))
+    assert cluster.execute(new, Renew(lease))
     cluster.run_for(granted + 1.55 - cluster.now)
     cluster.loop(old).resume()
     cluster.run_for(0.05)
@@ -81,7 +77,7 @@ def paused_leader_resumes(cluster: Cluster) -> None:
 def deposed_leader_forwards_its_expiry(cluster: Cluster) -> None:
     """The TTL passes during a leadership transfer, so the expiry reaches the log in the next term."""
     old, new = cluster.leader, cluster.followers[0]
-    execute(cluster, old, Put("a", b"", ttl=2))
+    cluster.execute(old, Put("a", b"", ttl=2))
     cluster.run_for(1.9)
     cluster.world.network.extra_delay[new.peer_id] = 0.1
     cluster.run(old, cluster.group(old).transfer_leadership(new.peer_id))
@@ -94,7 +90,7 @@ def deposed_leader_forwards_its_expiry(cluster: Cluster) -> None:
 
 def leader_crashes(cluster: Cluster) -> None:
     """The new leader waits for the rest of the TTL. The election does not count."""
-    execute(cluster, cluster.leader, Put("a", b"", ttl=3))
+    cluster.execute(cluster.leader, Put("a", b"", ttl=3))
     cluster.run_for(2.5)
     cluster.leader.crash()
     new = cluster.leader
@@ -105,7 +101,7 @@ def leader_crashes(cluster: Cluster) -> None:
 
 
 def leadership_moves_every_second(cluster: Cluster) -> None:
-    execute(cluster, cluster.leader, Put("a", b"", ttl=3))
+    cluster.execute(cluster.leader, Put("a", b"", ttl=3))
     for _ in range(5):
         cluster.run_for(1)
         cluster.run(cluster.leader, cluster.group(cluster.leader).transfer_leadership())
@@ -114,11 +110,11 @@ def leadership_moves_every_second(cluster: Cluster) -> None:
 
 def leader_changes_after_a_renewal(cluster: Cluster) -> None:
     old = cluster.leader
-    lease = execute(cluster, old, Grant(2))
-    execute(cluster, old, Put("a", b"", lease=lease))
+    lease = cluster.execute(old, Grant(2))
+    cluster.execute(old, Put("a", b"", lease=lease))
     cluster.run_for(1.7)
     sent = cluster.now
-    assert execute(cluster, old, Renew(lease))
+    assert cluster.execute(old, Renew(lease))
     cluster.run(old, cluster.group(old).transfer_leadership())
     cluster.run_for(sent + 1.9 - cluster.now)
     assert exists(cluster, old, "a"), "violation: a renewed lease was revoked"
@@ -300,15 +296,15 @@ def test_checkpoints_thin_out_for_long_ttls_and_stop_with_the_last_lease() -> No
             return cluster.group(leader).log_position.index - before
 
         puts = tuple(Put(f"k{number}", b"", ttl=3600) for number in range(100))
-        execute(cluster, leader, Transaction((), puts))
+        cluster.execute(leader, Transaction((), puts))
         assert entries_in(4) > entries_in(4) > 0
-        execute(cluster, leader, DeletePrefix("k"))
+        cluster.execute(leader, DeletePrefix("k"))
         assert entries_in(3) == 0
 
 
 def test_leader_that_replays_its_log_continues_from_the_last_checkpoint() -> None:
     with simulated() as cluster:
-        execute(cluster, cluster.leader, Put("a", b"", ttl=3))
+        cluster.execute(cluster.leader, Put("a", b"", ttl=3))
         cluster.run_for(2.5)
         for node in cluster.nodes:
             node.crash()
@@ -323,11 +319,11 @@ def test_leader_that_replays_its_log_continues_from_the_last_checkpoint() -> Non
 def test_wall_clock_jumps_do_not_change_a_ttl() -> None:
     with simulated() as cluster:
         leader = cluster.leader
-        execute(cluster, leader, Put("a", b"", ttl=2))
+        cluster.execute(leader, Put("a", b"", ttl=2))
         for jump in (60_000, -120_000):
             for node in cluster.nodes:
                 cluster.loop(node).wall_offset_ms += jump
-            execute(cluster, leader, Put("b", b""))
+            cluster.execute(leader, Put("b", b""))
             cluster.run_for(0.9)
             assert exists(cluster, leader, "a")
         cluster.run_for(0.3)
@@ -336,7 +332,7 @@ def test_wall_clock_jumps_do_not_change_a_ttl() -> None:
 
 def test_key_expires_after_all_members_restart_from_snapshots() -> None:
     with simulated(snapshot_entries=1000) as cluster:
-        execute(cluster, cluster.leader, Put("a", b"", ttl=3))
+        cluster.execute(cluster.leader, Put("a", b"", ttl=3))
         for node in cluster.nodes:
             assert exists(cluster, node, "a")
             cluster.run(node, cluster.group(node).snapshot())

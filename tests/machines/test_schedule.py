@@ -161,7 +161,7 @@ def test_schedule_refuses_invalid_arguments(how: int) -> None:
 
 
 def test_query_cannot_change_timers() -> None:
-    with pytest.raises(ConfigError, match="only while a command"):
+    with pytest.raises(ConfigError, match="would change only this replica"):
         MachineHarness(BellV2).query(BellV2.sneak())
 
 

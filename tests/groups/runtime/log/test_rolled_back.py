@@ -12,7 +12,14 @@ import pytest
 import pytest_asyncio
 
 from mosaik.cli import main
-from mosaik.errors import ClusterLost, GroupTerminated, MosaikError, StorageLocked, UnexpectedStore
+from mosaik.errors import (
+    ClusterLost,
+    GroupTerminated,
+    MosaikError,
+    OutcomeUnknown,
+    StorageLocked,
+    UnexpectedStore,
+)
 from mosaik.groups import Consistency, SnapshotPolicy
 from mosaik.groups.runtime import lifecycle
 from mosaik.machines import Counter
@@ -243,13 +250,13 @@ async def test_node_ends_when_its_store_brings_back_a_replaced_entry(cluster: Cl
     deposed, *others = sorted(members, key=lambda each: not each.group.is_leader)
     before = deposed.server.image()
     cluster.hub.isolate(deposed.node.peer)
-    pending = asyncio.gather(deposed.group.execute(Counter.Increment(100)), return_exceptions=True)
+    with pytest.raises(OutcomeUnknown):
+        await deposed.group.execute(Counter.Increment(100), timeout=0.2)
     await until(lambda: len(deposed.server.image()) > len(before))
     old = deposed.server.image()
     await count_to(5, others)
     cluster.hub.heal()
     await count_to(6, members)
-    await pending
     await deposed.roll_back(old)
     assert isinstance(await deposed.cause(), UnexpectedStore)
     await count_to(7, others)
