@@ -278,7 +278,7 @@ class Client(Generic[C, Q, R]):
         version = self._required_version(command) if self._has_versions else 1
         limit = self._timeout if timeout is None else seconds("timeout", timeout)
         key = (
-            b"" if idempotency_key is None else self._commands.encode_key(idempotency_key, command)
+            b"" if idempotency_key is None else self._commands.encode_key(idempotency_key, payload)
         )
         return self._dispatcher().submit(_COMMAND, command, payload, version, limit, key=key)
 

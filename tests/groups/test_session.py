@@ -12,11 +12,14 @@ from mosaik import (
     ConfigError,
     Consistency,
     IdempotencyConflict,
+    Machine,
     Offline,
     OutcomeUnknown,
+    command,
 )
 from mosaik.errors import ResultUnavailable
 from mosaik.groups.runtime.machine import idempotency, session_table
+from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines import Counter
 from tests.client.processes import with_clients
 from tests.coordination.cluster import AnyGroup, Cluster, simulated
@@ -164,6 +167,18 @@ def test_idempotency_key_holds_across_handles_and_restarts() -> None:
         with pytest.raises(ConfigError, match="idempotency_key"):
             add(cluster, node, 1, idempotency_key="")
         assert process.run(lambda client: client.execute(ADD(1))).result == 6
+
+
+class Account(Machine, name="account"):
+    @command
+    def pay(self, amount: float, tags: set[int]) -> None: ...
+
+
+def test_key_covers_the_command_as_it_is_decoded() -> None:
+    codec = CommandCodec(Account())
+    calls = Account.pay(1, {0, 8}), Account.pay(1.0, {8, 0}), Account.pay(2, {0, 8})
+    first, equal, other = (codec.encode_key("a", codec.encode_checked(each)) for each in calls)
+    assert first == equal != other
 
 
 def test_new_key_in_a_full_table_is_offline_and_a_dropped_result_is_unavailable(

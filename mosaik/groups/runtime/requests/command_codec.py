@@ -62,13 +62,14 @@ class CommandCodec:
         self.validate((command,), payloads)
         return payloads[0]
 
-    def encode_key(self, key: object, command: Any) -> bytes:
-        """Return the `SessionHeader.key` for a valid command. It is equal in every process."""
+    def encode_key(self, key: object, payload: bytes) -> bytes:
+        """Return the `SessionHeader.key` for a valid payload. It is equal in every process."""
         if not isinstance(key, str) or not 0 < len(key) <= _MAX_KEY:
             raise ConfigError(
                 f"idempotency_key must be a str of 1 to {_MAX_KEY} characters, not {key!r:.80}"
             )
-        canonical = self._codec.encode_canonical(command, keep_unset=True)
+        # Decoding gives the command as the machine sees it, such as 1.0 for a float that was passed as 1.
+        canonical = self._codec.encode_canonical(self._codec.decode(payload), keep_unset=True)
         key_hash = blake3(key.encode(errors="surrogatepass")).digest(KEY_SIZE)
         return key_hash + blake3(canonical).digest(FINGERPRINT_SIZE)
 

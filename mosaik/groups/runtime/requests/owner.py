@@ -91,7 +91,7 @@ class Requests:
         else:
             request = Request([command], [payload], [pending], resolve_each)
             request.is_open = key is None and self._gate.is_open
-            hashes = b"" if key is None else self.codec.encode_key(key, command)
+            hashes = b"" if key is None else self.codec.encode_key(key, payload)
             if self._admit(request):
                 self._start_execution(request, hashes, timeout)
         return pending
