@@ -287,6 +287,13 @@ async def test_backup_between_a_command_and_its_verdict_restores_without_the_com
         assert await group.query(Ledger.all()) == [1]
 
 
+async def test_sole_voter_decides_its_failing_commands_before_it_closes(tmp_path: Path) -> None:
+    async with running(tmp_path, Ledger()) as group:
+        await group.feed_many([Ledger.divide(by) for by in (0, 0, 1, 0)])
+    async with running(tmp_path, Ledger()) as group:
+        assert await group.query(Ledger.all()) == [1]
+
+
 async def test_restart_with_broken_code_stops_the_node(tmp_path: Path) -> None:
     async with running(tmp_path, Fixed()) as group:
         await group.execute(Ledger.divide(0))
