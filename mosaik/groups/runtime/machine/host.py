@@ -211,7 +211,8 @@ class MachineHost:
         assert own.source is not None
         lookahead.skip(own.applied)
         other = await replay(self._port, self.machine, own.source, lookahead, start, own.applied)
-        own.resume(other.last_id, other.metadata(b""), other.sessions.export())
+        own.resume(other.last_id, other.metadata(b""), [])
+        own.sessions.take_over(other.sessions)
         return other.applied_bytes
 
     def reset(self) -> None:
