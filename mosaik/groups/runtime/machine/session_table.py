@@ -236,12 +236,14 @@ class SessionTable:
     ) -> None:
         """Record that commands were applied from ``index`` on, the last one at ``time_ms``.
 
-        ``known`` has the encoding of each result that is not an atom, by position.
+        ``known`` has the encoding of each result that is not an atom, by position and in order.
         """
         session, indices = self._sessions[header.session], range(index, index + len(results))
         if time_ms != session.last_used:
             self._use(session, time_ms)
-        if known or not _are_plain(results):
+        if len(known) == len(results):
+            self._cache(session, indices, [*known.values()], sum(map(len, known.values())))
+        elif known or not _are_plain(results):
             cached = [
                 known[at] if at in known else self._to_cached(it) for at, it in enumerate(results)
             ]
