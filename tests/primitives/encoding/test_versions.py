@@ -81,6 +81,9 @@ def test_old_code_refuses_a_new_field_that_is_used(make: Make) -> None:
     assert codec.decode(codec.encode(value)) == value
     with pytest.raises(CodecError, match=r"field.*note|position 1|at most length 1"):
         Codec[Any](nested(make(WHO))[0], strict=True).decode(codec.encode(value))
+    batch = codec.encode_all([new_value(new(who="ann")), value])
+    with pytest.raises(CodecError, match=r"field.*note|position 1|at most length 1"):
+        Codec[Any](nested(make(WHO))[0], strict=True).decode_all(batch)
 
 
 @every_kind
