@@ -66,6 +66,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
     parser.add_argument("--rivals", nargs="*", choices=RIVALS, default=list(RIVALS))
+    parser.add_argument("--against", default=baseline.COMMIT, help="the commit of `baseline`")
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
     parser.add_argument("--stores", nargs="*", default=list(STORES))
     parser.add_argument(
@@ -118,7 +119,9 @@ def _delay(options: argparse.Namespace) -> Report:
 
 
 def _baseline(options: argparse.Namespace) -> Report:
-    measured = baseline.run(options.stores[-1], runs=options.runs, seconds=options.seconds)
+    measured = baseline.run(
+        options.stores[-1], commit=options.against, runs=options.runs, seconds=options.seconds
+    )
     return Report.of_tables(run_async(measured))
 
 

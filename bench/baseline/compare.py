@@ -19,20 +19,20 @@ from bench.report import ROOT
 from mosaik import GroupKey
 from mosaik.testing import Process, free_ports
 
-__all__ = ["run"]
+__all__ = ["COMMIT", "run"]
 
 #: The last commit that handled each command on its own.
 COMMIT: Final = "c5c3b5e"
-_OUTSTANDING: Final = (256, 1000)
+_OUTSTANDING: Final = (1, 256, 1000)
 _REPLAYED: Final = 300_000
 
 
-async def run(storage: str, *, runs: int, seconds: float) -> str:
+async def run(storage: str, *, commit: str, runs: int, seconds: float) -> str:
     """Measure both versions in turn, ``runs`` times, and return a table of the medians."""
     rates: defaultdict[str, tuple[list[float], list[float]]] = defaultdict(lambda: ([], []))
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as name:
         try:
-            versions = (_install(Path(name)), ROOT)
+            versions = (_install(Path(name), commit), ROOT)
         except NotRun as reason:
             return f"Not run: {reason}"
         for number, side in ((n, each) for n in range(runs) for each in (0, 1)):
@@ -43,21 +43,21 @@ async def run(storage: str, *, runs: int, seconds: float) -> str:
             measured["entries replayed"] = await _replay(versions[side], directory, storage)
             for what, rate in measured.items():
                 rates[what][side].append(rate)
-    lines = [f"| per second, {storage} | commit {COMMIT} | now | ratio |", "|---|--:|--:|--:|"]
+    lines = [f"| per second, {storage} | commit {commit} | now | ratio |", "|---|--:|--:|--:|"]
     for what, sides in rates.items():
         before, now = map(median, sides)
         lines.append(f"| {what} | {before:,.0f} | {now:,.0f} | {now / before:.2f} |")
     return "\n".join(lines)
 
 
-def _install(directory: Path) -> Path:
+def _install(directory: Path, commit: str) -> Path:
     source, target = directory / "source.tar", directory / "installed"
-    git = ["git", "-C", str(ROOT), "archive", "--prefix=mosaik/", "-o", str(source), COMMIT]
+    git = ["git", "-C", str(ROOT), "archive", "--prefix=mosaik/", "-o", str(source), commit]
     pip = [sys.executable, "-m", "pip", "install", "--no-deps", "--no-build-isolation"]
     try:
         subprocess.run(git, check=True, capture_output=True)
     except (OSError, subprocess.CalledProcessError):
-        raise NotRun(f"this needs git and a clone that has the commit {COMMIT}") from None
+        raise NotRun(f"this needs git and a clone that has the commit {commit}") from None
     subprocess.run([*pip, "--target", str(target), str(source)], check=True, capture_output=True)
     return target
 
