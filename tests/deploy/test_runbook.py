@@ -220,7 +220,7 @@ def test_node_with_a_full_disk_continues_once_the_reserve_is_deleted(site: Site)
             with suppress(OSError), (volume / "filler").open("wb", buffering=0) as filler:
                 while True:
                     filler.write(bytes(4096))
-            wait_for(lambda: "disk full" in site.follow(host, ["mosaik status"]))
+            wait_for(lambda: re.search(r"disk\s+full", site.follow(host, ["mosaik status"])))
             load.wait_for_progress()
             assert "100%" in site.follow(host, free)
             site.check(host)
