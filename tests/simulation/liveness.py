@@ -210,6 +210,13 @@ def _probe(world: World, node: SimNode, probes: dict[SimNode, int]) -> None:
     def retry_later() -> None:
         world.scheduler.after(_POLL_SECONDS, partial(probes.pop, node, None))
 
+    def watch_process() -> None:
+        if node.loop is not loop:  # The process has ended, and its futures with it.
+            probes.pop(node, None)
+        elif probes.get(node) == 0:
+            world.scheduler.after(_POLL_SECONDS, watch_process)
+
+    world.scheduler.after(_POLL_SECONDS, watch_process)
     with loop.as_running():
         try:
             group.execute(command).add_done_callback(on_done)

@@ -23,6 +23,7 @@ from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.idempotency import KeyTable
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
 from mosaik.groups.runtime.requests.outcomes import InFlight
+from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.requests.reads import ReadQueue, run_query
 from mosaik.groups.runtime.requests.request import Request
 from mosaik.machines import ApplyContext, Map
@@ -75,16 +76,15 @@ def every_second_command_is_rejected(patch: pytest.MonkeyPatch) -> None:
     """Commands fail for no reason, although a retry succeeds."""
     calls = count()
 
-    def execute(group: Any, command: Any, **options: Any) -> Pending[Any]:
+    def execute(requests: Requests, command: Any, *arguments: Any, **options: Any) -> Pending[Any]:
         if next(calls) % 2:
-            return original(group, command, **options)
-        pending: Pending[Any] = Pending(loop=group._loop)
+            return original(requests, command, *arguments, **options)
+        pending: Pending[Any] = Pending(loop=requests._loop)
         pending.set_exception(Offline("rejected", [command]))
         return pending
 
-    target: Any = Group
-    original: Callable[..., Pending[Any]] = target.execute
-    patch.setattr(target, "execute", execute)
+    original = Requests.execute
+    patch.setattr(Requests, "execute", execute)
 
 
 @bug(Property.ANSWERED, Property.LIVENESS, seeds=3)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
@@ -50,6 +51,8 @@ class Requests:
         self._in_flight = InFlight(self._queue, port.settings.forward_timeout)
         self._batcher = Batcher(self._queue, self._in_flight, self._dispatch)
         self._session = OwnSession(host.applier.sessions, self._enqueue, port.on_request)
+        #: The paused requests for which no barrier has been started.
+        self._too_new: deque[Request] = deque()
         #: The timeout of the last execution, which the calls that join it must share.
         self._join_timeout: float | None = None
         self._reads = ReadQueue(host.gate.query, port.settings.query_timeout, self._loop.call_soon)
@@ -167,7 +170,7 @@ class Requests:
         request.is_paused = self._gate.refusal(request.payloads) is not None
         self._queue.append(request)
         if request.is_paused:
-            self.catch_up().add_done_callback(partial(self._judge_paused, request))
+            self._too_new.append(request)
         self._port.on_request()
 
     def _judge_paused(self, request: Request, barrier: asyncio.Future[int]) -> None:
@@ -256,6 +259,8 @@ class Requests:
                 )
         if now < session.paused_until or not self.commands_pending:
             return False
+        while self._too_new:  # Not before the pause has ended, because a barrier may fail at once.
+            self.catch_up().add_done_callback(partial(self._judge_paused, self._too_new.popleft()))
         return self._batcher.advance(leadership, now, write_error)
 
     def apply_from(self, now: float) -> float:
