@@ -108,10 +108,8 @@ def test_synced_file_may_be_lost_with_its_unsynced_parent(machine: Machine) -> N
     directory = machine.create("d", directory=True)
     node = machine.create("d/a")
     machine.write(node, 0, b"x")
-    machine.sync(node)
+    machine.sync(node, directory)
     assert trees(machine.disk.add_crash_point("")) == [{}, {"d": None, "d/a": b"x"}]
-    machine.sync(directory)
-    assert trees(machine.disk.add_crash_point("")) == [{"d": None, "d/a": b"x"}]
 
 
 def test_any_subset_of_few_unsynced_writes_may_persist(machine: Machine) -> None:
@@ -158,6 +156,16 @@ def test_rename_across_directories_is_atomic(machine: Machine) -> None:
         {"d": None, "a": b"x"},
         {"d": None, "d/a": b"x"},
     ]
+    machine.sync(directory)
+    assert trees(machine.disk.add_crash_point("")) == [{"d": None, "d/a": b"x"}]
+
+
+def test_durable_rename_persists_earlier_names_of_the_directory_that_it_left(
+    machine: Machine,
+) -> None:
+    node = machine.file("a", b"x")
+    directory = machine.create("d", directory=True)
+    machine.disk.name([("a", None), ("d/a", node.number)], "rename", machine.clock.tick())
     machine.sync(directory)
     assert trees(machine.disk.add_crash_point("")) == [{"d": None, "d/a": b"x"}]
 

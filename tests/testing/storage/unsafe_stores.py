@@ -137,6 +137,7 @@ class SpillsToNewDirectory(Journal):
         name = f"blobs/{uuid4().hex}"
         (self.path / "blobs").mkdir(exist_ok=True)
         append(self.path / name, data, sync=True)
+        sync_directory(self.path / "blobs")
         return name, 0, len(data)
 
 

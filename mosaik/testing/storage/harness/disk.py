@@ -8,8 +8,8 @@ before the sync began. A directory works the same way, with names instead of byt
 renaming or removing a file is durable once the directory has been synced.
 
 There is one exception, which POSIX does not promise but ext4, XFS and Btrfs make: syncing a new file
-or directory also persists the name under which it was created. LevelDB relies on that for each new log,
-and Redis for the directory of its log. It does not extend to a rename, or to a new parent.
+also persists the name under which it was created. LevelDB relies on that for each new log. It does
+not extend to a rename, or to the name of a new directory.
 
 A *failed* sync makes a file's pending changes *doubtful*. The kernel marks their pages clean, so no
 later sync writes them, and they may or may not be on disk. Directory changes stay pending instead.
@@ -20,7 +20,8 @@ A `CrashPoint` is a snapshot of the model. Together with a subset of the changes
 durable, it gives a `FileTree` that the machine may find after a reboot. Subsets that no file system
 produces are excluded:
 
-- The names in one directory change in order.
+- The names in one directory change in order. So a durable rename between two directories makes the earlier
+  changes of both durable, which Redis relies on for the directory of its log.
 - A change that follows a resize of the same file is not persisted without the resize.
 - A file grows from the front: an append is not persisted without the earlier appends. File systems
   that persist the length before the data break this rule, and `holes` models them.
@@ -375,10 +376,23 @@ class DiskModel:
             if tracked.state is SyncState.PENDING and tracked.ended < began
         }
         if state is SyncState.DURABLE:
-            done |= {node.creation for node in synced}
+            done |= self._before_moves(synced, done)
+            done |= {node.creation for node in synced if not node.directory}
         self.set_state(done, state)
         for node in synced:
             node.is_synced = True
+
+    def _before_moves(self, synced: Sequence[Inode], done: Collection[int]) -> set[int]:
+        """Return the earlier changes of both directories of each rename that is ``done``."""
+        changes = (tracked.change for node in synced for tracked in node.changes)
+        return {
+            earlier.change.number
+            for move in changes
+            if move.number in done and len(move.nodes) > 1
+            for number in move.nodes
+            for earlier in self.nodes[number].changes
+            if earlier.change.number < move.number
+        }
 
     def set_state(self, numbers: Collection[int], state: SyncState) -> None:
         for node in self.nodes:  # A rename may belong to two directories.
