@@ -80,7 +80,9 @@ async def test_page_shows_a_killed_leader_a_lost_quorum_and_its_own_node_stoppin
         await expect(row).to_contain_text("Unreachable")
         await expect(health).to_contain_text(f"mosaik member remove {leader.peer.short}")
         successor = await cluster.leader()
-        elected = rf"{successor.peer.short}\)? is the leader in term {successor.leader_term}"
+        elected = (
+            rf"{successor.peer.short}\)?( \(.+\))? is the leader in term {successor.leader_term}"
+        )
         await expect(page.locator("#timeline")).to_contain_text(re.compile(elected))
 
         await other.kill()
