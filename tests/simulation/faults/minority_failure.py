@@ -74,14 +74,14 @@ def check_minority_failure(world: World, probe: _Probe) -> None:
     undo()
 
 
-def _kill(_: World, nodes: Sequence[SimNode]) -> _Undo:
+def _kill(_: World, nodes: Sequence[SimNode], /) -> _Undo:
     """Kill the processes. Peers see the connections close."""
     for node in nodes:
         node.crash(persist_write=True)
     return partial(_start_all, nodes)
 
 
-def _cut_power(_: World, nodes: Sequence[SimNode]) -> _Undo:
+def _cut_power(_: World, nodes: Sequence[SimNode], /) -> _Undo:
     """Stop the machines. Peers can detect that only by a timeout."""
     for node in nodes:
         node.crash(persist_write=True, power_loss=True)
@@ -93,14 +93,14 @@ def _start_all(nodes: Sequence[SimNode]) -> None:
         node.start()
 
 
-def _isolate(world: World, nodes: Sequence[SimNode]) -> _Undo:
+def _isolate(world: World, nodes: Sequence[SimNode], /) -> _Undo:
     """Block the nodes' outgoing traffic, and in half of the cases their incoming traffic too."""
     others = [node.peer for node in world.nodes if node not in nodes]
     one_way = world.rng.random() < 0.5
     return world.network.partition([node.peer for node in nodes], others, one_way=one_way)
 
 
-def _hang_disks(world: World, nodes: Sequence[SimNode]) -> _Undo:
+def _hang_disks(world: World, nodes: Sequence[SimNode], /) -> _Undo:
     """Make writes hang without reporting an error."""
     normal = nodes[0].disk.commit_seconds
     for node in nodes:
