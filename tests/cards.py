@@ -99,7 +99,7 @@ def card_of(name: str) -> ReportCard | str:
             return f"{kind.variable} is not set; {reason}"
     backend = ServerUnderTest(kind, url, own)
     # The server's system calls are not traced, and a shared server cannot be killed.
-    waive = set(NEED_TRACING)
+    waive = set[Guarantee](NEED_TRACING)
     if own is None:
         waive.add(Guarantee.KILL_SAFE)
     try:
