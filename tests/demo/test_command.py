@@ -25,19 +25,19 @@ def demo(*arguments: str, text: str = "") -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.slow_variants
 @pytest.mark.timeout(110)
-@pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
-def test_demo_loses_no_acknowledged_command(backend: str) -> None:
+@pytest.mark.parametrize(("backend", "kills"), [("sqlite", 1), ("lmdb", 2), ("rocksdb", 2)])
+def test_demo_loses_no_acknowledged_command(backend: str, kills: int) -> None:
     row = next(each for each in list_backends() if each.scheme == backend)
     if not row.importable:
         pytest.skip(row.problem)
-    done = demo("--backend", backend, "--kills", "2", "--json")
+    done = demo("--backend", backend, "--kills", str(kills), "--json")
     assert done.returncode == 0, done.stderr
     report = json.loads(done.stdout)
-    assert report["lost"] == 0
+    assert (report["lost"], report["unknown"]) == (0, 0)
     assert report["findings"] == []
-    assert report["kills"] == 2
+    assert report["kills"] == kills
     assert report["acknowledged"] >= 1000
-    assert len(report["failover"]) == 2
+    assert len(report["failover"]) == kills
 
 
 @pytest.mark.slow

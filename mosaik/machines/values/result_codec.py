@@ -75,10 +75,10 @@ class ResultCodec:
                     encoded = _encode((token, *values))
                     return encoded if len(encoded) <= _MAX_RESULT else b""
             elif (shape := self._flat.get(cls)) is not None:
-                names, values = shape.split(result)
-                if ATOMS.issuperset(map(type, values)):
-                    token = len(values), self._classes.header(shape.cls, names)
-                    encoded = _encode((token, *values))
+                names, parts = shape.split(result)
+                if ATOMS.issuperset(map(type, parts)):
+                    token = len(parts), self._classes.header(shape.cls, names)
+                    encoded = _encode((token, *parts))
                     return encoded if len(encoded) <= _MAX_RESULT else b""
         except Exception:  # noqa: BLE001, S110 - such as a large integer; the walk decides
             pass

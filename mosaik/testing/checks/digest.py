@@ -207,7 +207,8 @@ def _reduce(value: object) -> tuple[Any, ...]:
         reduced = value.__reduce_ex__(_PROTOCOL) if reduce is None else reduce(value)
     except Exception:  # noqa: BLE001 - any failure means that it cannot be pickled
         return ()
-    if is_model(cls := type(value)):
+    cls: type = type(value)
+    if is_model(cls):
         # A snapshot does not keep that a field with `Since` was set to its default.
         later = {each.name for each in fields_of(cls) if each.since > 1}
         for state in reduced[2:3] if later else ():

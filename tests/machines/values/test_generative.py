@@ -27,7 +27,7 @@ BUGS: Final[dict[str, Change]] = {
         "return (shape.cls.__name__ == 'Ticket' and value.__post_init__()) or split[1]",
     ),
     "a result is copied through its initializer": edits(
-        copying._start, "or split is None:", "or split is None or cls.__name__ == 'Ticket':"
+        copying._start, "if shape is None:", "if shape is None or cls.__name__ == 'Ticket':"
     ),
     "the keys of an OrderedDict are in insertion order": edits(
         shapes._Dict.split, "self.cls.keys(value)", "dict.keys(value)"
