@@ -237,7 +237,8 @@ def numbering(members: str, where: str) -> Any:
 
         @command
         def finish(self, how: taken | None = None) -> given | None:
-            self.jobs.append(status.DONE)
+            self.jobs.append(status["DONE"])
+            return None
 
     return Jobs
 
