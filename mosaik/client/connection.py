@@ -230,7 +230,7 @@ async def authenticate(
     try:
         proof = prove(key, link, secret.peer, network, by_client=True)
         signature, version = (b"", 1) if machine is None else (machine.signature(), machine.version)
-        hint = key_hint(key.fingerprint, link)
+        hint = key_hint(key.lineage, link)
         link.send(hello_codec.encode(Hello(proof, signature, version, entry.raw, hint)))
         answer = await _receive_answer(link, address, answers)
         expected = prove(key, link, secret.peer, network, by_client=False)

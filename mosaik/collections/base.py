@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hmac
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, Generic, Required, Self, TypedDict, TypeVar, cast
 
@@ -20,7 +19,6 @@ S = TypeVar("S", bound=Contents)
 R = TypeVar("R")
 
 _SIGNATURE: Final = Digest("mosaik.collections")
-_KEY_LABEL: Final = b"mosaik collection key 1\0"
 _DEFAULT_TIMEOUT: Final = 30.0
 
 
@@ -226,8 +224,7 @@ def _join(
     is_writer: bool,
 ) -> Group[Any, Any, Any]:
     # Groups that share a key but not an id are reported as misconfigured, so each name gets its own.
-    secret = hmac.digest(options["key"].reveal().encode(), _KEY_LABEL + name.encode(), "sha256")
-    stage = network.groups().with_key(GroupKey(secret)).with_state_machine(machine)
+    stage = network.groups().with_key(options["key"].derive(name)).with_state_machine(machine)
     consensus = options.get("consensus") or ConsensusConfig.from_mapping(
         network.config.consensus.settings()
     )

@@ -12,7 +12,7 @@ import msgspec
 from mosaik._util.validation import Seconds, did_you_mean, seconds
 from mosaik.consensus.parameters import Parameters, dead_voter_timeout
 from mosaik.errors import ConfigError
-from mosaik.groups.key import GroupKey
+from mosaik.groups.key import GroupKey, KeyRing
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.membership import GroupSettings, Timeouts
 from mosaik.primitives.peer import PeerEntry
@@ -420,20 +420,21 @@ def _require_digest(name: str, value: object) -> None:
 class GroupConfig:
     """The identity of a group: its id and the components that the id is derived from.
 
-    The id begins with the first 24 bytes of ``BLAKE3(tag, key fingerprint, components)``. Each
+    The id begins with the first 24 bytes of ``BLAKE3(tag, key lineage, components)``. Each
     component contributes its name and its value, each prefixed with its length as four big-endian
     bytes. The components are, in order: the first eight parameters of `ConsensusConfig` (durations
     in seconds, rounded to microseconds), ``machine``, and ``ticket.0``, ``ticket.1``, … for the
     validators in the order of `require_ticket`.
 
-    The id ends with the *family*: the first 8 bytes of ``BLAKE3(tag, key fingerprint, machine)``.
+    The id ends with the *family*: the first 8 bytes of ``BLAKE3(tag, key lineage, machine)``.
     The family lets a node detect misconfigured peers, which run the same machine under the same key
     with other parameters or validators.
 
     Attributes:
         group_id: The 32-byte group id.
         family: The last 8 bytes of the id.
-        key: The group key.
+        key: The key with which the group was joined.
+        keys: The keys that it accepts now, which differ after a rotation.
         consensus: The declared consensus parameters. `Group.settings` has the values in force.
         auth: The ticket validators, in order.
         components: The inputs of the id other than the key, as text, by name.
@@ -442,7 +443,7 @@ class GroupConfig:
         ConfigError: The signature of the machine or of a validator is not a `Digest`.
     """
 
-    __slots__ = ("auth", "components", "consensus", "family", "group_id", "key")
+    __slots__ = ("auth", "components", "consensus", "family", "group_id", "key", "keys")
 
     def __init__(
         self,
@@ -452,6 +453,7 @@ class GroupConfig:
         auth: Sequence[TicketValidator] = (),
     ) -> None:
         self.key = key
+        self.keys = KeyRing(key)
         self.consensus = consensus
         self.auth = tuple(auth)
         _require_digest("the machine's signature()", machine)
@@ -464,8 +466,8 @@ class GroupConfig:
         encoded = [text.encode() for part in self.components.items() for text in part]
         lengths = [len(text).to_bytes(4, "big") for text in encoded]
         framed = [piece for pair in zip(lengths, encoded, strict=True) for piece in pair]
-        self.family = Digest.hash(_FAMILY, key.fingerprint, machine)[:FAMILY_SIZE]
-        digest = Digest.hash(_GROUP_ID, key.fingerprint, *framed)
+        self.family = Digest.hash(_FAMILY, key.lineage, machine)[:FAMILY_SIZE]
+        digest = Digest.hash(_GROUP_ID, key.lineage, *framed)
         self.group_id = Digest.from_bytes(digest[:-FAMILY_SIZE] + self.family)
 
     def authorize_peer(self, entry: PeerEntry, now: float) -> Expiration:

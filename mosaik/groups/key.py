@@ -16,12 +16,16 @@ from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 
 _FINGERPRINT: Final = b"mosaik group key fingerprint 1"
 _PROOF: Final = b"mosaik group key proof 1"
+_DERIVED: Final = b"mosaik group key derived 1"
 _SALT: Final = b"mosaik group key passphrase 1\0"
 #: The scrypt cost: 32 MiB and about 0.1 s per guess (RFC 7914 §2).
 _SCRYPT_N: Final = 2**15
 _SCRYPT_MEMORY: Final = 64 * 1024 * 1024
 _MAX_FILE: Final = 4096
-_HEX_KEY: Final = re.compile(rb"[0-9a-fA-F]{64}")
+#: One key as text: its secret, and then its lineage and generation unless it is a group's first key.
+_KEY: Final = rb"[0-9a-fA-F]{64}(?:\.[0-9a-fA-F]{64}\.[0-9]{1,9})?"
+#: A key, and during a rotation the previous one.
+_KEYS: Final = re.compile(rb"%b(?:\s+%b)?" % (_KEY, _KEY))
 
 
 @runtime_checkable
@@ -41,6 +45,9 @@ class GroupKey:
     accepts. A pickle contains the secret, so that a key can be passed to a worker process. Protect
     the pickle like the key.
 
+    A key is replaced by its `successor`, which leads to the same group. During that rotation the
+    object also holds the previous key; see `keys`.
+
     Args:
         secret: The 32 bytes of the key. Most callers use `generate` or a ``from_`` method instead.
 
@@ -48,7 +55,7 @@ class GroupKey:
         ConfigError: ``secret`` is not 32 bytes long, or is all zeros.
     """
 
-    __slots__ = ("_secret", "fingerprint")
+    __slots__ = ("_previous", "_secret", "fingerprint", "generation", "lineage")
 
     def __init__(self, secret: bytes) -> None:
         if len(secret) != DIGEST_SIZE:
@@ -57,7 +64,69 @@ class GroupKey:
             raise ConfigError("a group key must not be all zero bytes; use GroupKey.generate()")
         self._secret = bytes(secret)
         self.fingerprint: Final = Digest.hash(_FINGERPRINT, self._secret)
-        """A public hash that identifies the key. It is an input of the group id."""
+        """A public hash that identifies the key."""
+        self.lineage = self.fingerprint
+        """A public hash that a key shares with its successors. It is an input of the group id."""
+        self.generation = 0
+        """The number of keys that came before this one."""
+        self._previous: Self | None = None
+
+    @classmethod
+    def _assemble(
+        cls, secret: bytes, lineage: Digest, generation: int, previous: Self | None = None
+    ) -> Self:
+        key = cls(secret)
+        key.lineage, key.generation, key._previous = lineage, generation, previous
+        if previous is not None and (
+            previous.lineage != lineage or previous.generation >= generation
+        ):
+            raise ConfigError(
+                "the first of two group keys must be the successor of the second; create it with "
+                "`mosaik key rotate begin` or GroupKey.successor()"
+            )
+        return key
+
+    @classmethod
+    def _parse(cls, text: str) -> Self:
+        first, *rest = text.split()
+        secret, *ancestry = first.split(".")
+        key = cls(bytes.fromhex(secret))
+        lineage, generation = ancestry or (key.lineage.hex(), "0")
+        previous = cls._parse(rest[0]) if rest else None
+        return cls._assemble(key._secret, Digest(lineage), int(generation), previous)
+
+    @property
+    def keys(self) -> tuple[Self, ...]:
+        """This key alone, followed by the previous key during a rotation."""
+        if self._previous is None:
+            return (self,)
+        return self._assemble(self._secret, self.lineage, self.generation), self._previous
+
+    def successor(self) -> Self:
+        """Return a new random key for the same group, together with this key as its previous one.
+
+        A member with the result accepts both keys until `Group.finish_key_rotation`. Afterwards,
+        ``keys[0]`` is all that it needs.
+
+        Raises:
+            ConfigError: This object still holds a previous key.
+        """
+        if self._previous is not None:
+            raise ConfigError(
+                "a rotation of this group key is in progress; finish or undo it before the next one"
+            )
+        return self._assemble(os.urandom(DIGEST_SIZE), self.lineage, self.generation + 1, self)
+
+    def derive(self, name: str) -> Self:
+        """Return the key of a separate group, such as the collection with this name.
+
+        The result does not reveal this key. Deriving from a successor gives the result's successor.
+        """
+        label = name.encode()
+        secret = hmac.digest(self._secret, _DERIVED + label, "sha256")
+        previous = self._previous and self._previous.derive(name)
+        lineage = Digest.hash(_DERIVED, self.lineage, label)
+        return self._assemble(secret, lineage, self.generation, previous)
 
     @classmethod
     def generate(cls) -> Self:
@@ -72,7 +141,7 @@ class GroupKey:
         secret can be guessed offline, and this method does not slow guessing down.
 
         Args:
-            secret: 64 hex digits, which are used as they are. Any other value is hashed once.
+            secret: The output of `reveal`, such as 64 hex digits. Any other value is hashed once.
 
         Raises:
             ConfigError: ``secret`` is empty.
@@ -81,6 +150,9 @@ class GroupKey:
             raise ConfigError(
                 "the secret of a group key must not be empty; use GroupKey.generate()"
             )
+        text = secret.encode() if isinstance(secret, str) else secret
+        if _KEYS.fullmatch(text.strip()):
+            return cls._parse(text.decode())
         return cls(Digest(secret))
 
     @classmethod
@@ -138,7 +210,7 @@ class GroupKey:
     def from_file(cls, path: str | Path, *, allow_group_access: bool | None = None) -> Self:
         """Read a key from a file that `write_file` or ``mosaik key generate`` created.
 
-        The file must hold exactly 64 hex digits, apart from surrounding white space. A truncated
+        The file must hold the output of `reveal`, apart from surrounding white space. A truncated
         file is refused, because it would give another, weaker key.
 
         Args:
@@ -153,10 +225,10 @@ class GroupKey:
         text = read_secret_file(
             path, "group key", limit=_MAX_FILE, allow_group_access=allow_group_access
         ).strip()
-        if _HEX_KEY.fullmatch(text) is None:
+        if _KEYS.fullmatch(text) is None:
             raise ConfigError(
                 f"the group key file {path} does not hold {2 * DIGEST_SIZE} hexadecimal "
-                "digits; copy it again from another member, or create one with "
+                "digits or a rotated key; copy it again from another member, or create one with "
                 "GroupKey.write_file"
             )
         return cls.from_secret(text)
@@ -170,8 +242,15 @@ class GroupKey:
         write_new_file(path, "group key", f"{self.reveal()}\n".encode())
 
     def reveal(self) -> str:
-        """Return the secret as 64 hex digits, to store it or to share it with another member."""
-        return self._secret.hex()
+        """Return the secret as text, to store it or to share it with another member.
+
+        A group's first key is 64 hex digits. A later key is followed by its lineage and generation,
+        and during a rotation by a line with the previous key.
+        """
+        text = self._secret.hex()
+        if self.lineage != self.fingerprint:
+            text += f".{self.lineage.hex()}.{self.generation}"
+        return text if self._previous is None else f"{text}\n{self._previous.reveal()}"
 
     def proof(
         self,
@@ -213,5 +292,54 @@ class GroupKey:
     def __repr__(self) -> str:
         return f"GroupKey(fingerprint={self.fingerprint.short})"
 
-    def __reduce__(self) -> tuple[type[Self], tuple[bytes]]:
-        return type(self), (self._secret,)
+    def __reduce__(self) -> tuple[Callable[[str], Self], tuple[str]]:
+        return type(self).from_secret, (self.reveal(),)
+
+
+class KeyRing:
+    """The keys that a running group accepts now. They change during a rotation.
+
+    Attributes:
+        accepted: One key, or the new and the old key.
+        floor: The keys of earlier generations are retired, even if they are still configured.
+    """
+
+    def __init__(self, key: GroupKey) -> None:
+        self.accepted = key.keys
+        self.floor = 0
+        self._watchers: list[Callable[[], None]] = []
+
+    def find(self, fingerprint: bytes) -> GroupKey | None:
+        """Return the accepted key with this fingerprint, or None."""
+        return next((key for key in self.accepted if key.fingerprint == fingerprint), None)
+
+    def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
+        """Call ``changed`` after each change of the attributes. Return a function that unsubscribes."""
+        self._watchers.append(changed)
+        return lambda: self._watchers.remove(changed)
+
+    def replace(self, key: GroupKey) -> None:
+        """Accept the keys that ``key`` holds, except retired ones, or raise `ConfigError`."""
+        if key.lineage != self.accepted[0].lineage:
+            raise ConfigError(
+                f"the key {key.fingerprint.short} is unrelated to the group's key and would lead to "
+                "another group; create the new key from the current one with `mosaik key rotate "
+                "begin` or GroupKey.successor()"
+            )
+        self._update(key.keys, self.floor)
+
+    def retire_before(self, generation: int) -> None:
+        """Stop accepting earlier keys for good. Raise `ConfigError` if no key would be left."""
+        self._update(self.accepted, max(self.floor, generation))
+
+    def _update(self, keys: tuple[GroupKey, ...], floor: int) -> None:
+        accepted = tuple(key for key in keys if key.generation >= floor)
+        if not accepted:
+            raise ConfigError(
+                f"the group key {keys[0].fingerprint.short} was retired by a rotation; copy the "
+                "current key file from another member"
+            )
+        if (accepted, floor) != (self.accepted, self.floor):
+            self.accepted, self.floor = accepted, floor
+            for changed in list(self._watchers):
+                changed()

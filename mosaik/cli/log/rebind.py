@@ -70,7 +70,7 @@ def rebind(
     new, machine = load_group(config)
     with closing(Identity.in_directory(directory, allow_group_access=allow_group_access)) as node:
         identity = LogIdentity(
-            group=new.group_id, peer=node.peer, key=new.key.fingerprint, components=new.components
+            group=new.group_id, peer=node.peer, key=new.key.lineage, components=new.components
         )
         result = rebind_store(
             url,

@@ -133,7 +133,7 @@ class BootstrapGuard:
         self._mismatch = self._mismatch or self._mesh.mismatch()
         self._claimants = self._blocking_claimants(status, early=early)
         dialling = early and unreached and status.is_dialling
-        key, machine = self._config.key.fingerprint, self._config.components["machine"]
+        key, machine = self._config.key.lineage, self._config.components["machine"]
         logs = [] if self._config.consensus.allow_unserved_logs else self.unserved_logs()
         self._blocking_logs = [each for each in logs if each.key == key or each.machine == machine]
         self._gate = BootstrapGate(
@@ -221,7 +221,7 @@ class BootstrapGuard:
             raise self._refusal(self._blocking_logs)
 
     def _refusal(self, logs: list[LogIdentity]) -> StorageMismatch:
-        key = self._config.key.fingerprint
+        key = self._config.key.lineage
         first, *_ = logs = sorted(logs, key=lambda each: each.key != key)
         group, part = short(first.group), "machine" if first.key == key else "key"
         names = [

@@ -248,7 +248,7 @@ class ClientAcceptor:
 
 
 def _family(running: RunningGroup) -> tuple[bytes, str]:
-    return running.config.key.fingerprint, running.config.components["machine"]
+    return running.config.key.lineage, running.config.components["machine"]
 
 
 def _authorize(entry: PeerEntry, running: RunningGroup) -> float | None:

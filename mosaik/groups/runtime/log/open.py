@@ -312,7 +312,7 @@ def _identity_of(config: GroupConfig, node: HostNode) -> LogIdentity:
     return LogIdentity(
         group=config.group_id,
         peer=node.peer,
-        key=config.key.fingerprint,
+        key=config.key.lineage,
         components=config.components,
     )
 
