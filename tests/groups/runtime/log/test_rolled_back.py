@@ -135,6 +135,17 @@ class Cluster:
         await count_to(1, self.members)
         return self.members
 
+    async def roll_back(self, members: list[Member], to: list[Image]) -> None:
+        """Roll stores back at one moment, and heal all partitions.
+
+        The members are separated until each has noticed. A leader that noticed last would otherwise
+        repair the others from the entries in its memory.
+        """
+        for each in members:
+            self.hub.isolate(each.node.peer)
+        await asyncio.gather(*map(Member.roll_back, members, to))
+        self.hub.heal()
+
 
 @pytest_asyncio.fixture
 async def cluster(world: World, tmp_path: Path) -> AsyncIterator[Cluster]:
@@ -164,10 +175,6 @@ def images(members: Iterable[Member]) -> list[Image]:
     return [each.server.image() for each in members]
 
 
-async def roll_back(members: list[Member], to: list[Image]) -> None:
-    await asyncio.gather(*map(Member.roll_back, members, to))
-
-
 async def assert_lost(members: list[Member], reason: str = "no member has it") -> None:
     for each in members:
         cause = await each.cause()
@@ -184,7 +191,7 @@ async def test_rolled_back_members_are_repaired_by_the_intact_one(
     old = [Image() for _ in members] if is_emptied else images(members)
     await count_to(5, members)
     stores = [each.hard_state.store for each in members]
-    await roll_back(members[:count], old)
+    await cluster.roll_back(members[:count], old)
     assert [await each.value() for each in members] == [5, 5, 5]
     await count_to(6, members)
     assert [await each.value() for each in members] == [6, 6, 6]
@@ -199,7 +206,7 @@ async def test_group_ends_when_no_member_has_an_applied_entry(
     members = await cluster.form(size)
     old = [Image() for _ in members] if is_emptied else images(members)
     await count_to(5, members)
-    await roll_back(members, old)
+    await cluster.roll_back(members, old)
     await assert_lost(members)
 
 
@@ -208,7 +215,8 @@ async def test_rolled_back_majority_waits_for_an_unreachable_member(cluster: Clu
     old = images(others)
     await count_to(5, members)
     cluster.hub.isolate(away.node.peer)
-    await roll_back(others, old)
+    await cluster.roll_back(others, old)
+    cluster.hub.isolate(away.node.peer)
     await leave_time(0.5)
     assert [(each.group.leader, await each.value()) for each in others] == [(None, 5)] * 2
     cluster.hub.heal()
@@ -291,7 +299,7 @@ async def test_group_continues_without_loss_after_the_newer_server_is_back(
     old = images(members)
     await count_to(5, members)
     new = images(members)
-    await roll_back(members, old)
+    await cluster.roll_back(members, old)
     await assert_lost(members)
     for each, image in zip(members, new, strict=True):
         await each.group.close()
@@ -340,7 +348,7 @@ async def test_group_continues_after_the_forced_recovery_that_the_error_names(
         await count_to(3, members)
         await asyncio.gather(*(each.group.snapshot() for each in members))
     await count_to(5, members)
-    await roll_back(members, old)
+    await cluster.roll_back(members, old)
     await assert_lost(members, "`mosaik recover plan --rolled-back`")
     plan = str(tmp_path / "plan.json")
 
