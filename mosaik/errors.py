@@ -42,6 +42,7 @@ MosaikError
 │   └── GroupTerminated           the group has stopped on this node
 ├── Rejected                      the state machine refused a command or query; the group continues
 │   ├── IdempotencyConflict       the idempotency key was used for a different command
+│   ├── PermissionDenied          the caller's credential is insufficient, expired or revoked
 │   ├── CommandFailed             the command raised an exception; it had no effect
 │   └── OutOfRange                a collection has no such index, or nothing to pop
 └── InternalError                 an invariant is broken: a bug in mosaik
@@ -86,6 +87,7 @@ __all__ = [
     "Offline",
     "OutOfRange",
     "OutcomeUnknown",
+    "PermissionDenied",
     "ProtocolViolation",
     "QueryOffline",
     "Rejected",
@@ -475,6 +477,20 @@ class Rejected(MosaikError):
 
 class IdempotencyConflict(Rejected):
     """The idempotency key was used for a different command. This command was not applied."""
+
+
+class PermissionDenied(Rejected):
+    """A member refused a client's credential or request. The request had no effect.
+
+    A state machine may raise it too, after it has examined `ApplyContext.caller`.
+
+    Attributes:
+        reason: "insufficient" if the credential does not cover the request, "expired" or "revoked".
+    """
+
+    def __init__(self, message: str, reason: str = "insufficient") -> None:
+        super().__init__(message)
+        self.reason = reason
 
 
 class CommandFailed(Rejected):

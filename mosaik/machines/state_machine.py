@@ -89,6 +89,8 @@ class ApplyContext(NamedTuple):
         checksum: The entry's checksum, which also covers all earlier entries.
         version: The machine version in force when the entry was appended. New code must give an
             entry the meaning that it had in that version.
+        caller: The name in the credential of the client that sent the command, as a member verified
+            it. It is None for a member, a client with the group key, a timer and a query.
     """
 
     cursor: Cursor
@@ -96,6 +98,7 @@ class ApplyContext(NamedTuple):
     group: bytes
     checksum: int = 0
     version: int = 1
+    caller: str | None = None
 
     @property
     def log_id(self) -> LogId:

@@ -17,6 +17,11 @@ offset  size  field
 
 All integers are big-endian. The headers of commands that are sent together differ only in their last
 byte, so replicas handle them as one group and parse only the first.
+
+Operation 5 belongs to no session. Its numbers are 0, and an encoded `Access` follows them.
+
+The member that serves a client with a credential puts a *stamp* before each of its payloads, with or
+without a session header: 0xC1, 6, the length of the caller's name in one byte, and the name in UTF-8.
 """
 
 from __future__ import annotations
@@ -31,6 +36,8 @@ from typing import Final, NamedTuple
 
 from mosaik.errors import CodecError
 
+#: The longest name of a caller, in bytes of UTF-8.
+MAX_NAME: Final = 64
 #: The first byte of a session's payload.
 SESSION_MARK: Final = 0xC1
 #: The sizes of the two hashes that follow the header of a command with an idempotency key.
@@ -38,8 +45,10 @@ KEY_SIZE: Final = 16
 FINGERPRINT_SIZE: Final = 8
 _HEAD: Final = struct.Struct(">BBQQQQ")
 _SIZE: Final = _HEAD.size
-#: The most bytes that a session adds to a command.
-SESSION_OVERHEAD: Final = _SIZE + KEY_SIZE + FINGERPRINT_SIZE
+_KEYED_SIZE: Final = _SIZE + KEY_SIZE + FINGERPRINT_SIZE
+_STAMP: Final = bytes((SESSION_MARK, 6))
+#: The most bytes that a session and a stamp add to a command.
+SESSION_OVERHEAD: Final = _KEYED_SIZE + len(_STAMP) + 1 + MAX_NAME
 _ALL_BYTES: Final = bytes(range(256))
 _SINGLE_BYTES: Final = [bytes((each,)) for each in _ALL_BYTES]
 
@@ -49,6 +58,7 @@ class SessionOp(IntEnum):
 
     COMMAND = 2
     CLOSE = 3
+    ACCESS = 5
 
 
 _COMMAND: Final = int(SessionOp.COMMAND)
@@ -58,7 +68,11 @@ _OPS: Final = {**{int(op): op for op in SessionOp}, _KEYED: SessionOp.COMMAND}
 
 
 class SessionHeader(NamedTuple):
-    """The header that precedes a session's command. ``key`` is empty, or holds both hashes."""
+    """The header that precedes a session's command.
+
+    ``key`` is empty, or holds both hashes. ``caller`` is the name in the stamp, or empty. ``change`` is
+    the encoded `Access` of that operation.
+    """
 
     op: SessionOp
     session: int
@@ -66,8 +80,12 @@ class SessionHeader(NamedTuple):
     first_unanswered: int = 0
     sequence: int = 0
     key: bytes = b""
+    caller: str = ""
+    change: bytes = b""
 
     def __str__(self) -> str:
+        if self.op is SessionOp.ACCESS:
+            return "changes the access record"
         if self.op is SessionOp.CLOSE:
             return f"closes session {self.session}"
         return f"session {self.session}, number {self.sequence}"
@@ -105,8 +123,25 @@ class SessionId(NamedTuple):
 
 def wrap(header: SessionHeader, command: bytes = b"") -> bytes:
     """Prefix an encoded command with a session header."""
-    op, *numbers, key = header
-    return _HEAD.pack(SESSION_MARK, _KEYED if key else op, *numbers) + key + command
+    op, *numbers, key, caller, change = header
+    head = _HEAD.pack(SESSION_MARK, _KEYED if key else op, *numbers)
+    return stamp(caller) + head + key + change + command
+
+
+def stamp(caller: str) -> bytes:
+    """Return the bytes that precede the payloads of a caller. There are none for the empty name."""
+    name = caller.encode()
+    return _STAMP + _SINGLE_BYTES[len(name)] + name if name else b""
+
+
+def stamp_of(payload: bytes) -> bytes:
+    """Return the stamp at the start of a payload, or no bytes."""
+    return payload[: 3 + payload[2]] if payload[:2] == _STAMP and len(payload) > 2 else b""
+
+
+def caller_of(payload: bytes) -> str:
+    """Return the name in a payload's stamp, or an empty string."""
+    return stamp_of(payload)[3:].decode(errors="replace")
 
 
 def has_session(payload: bytes) -> bool:
@@ -116,21 +151,28 @@ def has_session(payload: bytes) -> bool:
 
 def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:
     """Split a payload into its session header, or None if it has none, and the encoded command."""
+    caller = ""
+    if payload[:2] == _STAMP:
+        caller, payload = caller_of(payload), payload[len(stamp_of(payload)) :]
     if not payload or payload[0] != SESSION_MARK:
         return None, payload
-    size = SESSION_OVERHEAD if payload[1:2] == _SINGLE_BYTES[_KEYED] else _SIZE
+    size = _KEYED_SIZE if payload[1:2] == _SINGLE_BYTES[_KEYED] else _SIZE
     if len(payload) < size:
         raise CodecError(f"a session's payload of {len(payload)} bytes; its header has {size}")
     _, number, session, epoch, first_unanswered, sequence = _HEAD.unpack_from(payload)
     op = _OPS.get(number)
     if op is None:
         raise CodecError(f"a session's payload of kind {number}: a newer mosaik wrote it")
-    header = SessionHeader(op, session, epoch, first_unanswered, sequence, payload[_SIZE:size])
-    return header, payload[size:]
+    if op is SessionOp.ACCESS:
+        return SessionHeader(op, 0, caller=caller, change=payload[size:]), b""
+    key = payload[_SIZE:size]
+    return SessionHeader(op, session, epoch, first_unanswered, sequence, key, caller), payload[
+        size:
+    ]
 
 
 def command_of(payload: bytes) -> bytes | None:
-    """Return the encoded command in a payload, or None if the payload closes a session."""
+    """Return the encoded command in a payload, or None if it has another operation."""
     if payload[:2] == _COMMAND_PREFIX and len(payload) >= _SIZE:
         return payload[_SIZE:]
     header, command = unwrap(payload)
@@ -154,9 +196,9 @@ def group_by_session(payloads: Sequence[bytes]) -> list[tuple[bool, int]]:
     """Divide payloads into groups, and return whether each has a session header, and its length.
 
     With a header, a group is one payload, or commands of one session that have consecutive sequence
-    numbers, equal headers otherwise, and no keys.
+    numbers, equal headers otherwise, and no keys. The payloads of a group have equal stamps.
     """
-    if len(payloads) == 1:
+    if len(payloads) == 1 and payloads[0][:2] != _STAMP:
         return [(has_session(payloads[0]), 1)]
     if SESSION_MARK not in map(_first_byte, filter(None, payloads)):
         return [(False, len(payloads))]
@@ -165,11 +207,19 @@ def group_by_session(payloads: Sequence[bytes]) -> list[tuple[bool, int]]:
     key = _prefix if has_session(payloads[0]) and has_session(payloads[-1]) else _session_prefix
     for prefix, group in groupby(payloads, key):
         same, is_session = list(group), has_session(prefix)
-        if not is_session or _are_consecutive(same):
+        if prefix[:2] == _STAMP and len(prefix) > 2:
+            for _, stamped in groupby(same, stamp_of):
+                groups += group_by_session(without_stamps(list(stamped)))
+        elif not is_session or _are_consecutive(same):
             groups.append((is_session, len(same)))
         else:
             groups += [(True, 1)] * len(same)
     return groups
+
+
+def without_stamps(payloads: Sequence[bytes]) -> list[bytes]:
+    """Remove the stamps from payloads that all have the same one."""
+    return list(map(itemgetter(slice(len(stamp_of(payloads[0])), None)), payloads))
 
 
 def _session_prefix(payload: bytes) -> bytes:
@@ -186,4 +236,4 @@ def _are_consecutive(payloads: Sequence[bytes]) -> bool:
 
 def commands_in_group(payloads: Sequence[bytes]) -> list[bytes]:
     """Return the encoded commands of a group of `group_by_session` that has no key."""
-    return list(map(_command, payloads))
+    return list(map(_command, without_stamps(payloads) if stamp_of(payloads[0]) else payloads))

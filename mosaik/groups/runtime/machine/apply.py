@@ -53,7 +53,14 @@ from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import runs_of
-from mosaik.primitives.session_header import commands_in_group, group_by_session, unwrap
+from mosaik.primitives.session_header import (
+    caller_of,
+    commands_in_group,
+    group_by_session,
+    stamp_of,
+    unwrap,
+    without_stamps,
+)
 
 log = logging.getLogger("mosaik.groups")
 
@@ -423,6 +430,8 @@ class _Executor:
         #: The machine version in force for the current chunk.
         self._version = 1
         self._void: str | None = None
+        #: The caller of the current group of entries.
+        self._caller: str | None = None
         #: The decoded commands of the current chunk, from index `_first`. Other entries have ``...``.
         self.commands: list[Any] = []
         self._first = 0
@@ -441,10 +450,16 @@ class _Executor:
         self._first, self.commands = chunk.first, [...] * len(chunk.payloads)
         for in_session, count in group_by_session(chunk.payloads):
             entries, stop = chunk.part(len(results), count), len(results) + count
+            caller = caller_of(entries.payloads[0])
+            self._caller = caller or None
             if in_session:
                 results += self._apply_in_session(entries, until)
-            else:
+            elif not stamp_of(entries.payloads[0]):
                 results += self._apply_commands(entries, entries.payloads, until)
+            elif (refusal := self._sessions.access.refusal(caller)) is not None:
+                results += [refusal] * count
+            else:
+                results += self._apply_commands(entries, without_stamps(entries.payloads), until)
             if len(results) < stop or time.perf_counter() > until:
                 break
 
@@ -542,8 +557,8 @@ class _Executor:
         new: Callable[..., Any] = vars(tuple)["__new__"]
         indices = range(entries.first, entries.first + len(entries.payloads))
         cursors = map(new, repeat(Cursor), zip(repeat(entries.term), indices))
-        group, version = repeat(self._group), repeat(self._version)
-        fields = zip(cursors, entries.times_ms, group, entries.checksums, version, strict=False)
+        group, rest = repeat(self._group), (repeat(self._version), repeat(self._caller))
+        fields = zip(cursors, entries.times_ms, group, entries.checksums, *rest, strict=False)
         return map(new, repeat(ApplyContext), fields)
 
     def _apply_each(

@@ -12,11 +12,12 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final
 
+from blake3 import blake3
 from msgspec import Struct
 from msgspec.structs import replace
 
 from mosaik.errors import IdempotencyConflict, Rejected
-from mosaik.primitives.session_header import KEY_SIZE
+from mosaik.primitives.session_header import KEY_SIZE, SessionHeader
 
 #: How long a key or an unused session is kept, in milliseconds of log time: one day.
 SESSION_MS: Final = 24 * 60 * 60 * 1000
@@ -28,12 +29,18 @@ _SMALL_RESULT: Final = 256
 _EXPIRED_AT_ONCE: Final = 16
 
 
+def scoped_key(header: SessionHeader) -> bytes:
+    """Return a header's hashes, so that equal keys of different callers differ."""
+    key, command = header.key[:KEY_SIZE], header.key[KEY_SIZE:]
+    return blake3(key + header.caller.encode()).digest(KEY_SIZE) + command
+
+
 class KeysFull(Rejected):
     """The refusal of a new key. It is cached as a rejection, and its caller gets `Offline`."""
 
 
 class KeyRecord(Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """The first use of a key. ``hashes`` is `SessionHeader.key`. ``result`` is empty once dropped."""
+    """The first use of a key. ``hashes`` is from `scoped_key`. ``result`` is empty once dropped."""
 
     hashes: bytes
     time_ms: int

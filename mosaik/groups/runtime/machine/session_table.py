@@ -22,6 +22,10 @@ the most common results, are cached as they are, which costs no work per command
 discarded once the sender has them. A result is also dropped when more recently used sessions and later
 commands hold `MAX_RESULT_BYTES`. The expected sequence number stays, so its command is not applied again.
 
+**Callers.** A session belongs to the caller that began it, and each caller has its own idempotency keys.
+The table also holds the `Access` record. It refuses the entries of a revoked caller, which a member
+that has not applied the revocation may still propose.
+
 `admit` and `record` handle a group of consecutive commands at once. The table does not depend on how
 entries are grouped.
 """
@@ -30,6 +34,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from enum import Enum
 from functools import cached_property
 from typing import Any, Final, cast
@@ -38,15 +43,17 @@ from msgspec import Struct
 from msgspec.msgpack import encode as encode_plain
 from msgspec.structs import replace
 
-from mosaik.errors import Rejected
+from mosaik.errors import CodecError, Rejected
 from mosaik.groups.runtime.machine.idempotency import (
     MAX_RESULT_BYTES,
     SESSION_MS,
     KeyRecord,
     KeyTable,
+    scoped_key,
 )
 from mosaik.machines.state_machine import StateMachine
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
+from mosaik.primitives.access import Access, access_codec
 from mosaik.primitives.session_header import SessionHeader, SessionOp
 
 #: The most sessions that the table holds.
@@ -72,7 +79,7 @@ class CachedResult(Struct, frozen=True, gc=False):
 class Skipped(Enum):
     """The outcome of an entry that was not applied, and did not use up its sequence number."""
 
-    #: The session has ended, or belongs to another cluster.
+    #: The session has ended, or belongs to another cluster or caller.
     NO_SESSION = 0
     OUT_OF_ORDER = 1
 
@@ -95,13 +102,14 @@ class Session(Struct, array_like=True, tag=1, gc=False):
     indices: list[int] = []
     results: list[_Cached] = []
     size: int = 0
+    caller: str = ""
 
     def copy(self) -> Session:
         return replace(self, indices=self.indices.copy(), results=self.results.copy())
 
 
 #: One row of the table, as a snapshot holds it.
-SessionState = _Epochs | Session | KeyRecord
+SessionState = _Epochs | Session | KeyRecord | Access
 
 
 def needs_result_after(row: SessionState, index: int) -> bool:
@@ -138,6 +146,7 @@ class SessionTable:
 
     Attributes:
         epoch: The epoch for the headers of a new session. It is 0 until a cluster has started.
+        access: The revoked names and retired keys. A change replaces the object.
         observers: By session id, a function that gets the first sequence number, the first index and
             the original results of commands when they are applied. It is not replicated.
     """
@@ -158,7 +167,7 @@ class SessionTable:
     def export(self) -> list[SessionState]:
         """Return a copy of the table."""
         sessions = map(Session.copy, self._sessions.values())
-        return [_Epochs(self.epoch, self._horizon), *sessions, *self._keys.export()]
+        return [_Epochs(self.epoch, self._horizon), *sessions, *self._keys.export(), self.access]
 
     def load(self, rows: Iterable[SessionState]) -> None:
         """Replace the table with one from `export`."""
@@ -167,12 +176,15 @@ class SessionTable:
         self._sessions: OrderedDict[int, Session] = OrderedDict()
         self._with_results: OrderedDict[int, Session] = OrderedDict()
         self._keys = KeyTable()
+        self.access = Access()
         for row in rows:
             if isinstance(row, KeyRecord):
                 self._keys.add(row)
             elif isinstance(row, Session):
                 self._sessions[row.id] = self._with_results[row.id] = row.copy()
                 self._result_bytes += size_of_row(row)
+            elif isinstance(row, Access):
+                self.access = row
             else:
                 self.epoch, self._horizon = row.epoch, row.horizon
 
@@ -192,12 +204,23 @@ class SessionTable:
         After None, the rest of its group must be applied too, and `record` must follow. Asking
         again before that changes nothing.
         """
+        if header.caller and (refusal := self.access.refusal(header.caller)) is not None:
+            return refusal
+        if header.op is SessionOp.ACCESS:
+            with suppress(
+                CodecError
+            ):  # Only a faulty member proposes that. Every replica skips it.
+                self.access = self.access.merge(access_codec.decode(header.change))
+            return CachedResult(index, None)
         session = self._sessions.get(header.session)
         if session is None:
             if not self._horizon <= header.epoch <= self.epoch:
                 return Skipped.NO_SESSION
-            session = self._sessions[header.session] = Session(header.session, self.epoch)
+            session = Session(header.session, self.epoch, caller=header.caller)
+            self._sessions[header.session] = session
             self.epoch += 1
+        elif session.caller != header.caller:
+            return Skipped.NO_SESSION
         self._use(session, time_ms)
         unanswered = session.expected - header.first_unanswered
         if len(session.results) > unanswered:
@@ -213,7 +236,7 @@ class SessionTable:
             cached = session.results[-age]
             result = self.codec.decode(cached) if isinstance(cached, bytes) else cached
             return CachedResult(session.indices[-age], result)
-        known = self._keys.find(header.key, time_ms) if header.key else None
+        known = self._keys.find(scoped_key(header), time_ms) if header.key else None
         if known is None:
             return None
         if isinstance(known, Rejected):
@@ -255,7 +278,7 @@ class SessionTable:
             self._cache(session, indices, cached, _length(cached))
         if header.key:
             encoded = known[0] if known else self.codec.encode(results[0])
-            self._keys.add(KeyRecord(header.key, time_ms, index, encoded))
+            self._keys.add(KeyRecord(scoped_key(header), time_ms, index, encoded))
         if (observer := self.observers.get(header.session)) is not None:
             observer(header.sequence, index, results)
 

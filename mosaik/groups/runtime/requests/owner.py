@@ -32,7 +32,9 @@ from mosaik.groups.runtime.requests.request import (
     resolve_whole,
 )
 from mosaik.groups.runtime.requests.session import OwnSession
+from mosaik.primitives.access import Access, access_codec
 from mosaik.primitives.position import Index
+from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wrap
 
 #: The default timeout of ``execute``, in multiples of ``forward_timeout``. It outlasts an election.
 _EXECUTE_TIMEOUTS: Final = 5
@@ -81,6 +83,16 @@ class Requests:
         pending: Pending[Any] = Pending(loop=self._loop)
         self._submit(Request([command], [payload], [pending], resolve_each), is_urgent=is_urgent)
         return pending
+
+    def execute_as(self, caller: str, command: Any, *, is_urgent: bool = False) -> Pending[Any]:
+        """Do `execute` for a caller whose rights have been checked."""
+        payload = stamp(caller) + self.codec.encode_checked(command)
+        return self.execute(command, payload, is_urgent=is_urgent)
+
+    def change_access(self, change: Access) -> Pending[Any]:
+        """Merge a change into the `Access` record, as `execute` does. Repeating it is harmless."""
+        header = SessionHeader(SessionOp.ACCESS, 0, change=access_codec.encode(change))
+        return self.execute(change, wrap(header))
 
     def execute_in_session(
         self, command: Any, key: str | None, timeout: float | None

@@ -1,0 +1,64 @@
+"""Who may do what: a caller's rights, and the replicated record of the rights that were withdrawn."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, NamedTuple
+
+import msgspec
+
+from mosaik.errors import PermissionDenied
+from mosaik.primitives.encoding.codec import Codec
+
+#: Each role includes those before it.
+Role = Literal["read", "write", "operator"]
+ROLES: Final[tuple[Role, ...]] = ("read", "write", "operator")
+#: The most items in each set of `Access`. It is part of the log format.
+MAX_ITEMS: Final = 10_000
+
+
+class Caller(NamedTuple):
+    """An authenticated client without the group key. Empty ``prefixes`` allow every key."""
+
+    name: str
+    role: Role
+    prefixes: tuple[bytes, ...] = ()
+
+    def require(self, role: Role, action: str) -> None:
+        """Raise `PermissionDenied` unless the caller's role includes ``role``."""
+        if ROLES.index(self.role) < ROLES.index(role):
+            raise self.denial(f"has the role {self.role}, and {action} needs the role {role}")
+
+    def denial(self, condition: str) -> PermissionDenied:
+        return PermissionDenied(
+            f"not permitted: the credential {self.name!r} {condition}. Use another credential"
+        )
+
+
+class Access(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """The names and the keys that a group no longer accepts, as of one position in its log.
+
+    A change is an `Access` too, and is merged by union. So changes may be repeated and reordered,
+    and none undoes another. The session table holds the record, and snapshots hold it as a row.
+    """
+
+    revoked: frozenset[str] = frozenset()
+    retired_keys: frozenset[bytes] = frozenset()
+
+    def merge(self, change: Access) -> Access:
+        """Return the record after a change. A set that would exceed `MAX_ITEMS` stays as it is."""
+        revoked, keys = self.revoked | change.revoked, self.retired_keys | change.retired_keys
+        return Access(
+            revoked if len(revoked) <= MAX_ITEMS else self.revoked,
+            keys if len(keys) <= MAX_ITEMS else self.retired_keys,
+        )
+
+    def refusal(self, name: str) -> PermissionDenied | None:
+        """Return the error for a caller whose name is revoked, or None."""
+        if name not in self.revoked:
+            return None
+        message = f"the credential {name!r} is revoked. Issue a credential with a new name"
+        return PermissionDenied(message, "revoked")
+
+
+#: The limit of one change. With `MAX_ITEMS`, it bounds the record.
+access_codec: Final[Codec[Access]] = Codec(Access, limit=1024)
