@@ -37,7 +37,7 @@ class InMemoryLogStore(LogStore):
 
 
 class SqliteLogStore(LogStore):
-    """A store in an SQLite file, the same as ``sqlite:///path``. Needs the ``sql`` extra.
+    """A store in an SQLite file, the same as ``sqlite:///path``.
 
     Args:
         path: The database file. A relative path is resolved immediately, against the working

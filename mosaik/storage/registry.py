@@ -37,7 +37,7 @@ from mosaik.storage.url import StorageURL, check_option_names, option_names, rea
 #: points are older than its code may not know one of these schemes.
 _INSTALL_COMMANDS: Final[Mapping[str, str]] = {
     "memory": "pip install mosaik-raft",
-    "sqlite": "pip install 'mosaik-raft[sql]'",
+    "sqlite": "pip install mosaik-raft",
     "lmdb": "pip install 'mosaik-raft[lmdb]'",
     "rocksdb": "pip install 'mosaik-raft[rocksdb]'",
     "postgresql": "pip install 'mosaik-raft[postgres]'",

@@ -2,11 +2,11 @@
 
 Theory of operation
 -------------------
-The engine uses one persistent connection. Statements are SQLAlchemy Core expressions that are
-compiled once and then run directly on the driver's cursor, because SQLAlchemy's overhead per
-statement would exceed the cost of the write. Transactions are explicit (``BEGIN IMMEDIATE``),
-because the driver's implicit ones start at other times. The usual commit, which only stores one
-segment, is a single statement, which SQLite runs as a transaction of its own. Every statement saved
+The engine uses one persistent connection of the `sqlite3` module. SQLAlchemy and Alembic take longer
+to import than the rest of a node, so they are loaded only to migrate a database. A test checks that
+the tables here are those of the migrations. Transactions are explicit (``BEGIN IMMEDIATE``),
+because the driver's implicit ones start at other times. The usual commit, which only stores
+segments, is a single statement, which SQLite runs as a transaction of its own. Every statement saved
 is also one wait less for the GIL.
 
 SQLite syncs its write-ahead log (WAL) on every commit only with ``synchronous=FULL``. The engine
@@ -30,10 +30,11 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Generator, Sequence
 from contextlib import closing, contextmanager
+from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -44,11 +45,6 @@ from mosaik.storage.backends.sql.sqlite_wal import SavedWal, require_database
 from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import Change, Layout, Location
 from mosaik.storage.plugin import EnginePlugin
-
-if TYPE_CHECKING:
-    from sqlalchemy import Connection
-    from sqlalchemy.sql.expression import ClauseElement
-
 
 _CAPABILITIES: Final = frozenset(Capability)
 _NEED_SYNC: Final = {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE}
@@ -73,70 +69,47 @@ _WAL_CORRUPT: Final = (
 )
 #: The largest index that fits into SQLite's signed integers.
 _MAX_INDEX: Final = (1 << 63) - 1
+#: This stays below the limit of 999 parameters that older versions of SQLite have.
+_ROWS_PER_INSERT: Final = 256
+
+#: The newest of `schema.REVISIONS`, and the statements that create it.
+_REVISION: Final = "0003"
+_TABLES: Final = (
+    """CREATE TABLE mosaik_rows (
+        log BLOB NOT NULL, first INTEGER NOT NULL, entries BLOB NOT NULL, PRIMARY KEY (log, first)
+    )""",
+    """CREATE TABLE mosaik_meta (
+        log BLOB NOT NULL PRIMARY KEY, record BLOB NOT NULL
+    ) WITHOUT ROWID""",
+    """CREATE TABLE mosaik_stores (
+        number INTEGER NOT NULL PRIMARY KEY,
+        name VARCHAR(128) NOT NULL UNIQUE,
+        epoch BIGINT NOT NULL,
+        written BIGINT NOT NULL DEFAULT '0'
+    )""",
+    "CREATE TABLE alembic_version (version_num VARCHAR(32) NOT NULL PRIMARY KEY)",
+)
+_PUT_SEGMENTS: Final = "INSERT OR REPLACE INTO mosaik_rows (log, first, entries) VALUES "
+_PUT_RECORDS: Final = "INSERT OR REPLACE INTO mosaik_meta (log, record) VALUES "
+_DELETE_SEGMENTS: Final = "DELETE FROM mosaik_rows WHERE log = ? AND first BETWEEN ? AND ?"
+#: The segment that may hold an index, and all later ones.
+_SEGMENTS_FROM: Final = """
+    SELECT first, entries FROM mosaik_rows WHERE log = :log AND first >= (
+        SELECT coalesce(max(first), :first) FROM mosaik_rows WHERE log = :log AND first <= :first
+    ) ORDER BY first"""
+_LAST_SEGMENT: Final = (
+    "SELECT first, entries FROM mosaik_rows WHERE log = ? ORDER BY first DESC LIMIT 1"
+)
 
 
 class SqliteOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Options of a ``sqlite://`` URL, which has none."""
 
 
-#: This stays below the limit of 999 parameters that older versions of SQLite have.
-_ROWS_PER_INSERT: Final = 256
-
-
-class _Statement:
-    """A precompiled statement that runs on the driver's cursor."""
-
-    __slots__ = ("_names", "_text")
-
-    def __init__(self, statement: ClauseElement, connection: Connection) -> None:
-        from sqlalchemy.sql.compiler import SQLCompiler
-
-        compiled = statement.compile(dialect=connection.dialect)
-        assert isinstance(compiled, SQLCompiler)  # true for everything except DDL
-        self._text: str = str(compiled)
-        # A literal in the expression, such as a limit, becomes a parameter with a fixed value.
-        fixed: Mapping[str, Any] = compiled.params  # pyright: ignore[reportUnknownMemberType]
-        self._names = [(name, fixed[name]) for name in compiled.positiontup or ()]
-
-    def run(self, cursor: sqlite3.Cursor, values: Mapping[str, Any]) -> sqlite3.Cursor:
-        return cursor.execute(
-            self._text, [values.get(name, default) for name, default in self._names]
-        )
-
-    def insert_all(self, cursor: sqlite3.Cursor, rows: Sequence[Mapping[str, Any]]) -> None:
-        """Run an INSERT for many rows with few statements, each of which must regain the GIL."""
-        placeholders = "," + self._text[self._text.rindex("(") :]
-        for start in range(0, len(rows), _ROWS_PER_INSERT):
-            chunk = rows[start : start + _ROWS_PER_INSERT]
-            values = [row[name] for row in chunk for name, _ in self._names]
-            cursor.execute(self._text + placeholders * (len(chunk) - 1), values)
-
-
-class _Statements:
-    def __init__(self, connection: Connection) -> None:
-        from sqlalchemy import insert, select
-
-        from mosaik.storage.backends.sql import schema
-
-        self.put_segment = _Statement(insert(schema.rows).prefix_with("OR REPLACE"), connection)
-        self.put_meta = _Statement(insert(schema.meta).prefix_with("OR REPLACE"), connection)
-        self.delete_meta = _Statement(schema.delete_meta, connection)
-        self.delete_segments = _Statement(schema.delete_segments, connection)
-        self.logs = _Statement(select(schema.meta.c.log), connection)
-        self.meta = _Statement(schema.select_meta, connection)
-        self.rows = _Statement(schema.select_segments_from, connection)
-        self.last_segment = _Statement(schema.select_last_segment, connection)
-
-
 class SqliteEngine:
     """An `Engine` on the SQLite database file ``path``."""
 
     def __init__(self, path: Path, url: str) -> None:
-        from sqlalchemy import create_engine
-        from sqlalchemy.pool import StaticPool
-
-        from mosaik.storage.backends.sql import schema
-
         self._url = url
         self._path = path
         self._is_open = True
@@ -150,27 +123,18 @@ class SqliteEngine:
         _create_file(path, url)
         rewrite_and_sync(path.with_name(path.name + "-wal"))
         self._saved_copy.create()
-        self._engine = create_engine(
-            "sqlite+pysqlite://", creator=lambda: _connect_driver(path), poolclass=StaticPool
-        )
         try:
             with self._translate_errors():
-                self._connection = self._engine.connect()
-                driver = self._connection.connection.driver_connection
-                assert isinstance(driver, sqlite3.Connection)  # pysqlite is the sqlite3 module
-                self._driver = driver
-                self._cursor = driver.cursor()
+                self._driver = _connect_driver(path)
+                self._cursor = self._driver.cursor()
                 self._configure()
                 valid_frames = _count_valid_frames(self._cursor)
                 self._saved_copy.keep_if_needed(valid_frames)
                 if self._saved_copy.proves_loss(valid_frames):
                     raise CorruptEntry(0, _WAL_CORRUPT, url=url)
-                self._cursor.execute("BEGIN IMMEDIATE")
-                schema.ensure(self._connection, url)
-                self._cursor.execute("COMMIT")
+                self._ensure_schema()
                 self._saved_copy.archive_if_stale()
             sync_directory(path.parent)
-            self._statements = _Statements(self._connection)
         except BaseException:  # close the connection on any failure
             self.close()
             raise
@@ -192,6 +156,21 @@ class SqliteEngine:
                 "FULL; put the store on a local file system",
                 url=self._url,
             )
+
+    def _ensure_schema(self) -> None:
+        """Create the tables in an empty database, or bring another one to the current revision."""
+        run = self._cursor.execute
+        run("BEGIN IMMEDIATE")
+        names = [name for (name,) in run("SELECT name FROM sqlite_master").fetchall()]
+        if not names:
+            for statement in _TABLES:
+                run(statement)
+            run("INSERT INTO alembic_version VALUES (?)", (_REVISION,))
+        has_revision = not names or "alembic_version" in names
+        found = run("SELECT version_num FROM alembic_version").fetchall() if has_revision else []
+        run("COMMIT")
+        if found != [(_REVISION,)]:
+            _migrate(self._driver, self._url)
 
     @contextmanager
     def _translate_errors(self) -> Generator[None]:
@@ -240,19 +219,21 @@ class SqliteEngine:
 
     def logs(self) -> list[bytes]:
         with self._translate_errors():
-            return [row[0] for row in self._statements.logs.run(self._cursor, {}).fetchall()]
+            return [log for (log,) in self._cursor.execute("SELECT log FROM mosaik_meta")]
 
     def meta(self, log: bytes) -> bytes | None:
         with self._translate_errors():
-            row = self._statements.meta.run(self._cursor, {"log_": log}).fetchone()
+            row = self._cursor.execute(
+                "SELECT record FROM mosaik_meta WHERE log = ?", (log,)
+            ).fetchone()
         return row[0] if row is not None else None
 
     def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         found: list[tuple[int, bytes]] = []
         size = 0
-        values = {"log_": log, "first_": min(first, _MAX_INDEX)}
+        values = {"log": log, "first": min(first, _MAX_INDEX)}
         with self._translate_errors(), closing(self._driver.cursor()) as cursor:
-            for start, blob in self._statements.rows.run(cursor, values):
+            for start, blob in cursor.execute(_SEGMENTS_FROM, values):
                 if found and (start > last or size >= limit):
                     break
                 found.append((start, blob))
@@ -261,7 +242,7 @@ class SqliteEngine:
 
     def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
         with self._translate_errors():
-            row = self._statements.last_segment.run(self._cursor, {"log_": log}).fetchone()
+            row = self._cursor.execute(_LAST_SEGMENT, (log,)).fetchone()
         return (row[0], row[1]) if row is not None else None
 
     def commit(self, changes: Sequence[Change]) -> None:
@@ -319,44 +300,35 @@ class SqliteEngine:
                 raise
 
     def _apply_all(self, cursor: sqlite3.Cursor, changes: Sequence[Change]) -> None:
-        """Apply changes in order, or insert all their rows together if they concern different logs."""
-        if len(changes) == 1 or len({change.log for change in changes}) < len(changes):
+        """Apply changes in order. If they concern different logs, insert all their rows together."""
+        if len(changes) > 1 and len({change.log for change in changes}) < len(changes):
             for change in changes:
-                self._apply(cursor, change)
+                self._apply_all(cursor, [change])
             return
-        segments: list[dict[str, Any]] = []
-        records: list[dict[str, Any]] = []
+        segments: list[tuple[object, ...]] = []
+        records: list[tuple[object, ...]] = []
         for change in changes:
-            log = change.log
             self._delete(cursor, change)
-            segments += [{"log": log, "first": at, "entries": blob} for at, blob in change.segments]
+            for first, blob in change.segments:
+                segments.append((change.log, first, blob))
             if change.meta:
-                records.append({"log": log, "record": change.meta})
-        self._statements.put_segment.insert_all(cursor, segments)
-        self._statements.put_meta.insert_all(cursor, records)
+                records.append((change.log, change.meta))
+        if segments:
+            _insert(cursor, _PUT_SEGMENTS, segments)
+        if records:
+            _insert(cursor, _PUT_RECORDS, records)
 
     def _delete(self, cursor: sqlite3.Cursor, change: Change) -> None:
-        statements = self._statements
         log = change.log
         if change.drop:
-            statements.delete_segments.run(cursor, {"log_": log, "first_": 0, "last_": _MAX_INDEX})
+            cursor.execute(_DELETE_SEGMENTS, (log, 0, _MAX_INDEX))
         if change.delete_from is not None and change.delete_from <= _MAX_INDEX:
-            values = {"log_": log, "first_": change.delete_from, "last_": _MAX_INDEX}
-            statements.delete_segments.run(cursor, values)
+            cursor.execute(_DELETE_SEGMENTS, (log, change.delete_from, _MAX_INDEX))
         if change.delete_below:
-            values = {"log_": log, "first_": 0, "last_": min(change.delete_below - 1, _MAX_INDEX)}
-            deleted = statements.delete_segments.run(cursor, values).rowcount
-            self._wal_bytes += deleted * _DELETION_BYTES
+            cursor.execute(_DELETE_SEGMENTS, (log, 0, min(change.delete_below - 1, _MAX_INDEX)))
+            self._wal_bytes += cursor.rowcount * _DELETION_BYTES
         if change.meta is not None and not change.meta:
-            statements.delete_meta.run(cursor, {"log_": log})
-
-    def _apply(self, cursor: sqlite3.Cursor, change: Change) -> None:
-        statements, log = self._statements, change.log
-        self._delete(cursor, change)
-        for first, blob in change.segments:
-            statements.put_segment.run(cursor, {"log": log, "first": first, "entries": blob})
-        if change.meta:
-            statements.put_meta.run(cursor, {"log": log, "record": change.meta})
+            cursor.execute("DELETE FROM mosaik_meta WHERE log = ?", (log,))
 
     def describe(self) -> Description:
         with self._translate_errors():
@@ -381,10 +353,7 @@ class SqliteEngine:
             # The cursor may hold a failed statement, which would keep the database open and locked
             # after the connection is closed.
             self._cursor.close()
-        # Closing the last connection checkpoints the WAL and deletes it.
-        if hasattr(self, "_connection"):
-            self._connection.close()
-        self._engine.dispose()
+            self._driver.close()  # This checkpoints the WAL and deletes it.
         self._saved_copy.restore()
 
 
@@ -393,9 +362,41 @@ def _is_full(error: sqlite3.Error) -> bool:
 
 
 def _is_one_insert(changes: Sequence[Change]) -> bool:
-    if len(changes) != 1 or len(changes[0].segments) != 1:
-        return False
-    return changes[0] == Change(log=changes[0].log, segments=changes[0].segments)
+    """Return True if `SqliteEngine._apply_all` needs one statement for these changes."""
+    logs, count = set[bytes](), 0
+    for change in changes:
+        if change.log in logs or change != Change(log=change.log, segments=change.segments):
+            return False
+        logs.add(change.log)
+        count += len(change.segments)
+    return count <= _ROWS_PER_INSERT
+
+
+def _insert(cursor: sqlite3.Cursor, statement: str, rows: Sequence[tuple[object, ...]]) -> None:
+    """Insert many rows with few statements, each of which must regain the GIL."""
+    placeholders = f"({','.join('?' * len(rows[0]))})"
+    for start in range(0, len(rows), _ROWS_PER_INSERT):
+        chunk = rows[start : start + _ROWS_PER_INSERT]
+        cursor.execute(statement + ",".join([placeholders] * len(chunk)), [*chain(*chunk)])
+
+
+def _migrate(driver: sqlite3.Connection, url: str) -> None:
+    """Run `schema.ensure` in one transaction, and leave the connection open."""
+    try:
+        from sqlalchemy import StaticPool, create_engine
+
+        from mosaik.storage.backends.sql import schema
+
+        engine = create_engine("sqlite+pysqlite://", creator=lambda: driver, poolclass=StaticPool)
+        with engine.begin() as connection:
+            driver.execute("BEGIN IMMEDIATE")
+            schema.ensure(connection, url)
+    except ImportError as error:
+        raise StorageUnavailable(
+            f"the database does not have schema {_REVISION}, and a migration needs {error.name}; "
+            "run: pip install 'mosaik-raft[sql]'",
+            url=url,
+        ) from error
 
 
 def _connect_driver(path: Path) -> sqlite3.Connection:
@@ -441,7 +442,5 @@ sqlite: Final = EnginePlugin(
     _connect,
     layout=Layout.FILE,
     capabilities=_CAPABILITIES,
-    drivers=("sqlalchemy", "alembic"),
-    install="pip install 'mosaik-raft[sql]'",
     suffix=".db",
 )

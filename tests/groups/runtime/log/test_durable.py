@@ -14,7 +14,7 @@ from mosaik.network import Network
 from tests.groups.fakes import KEY, fast
 
 CounterGroup = Group[Counter.Increment | Counter.Reset, Counter.Value, int]
-DRIVERS = {"sqlite": "sqlalchemy", "lmdb": "lmdb", "rocksdb": "rocksdict"}
+DRIVERS = {"sqlite": "sqlite3", "lmdb": "lmdb", "rocksdb": "rocksdict"}
 
 
 @pytest.fixture(params=sorted(DRIVERS))

@@ -16,6 +16,7 @@ import pytest
 
 from mosaik.errors import StorageMismatch, StorageUnavailable
 from mosaik.storage import Store, open_storage
+from mosaik.storage.backends.sql import sqlite
 from tests.storage.stores import ROOT, place_of, require, url_of
 from tests.storage.support import PEER, entries, identity
 
@@ -53,6 +54,7 @@ def add_revision(scratch: Path, monkeypatch: pytest.MonkeyPatch, script: str = R
         shutil.copytree(schema.migrations(), scripts)
     (scripts / "versions" / f"{NEW}_later.py").write_text(script)
     monkeypatch.setattr(schema, "REVISIONS", (OLD, NEW))
+    monkeypatch.setattr(sqlite, "_REVISION", NEW)
     monkeypatch.setattr(schema, "migrations", lambda: scripts)
 
 
@@ -161,6 +163,17 @@ def test_planted_migration_in_two_transactions_is_caught(tmp_path: Path, upgrade
         )
 
 
+def test_migration_without_alembic_names_the_extra(
+    tmp_path: Path, upgrade: Upgrade, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(tmp_path)
+    upgrade()
+    monkeypatch.setitem(sys.modules, "alembic", None)
+    with pytest.raises(StorageUnavailable, match=r"needs alembic.*mosaik-raft\[sql\]"):
+        open_here(tmp_path)
+    assert revision(tmp_path) == [(OLD,)]
+
+
 def test_open_refuses_revision_before_the_first_script(tmp_path: Path) -> None:
     fill(tmp_path)
     with closing(sqlite3.connect(place_of("sqlite", tmp_path))) as connection, connection:
@@ -215,6 +228,9 @@ def assert_schemas_are_equal(scratch: Path) -> None:
         command.upgrade(config, "head")
     engine.dispose()
     assert tables(made) == tables(migrated)
+    open_here(scratch).close()
+    assert tables(place_of("sqlite", scratch)) == tables(migrated)
+    assert revision(scratch) == [(schema.REVISIONS[-1],)]
 
 
 def test_created_and_migrated_schemas_are_equal(tmp_path: Path) -> None:
@@ -262,14 +278,17 @@ def loaded(directory: Path, before: str = "") -> str:
 
 
 @pytest.mark.slow
-def test_alembic_is_imported_only_for_a_migration(tmp_path: Path, upgrade: Upgrade) -> None:
-    assert loaded(tmp_path) == "['sqlalchemy']"  # a new database
-    assert loaded(tmp_path) == "['sqlalchemy']"  # a current database
+def test_sqlalchemy_and_alembic_are_imported_only_for_a_migration(
+    tmp_path: Path, upgrade: Upgrade
+) -> None:
+    assert loaded(tmp_path) == "[]"  # a new database
+    assert loaded(tmp_path) == "[]"  # a current database
     upgrade()
     scripts = tmp_path / "migrations"
     future_version = (
         "from pathlib import Path\n"
-        "from mosaik.storage.backends.sql import schema\n"
+        "from mosaik.storage.backends.sql import schema, sqlite\n"
+        f"sqlite._REVISION = {NEW!r}\n"
         f"schema.REVISIONS = {(OLD, NEW)}\n"
         f"schema.migrations = lambda: Path({str(scripts)!r})\n"
     )
