@@ -31,7 +31,14 @@ from mosaik.errors import (
 if TYPE_CHECKING:
     from mosaik.client import Client
     from mosaik.client.operator import Operator
-    from mosaik.groups import ConsensusConfig, Consistency, Group, GroupKey, SnapshotPolicy
+    from mosaik.groups import (
+        ConsensusConfig,
+        Consistency,
+        Credential,
+        Group,
+        GroupKey,
+        SnapshotPolicy,
+    )
     from mosaik.machines import Machine, command, query
     from mosaik.machines.values.unknown import Unknown
     from mosaik.network import Network
@@ -52,6 +59,7 @@ __all__ = [
     "Digest",
     "Group",
     "GroupKey",
+    "Credential",
     "GroupMismatch",
     "GroupTerminated",
     "Index",
@@ -93,6 +101,7 @@ _HOMES = {
     "Digest": _DIGEST,
     "Group": _GROUPS,
     "GroupKey": _GROUPS,
+    "Credential": _GROUPS,
     "Index": _CURSOR,
     "IndexRange": _CURSOR,
     "Machine": _MACHINES,

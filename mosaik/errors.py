@@ -442,7 +442,7 @@ class GroupMismatch(GroupError):
 
 
 class WrongKey(GroupError):
-    """A member refused a client, because none of its groups has the client's key."""
+    """A member refused a client, because none of its groups has the client's key or issued its credential."""
 
 
 class AdminDisabled(GroupError):

@@ -11,6 +11,7 @@ from mosaik._util.validation import Seconds
 from mosaik.blocking.handle import Attribute, Closing, call, waits
 from mosaik.blocking.loop import current
 from mosaik.config import DEFAULT_GROUP
+from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
 from mosaik.groups.results import AppliedRange, Consistency, QueryResultAt
 from mosaik.machines.calls import Returning
@@ -46,7 +47,7 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
         name: str | Digest,
         *,
         bootstrap: Iterable[str],
-        key: GroupKey,
+        key: GroupKey | Credential,
         machine: StateMachine[C, Q, R],
         node_name: str | None = None,
         timeout: Seconds = 10.0,

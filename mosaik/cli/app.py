@@ -40,7 +40,7 @@ _COMMANDS: Final = {
         "mosaik.cli.demo:demo", "Kill a local cluster's leader repeatedly; check for data loss."
     ),
     "execute": LazyCommand("mosaik.cli.cluster.calls:execute", "Apply a command of your machine."),
-    "key": LazyCommand("mosaik.cli.key:key", "Generate and show group keys and ticket keys."),
+    "key": LazyCommand("mosaik.cli.key:key", "Manage group keys, credentials and ticket keys."),
     "kv": LazyCommand(
         "mosaik.cli.cluster.kv:kv", "Read, write and watch the keys of a KeyValue group."
     ),

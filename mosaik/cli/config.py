@@ -40,9 +40,14 @@ def load_key_and_machine(config: Config) -> tuple[GroupKey, StateMachine[Any, An
     key = GroupKey.from_file(
         config.group.key_file, allow_group_access=config.network.allow_group_access
     )
+    return key, load_machine(config)
+
+
+def load_machine(config: Config) -> StateMachine[Any, Any, Any]:
+    """Return a new instance of the configured group's state machine."""
     if config.group.machine is not None:
         search_working_directory()
-    return key, create_machine(config.group.machine)
+    return create_machine(config.group.machine)
 
 
 def load_group(config: Config) -> tuple[GroupConfig, StateMachine[Any, Any, Any]]:

@@ -1,4 +1,4 @@
-"""``mosaik key``: generate and show group keys and ticket keys."""
+"""``mosaik key``: manage group keys, credentials and ticket keys."""
 
 from __future__ import annotations
 
@@ -9,10 +9,12 @@ from typing import Final
 import click
 
 from mosaik._util.secret_file import KeyFile
+from mosaik.cli.cluster.credentials import describe_credential, issue, revoke
 from mosaik.cli.options import group_access_option, json_option
 from mosaik.cli.output import format_fields, print_json, print_lines
 from mosaik.errors import ConfigError
-from mosaik.groups.key import GroupKey
+from mosaik.groups.credential import Credential
+from mosaik.groups.key import GroupKey, read_key_or_credential
 from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import (
     EdDsaSigningKey,
@@ -45,7 +47,11 @@ _file = click.Path(dir_okay=False, path_type=Path)
 
 @click.group()
 def key() -> None:
-    """Generate and show group keys and ticket keys."""
+    """Manage group keys, credentials and ticket keys."""
+
+
+key.add_command(issue)
+key.add_command(revoke)
 
 
 @key.command()
@@ -95,7 +101,7 @@ def generate(path: Path, kind: str, public: Path | None) -> None:
 @json_option
 @group_access_option
 def show(path: Path, as_json: bool, allow_group_access: bool) -> None:
-    """Show the kind and fingerprint of the key in PATH.
+    """Show the kind and fingerprint of the key in PATH, or what a credential allows.
 
     The secret is never printed.
     """
@@ -109,7 +115,9 @@ def show(path: Path, as_json: bool, allow_group_access: bool) -> None:
 def _describe_key(path: Path, allow_group_access: bool) -> dict[str, str]:
     content = KeyFile(path, "key", limit=64 * 1024).content.strip()
     if not content.startswith((b"{", b"-----BEGIN")):
-        group_key = GroupKey.from_file(path, allow_group_access=allow_group_access)
+        group_key = read_key_or_credential(path, allow_group_access)
+        if isinstance(group_key, Credential):
+            return describe_credential(group_key)
         return {"kind": "group key", "fingerprint": group_key.fingerprint.hex()}
     try:
         signing = load_signing_key(path, allow_group_access=allow_group_access)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Final
 
@@ -11,6 +12,19 @@ from mosaik.cli.config import DEFAULT_FILE, load_config, load_group
 
 GROUP_ACCESS_HELP: Final = "Accept key files that their Unix group can access."
 GROUP_HELP: Final = "The name of a configured group, or a group's hex id or a prefix of it."
+_UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+
+
+def parse_duration(_: click.Context, __: click.Parameter, value: str | None) -> float | None:
+    """Convert the value of an option such as ``--expires-in`` to seconds."""
+    if value is None:
+        return None
+    match = re.fullmatch(r"(\d+(?:\.\d+)?)([smhd])", value)
+    if match is None:
+        raise click.BadParameter(
+            f"invalid duration {value!r}; use a form such as 90s, 15m, 6h or 30d"
+        )
+    return float(match[1]) * _UNITS[match[2]]
 
 
 def group_id_of(group: str) -> str:

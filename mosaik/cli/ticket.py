@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import json
-import re
 import sys
 import time
 from datetime import UTC, datetime
 from os.path import isfile
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import click
 
-from mosaik.cli.options import group_access_option, json_option
+from mosaik.cli.options import group_access_option, json_option, parse_duration
 from mosaik.cli.output import format_fields, printable
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.ids import Digest, PeerId
@@ -21,19 +20,7 @@ from mosaik.primitives.peer import PeerEntry, PeerVersion
 from mosaik.tickets import Jwt, JwtTicketBuilder, load_signing_key, load_verifying_key
 from mosaik.tickets.token import MAX_TOKEN, JwtClaims, JwtHeader
 
-_UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _file = click.Path(exists=True, dir_okay=False, path_type=Path)
-
-
-def _parse_duration(_: click.Context, __: click.Parameter, value: str | None) -> float | None:
-    if value is None:
-        return None
-    match = re.fullmatch(r"(\d+(?:\.\d+)?)([smhd])", value)
-    if match is None:
-        raise click.BadParameter(
-            f"invalid duration {value!r}; use a form such as 90s, 15m, 6h or 30d"
-        )
-    return float(match[1]) * _UNITS[match[2]]
 
 
 def _parse_peer(_: click.Context, __: click.Parameter, value: str) -> PeerId:
@@ -61,7 +48,7 @@ def ticket() -> None:
 @click.option("--issuer", help="Issuer name (iss claim).")
 @click.option("--audience", help="Audience name (aud claim).")
 @click.option(
-    "--expires-in", callback=_parse_duration, help="Lifetime, such as 90s, 15m, 6h or 30d."
+    "--expires-in", callback=parse_duration, help="Lifetime, such as 90s, 15m, 6h or 30d."
 )
 @click.option(
     "--claim", "claims", multiple=True, help="Extra claim as NAME=VALUE (JSON or text); repeatable."

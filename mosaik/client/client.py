@@ -32,6 +32,7 @@ from mosaik.errors import (
 )
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import MAX_PAYLOAD, Kind, event_request_codec
+from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
 from mosaik.groups.results import (
     AppliedRange,
@@ -78,12 +79,14 @@ class Client(Generic[C, Q, R]):
     and follows the leader. A call starts when its method is called, not when it is awaited, and
     concurrent calls are pipelined. Each command is applied exactly once, also through a failover.
 
+    A call that the credential does not cover raises `PermissionDenied`.
+
     A client belongs to the event loop on which it is first used.
 
     Args:
         name: The name or id of the members' network.
         bootstrap: The `host:port` addresses of some members.
-        key: The group key.
+        key: A `Credential`. The group key works too, but its holder can do anything to the group.
         machine: An instance of the members' state machine. It supplies the signature and the types,
             and holds no state here.
         node_name: The client's name in the members' status and logs, and in the list of locks.
@@ -106,7 +109,7 @@ class Client(Generic[C, Q, R]):
         name: str | Digest,
         *,
         bootstrap: Iterable[str],
-        key: GroupKey,
+        key: GroupKey | Credential,
         machine: StateMachine[C, Q, R],
         node_name: str | None = None,
         timeout: Seconds = 10.0,
@@ -224,7 +227,8 @@ class Client(Generic[C, Q, R]):
 
         Raises:
             DialError: No member accepted the client within the timeout. It lists each address's reason.
-            WrongKey: No group on the members has this key.
+            WrongKey: No group on the members has this key, or has issued this credential.
+            PermissionDenied: The credential has expired or is revoked.
             GroupMismatch: The members' machine has another signature. Or its commands differ from
                 the client's in the same machine version.
             InvalidTicket: The client or the member has no valid ticket.

@@ -18,6 +18,7 @@ from mosaik.errors import (
     InvalidTicket,
     LinkClosed,
     MosaikError,
+    PermissionDenied,
     WrongKey,
 )
 from mosaik.groups.clients.lanes import Lanes
@@ -38,7 +39,9 @@ from mosaik.groups.clients.wire import (
     prove,
     replies_codec,
     requests_codec,
+    transcript,
 )
+from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
 from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
@@ -85,7 +88,7 @@ class Credentials(NamedTuple):
 
     network: Digest
     secret: SecretKey
-    key: GroupKey
+    key: GroupKey | Credential
     machine: StateMachine[Any, Any, Any] | None
     tickets: Callable[[], Sequence[Ticket]]
     validators: Sequence[TicketValidator]
@@ -193,7 +196,7 @@ async def connect(
 
     Raises:
         DialError: No member answered, or it cannot serve the client now.
-        WrongKey, GroupMismatch, InvalidTicket: One side refused the other.
+        WrongKey, GroupMismatch, InvalidTicket, PermissionDenied: One side refused the other.
     """
     queue = (asyncio.get_running_loop(), address)
     async with _handshakes.setdefault(queue, asyncio.Semaphore(_MAX_HANDSHAKES)):
@@ -228,13 +231,21 @@ async def authenticate(
     if met is not None:
         met.add(link.remote)
     try:
-        proof = prove(key, link, secret.peer, network, by_client=True)
+        signed = transcript(link, secret.peer, network)
+        if isinstance(key, Credential):
+            proof, claims = key.proof(signed), key.claims
+        else:
+            proof, claims = prove(key, link, secret.peer, network, by_client=True), b""
         signature, version = (b"", 1) if machine is None else (machine.signature(), machine.version)
         hint = key_hint(key.lineage, link)
-        link.send(hello_codec.encode(Hello(proof, signature, version, entry.raw, hint)))
-        answer = await _receive_answer(link, address, answers)
-        expected = prove(key, link, secret.peer, network, by_client=False)
-        if not hmac.compare_digest(answer.proof, expected):
+        link.send(hello_codec.encode(Hello(proof, signature, version, entry.raw, hint, claims)))
+        answer = await _receive_answer(link, address, answers, key)
+        if isinstance(key, Credential):
+            is_member = key.is_from_member(signed, answer.proof)
+        else:
+            expected = prove(key, link, secret.peer, network, by_client=False)
+            is_member = hmac.compare_digest(answer.proof, expected)
+        if not is_member:
             raise DialError(f"{address} did not prove the group key", DialCause.WRONG_PEER)
         if isinstance(answer, Refusal):
             raise _refusal_error(address, answer, secret)
@@ -259,7 +270,9 @@ def _own_entry(credentials: Credentials) -> SignedPeerEntry:
         raise ConfigError(f"the client's tickets cannot be used: {error}") from error
 
 
-async def _receive_answer(link: Link, address: str, answers: Codec[W | Refusal]) -> W | Refusal:
+async def _receive_answer(
+    link: Link, address: str, answers: Codec[W | Refusal], key: GroupKey | Credential
+) -> W | Refusal:
     try:
         return answers.decode(await link.receive(_CONNECT_TIMEOUT))
     except TimeoutError as error:
@@ -269,6 +282,11 @@ async def _receive_answer(link: Link, address: str, answers: Codec[W | Refusal])
     except LinkClosed as error:
         if error.code in (CloseReason.INVALID_PROOF, KEY_NOT_YET_KNOWN):
             refusal = WrongKey(f"no group at {address} has this key; use the members' key file")
+            if isinstance(key, Credential):
+                refusal = WrongKey(
+                    f"the credential {key.name!r} is foreign: no group at {address} has the key "
+                    f"{key.issuer.short} that issued it. Issue one with the members' current key"
+                )
             raise MemberStarting(refusal) if error.code == KEY_NOT_YET_KNOWN else refusal from error
         if error.code == CloseReason.INVALID_PROTOCOL:
             raise DialError(
@@ -286,6 +304,8 @@ def _refusal_error(address: str, refusal: Refusal, secret: SecretKey) -> MosaikE
         return InvalidTicket(
             f"{message}. Present a ticket for the peer {secret.peer}; the member's log has the details"
         )
+    if refusal.cause is not RefusalCause.UNAVAILABLE:
+        return PermissionDenied(message, refusal.cause.name.lower())
     return MemberUnavailable(message, refusal.members)
 
 

@@ -51,6 +51,7 @@ from mosaik.groups.clients.operator_protocol import (
     request_codec,
 )
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
+from mosaik.groups.credential import Credential, check_caller_name
 from mosaik.groups.key import GroupKey
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.primitives.ids import Digest, PeerId
@@ -88,7 +89,7 @@ class _Contact(NamedTuple):
 
 
 class Operator:
-    """The administration of a running group. It needs the group key, but not the state machine's code.
+    """The administration of a running group. It does not need the state machine's code.
 
     Use it in ``async with``, or call `close`. Each call opens a new connection, to the leader if it
     can. Members are named by a `PeerId`, a unique prefix of one in hex, or an address that they advertise.
@@ -98,6 +99,7 @@ class Operator:
     * `DialError`: no member could be reached. `WrongKey` or `InvalidTicket`: the members refused.
     * `ConfigError`: several groups have the key, or a prefix or an address names several members.
     * `UnknownMember`: no member has that id or address.
+    * `PermissionDenied`: the credential is expired, revoked or insufficient.
     * `AdminDisabled`: the member sets ``[clients] allow_admin = false``.
     * `Offline`: the group had no leader within the timeout. Nothing was changed.
     * `OutcomeUnknown`: the change was requested but not confirmed. Check `status` before repeating it.
@@ -105,7 +107,7 @@ class Operator:
     Args:
         name: The name or id of the members' network.
         bootstrap: The `host:port` addresses of some members.
-        key: The group key.
+        key: The group key, or a `Credential` with the role "operator".
         group: The group's id, or a prefix of it in hex. Needed only if several groups have the key.
         timeout: How long to wait for a leader, and for a silent member, in seconds or as a
             ``timedelta``. A member that reports progress may take longer.
@@ -123,7 +125,7 @@ class Operator:
         name: str | Digest,
         *,
         bootstrap: Iterable[str],
-        key: GroupKey,
+        key: GroupKey | Credential,
         group: Digest | str = "",
         timeout: Seconds = 10.0,
         identity: SecretKey | str | os.PathLike[str] | None = None,
@@ -260,6 +262,17 @@ class Operator:
             if type(value) not in (int, float) or not abs(value) <= _MAX_INTEGER:
                 raise ConfigError(f"{name} must be a finite number, not {value!r:.100}")
         return await self._change(operations.Reconfigure(changes), dict[str, int | float])
+
+    async def revoke(self, name: str) -> None:
+        """Revoke every credential with this name in the group, including those that are issued later.
+
+        It needs the group key, and works with ``allow_admin = false``. Each member disconnects the
+        credential's clients when it applies the revocation. Repeating it is harmless.
+
+        Raises:
+            ConfigError: No credential can have this name.
+        """
+        await self._change(operations.Revoke(check_caller_name(name)), type(None))
 
     async def resolve(self, member: PeerId | str) -> PeerId:
         """Return the id of the member that has an id, a prefix of an id, a name or an address."""

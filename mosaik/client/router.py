@@ -35,7 +35,14 @@ from mosaik._util.pacing import Backoff
 from mosaik.client.connection import Connection, Credentials, connect
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.search import MemberSearch, addresses_of, most_specific
-from mosaik.errors import DialCause, DialError, GroupMismatch, MosaikError, WrongKey
+from mosaik.errors import (
+    DialCause,
+    DialError,
+    GroupMismatch,
+    MosaikError,
+    PermissionDenied,
+    WrongKey,
+)
 from mosaik.groups.clients.wire import ALL_ANSWERED, Replies
 from mosaik.transport.contract import CloseReason, Transport
 
@@ -115,6 +122,11 @@ class Router:
         found = await self._search.find(lambda _: True, partial(self._on_dial_error, errors))
         if found is not None:
             self._use(found)
+            return
+        # The member has proved itself, and an expiry or a revocation is final.
+        if denial := next((each for each in errors if isinstance(each, PermissionDenied)), None):
+            self._dispatcher.on_refused(denial)
+            await self._back_off(_MAX_URGENT_DELAY)
             return
         causes = {error.cause for error in errors if isinstance(error, DialError)}
         if not causes:

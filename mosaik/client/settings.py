@@ -12,7 +12,8 @@ from mosaik._util.validation import check_node_name
 from mosaik.client.connection import Credentials
 from mosaik.config import Config
 from mosaik.errors import ConfigError
-from mosaik.groups.key import GroupKey
+from mosaik.groups.credential import Credential
+from mosaik.groups.key import GroupKey, read_key_or_credential
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
@@ -29,7 +30,7 @@ class Settings(TypedDict):
 
     name: str
     bootstrap: Sequence[str]
-    key: GroupKey
+    key: GroupKey | Credential
     timeout: float
     identity: SecretKey | None
     tickets: Callable[[], Sequence[Ticket]]
@@ -55,7 +56,7 @@ def read_settings(config: Config) -> Settings:
     return Settings(
         name=network.name,
         bootstrap=(*own, *network.bootstrap),
-        key=GroupKey.from_file(group.key_file, allow_group_access=shared),
+        key=read_key_or_credential(group.key_file, shared),
         timeout=config.clients.timeout,
         identity=Identity.from_key_file(path, allow_group_access=shared).secret if path else None,
         tickets=lambda: _read_ticket(group.ticket_file),
@@ -65,7 +66,7 @@ def read_settings(config: Config) -> Settings:
 
 def make_credentials(
     name: str | Digest,
-    key: GroupKey,
+    key: GroupKey | Credential,
     machine: StateMachine[Any, Any, Any] | None,
     identity: SecretKey | str | os.PathLike[str] | None,
     tickets: Sequence[Ticket] | Callable[[], Sequence[Ticket]],
@@ -75,7 +76,8 @@ def make_credentials(
     """Check and convert the arguments of `Client` that have these names."""
     if not name:
         raise ConfigError("the network has no name; pass the members' network name")
-    require_instance("key", key, GroupKey, "GroupKey.from_file(path)")
+    if not isinstance(key, Credential):
+        require_instance("key", key, GroupKey, "GroupKey.from_file(path), or a Credential")
     if identity is None:
         identity = SecretKey.from_bytes(os.urandom(32))  # The simulator seeds `urandom`.
     elif not isinstance(identity, SecretKey):

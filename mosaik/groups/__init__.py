@@ -33,6 +33,7 @@ if TYPE_CHECKING:
         Observer,
         Reluctant,
     )
+    from mosaik.groups.credential import Credential
     from mosaik.groups.group import Group
     from mosaik.groups.key import GroupKey
     from mosaik.groups.manager import Groups
@@ -66,6 +67,7 @@ __all__ = [
     "ConsensusConfig",
     "ConsensusConfigBuilder",
     "Consistency",
+    "Credential",
     "Group",
     "GroupConfig",
     "GroupKey",
@@ -100,6 +102,7 @@ _HOMES = {
     "ConsensusConfigBuilder": "mosaik.groups.config",
     "Consistency": "mosaik.groups.results",
     "Counters": "mosaik.groups.status",
+    "Credential": "mosaik.groups.credential",
     "EventReport": "mosaik.groups.status",
     "Group": "mosaik.groups.group",
     "GroupConfig": "mosaik.groups.config",

@@ -6,24 +6,41 @@ import hashlib
 import hmac
 import os
 import re
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, Protocol, Self, runtime_checkable
 
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
+
 from mosaik._util.secret_file import read_secret_file, write_new_file
-from mosaik.errors import ConfigError
+from mosaik._util.validation import Seconds, seconds
+from mosaik.errors import CodecError, ConfigError
+from mosaik.groups.credential import (
+    CREDENTIAL_MARK,
+    Claims,
+    Credential,
+    check_caller_name,
+    claims_codec,
+)
+from mosaik.primitives.access import ROLES, Role
 from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
+from mosaik.primitives.peer import SecretKey
 
 _FINGERPRINT: Final = b"mosaik group key fingerprint 1"
 _PROOF: Final = b"mosaik group key proof 1"
 _DERIVED: Final = b"mosaik group key derived 1"
+_CREDENTIAL: Final = b"mosaik credential secret 1"
+_MEMBER: Final = b"mosaik credential member key 1"
+_PUBLIC: Final = ".public"
 _SALT: Final = b"mosaik group key passphrase 1\0"
 #: The scrypt cost: 32 MiB and about 0.1 s per guess (RFC 7914 §2).
 _SCRYPT_N: Final = 2**15
 _SCRYPT_MEMORY: Final = 64 * 1024 * 1024
 _MAX_FILE: Final = 4096
 #: One key as text: its secret, and then its lineage and generation unless it is a group's first key.
-_KEY: Final = rb"[0-9a-fA-F]{64}(?:\.[0-9a-fA-F]{64}\.[0-9]{1,9})?"
+_KEY: Final = rb"[0-9a-fA-F]{64}(?:\.[0-9a-fA-F]{64}\.[0-9]{1,9})?(?:\.public)?"
 #: A key, and during a rotation the previous one.
 _KEYS: Final = re.compile(rb"%b(?:\s+%b)?" % (_KEY, _KEY))
 
@@ -55,7 +72,7 @@ class GroupKey:
         ConfigError: ``secret`` is not 32 bytes long, or is all zeros.
     """
 
-    __slots__ = ("_previous", "_secret", "fingerprint", "generation", "lineage")
+    __slots__ = ("_previous", "_secret", "fingerprint", "generation", "is_public", "lineage")
 
     def __init__(self, secret: bytes) -> None:
         if len(secret) != DIGEST_SIZE:
@@ -69,13 +86,22 @@ class GroupKey:
         """A public hash that a key shares with its successors. It is an input of the group id."""
         self.generation = 0
         """The number of keys that came before this one."""
+        self.is_public = False
+        """True for a key from `from_validator`, which others may be able to compute."""
         self._previous: Self | None = None
 
     @classmethod
     def _assemble(
-        cls, secret: bytes, lineage: Digest, generation: int, previous: Self | None = None
+        cls,
+        secret: bytes,
+        lineage: Digest,
+        generation: int,
+        previous: Self | None = None,
+        *,
+        is_public: bool = False,
     ) -> Self:
         key = cls(secret)
+        key.is_public = is_public
         key.lineage, key.generation, key._previous = lineage, generation, previous
         if previous is not None and (
             previous.lineage != lineage or previous.generation >= generation
@@ -89,11 +115,17 @@ class GroupKey:
     @classmethod
     def _parse(cls, text: str) -> Self:
         first, *rest = text.split()
-        secret, *ancestry = first.split(".")
+        secret, *ancestry = first.removesuffix(_PUBLIC).split(".")
         key = cls(bytes.fromhex(secret))
         lineage, generation = ancestry or (key.lineage.hex(), "0")
         previous = cls._parse(rest[0]) if rest else None
-        return cls._assemble(key._secret, Digest(lineage), int(generation), previous)
+        return cls._assemble(
+            key._secret,
+            Digest(lineage),
+            int(generation),
+            previous,
+            is_public=first.endswith(_PUBLIC),
+        )
 
     @property
     def keys(self) -> tuple[Self, ...]:
@@ -126,7 +158,57 @@ class GroupKey:
         secret = hmac.digest(self._secret, _DERIVED + label, "sha256")
         previous = self._previous and self._previous.derive(name)
         lineage = Digest.hash(_DERIVED, self.lineage, label)
-        return self._assemble(secret, lineage, self.generation, previous)
+        return self._assemble(secret, lineage, self.generation, previous, is_public=self.is_public)
+
+    def issue(
+        self,
+        name: str,
+        *,
+        role: Role,
+        expires_in: Seconds | None = None,
+        prefixes: Iterable[str] | None = None,
+    ) -> Credential:
+        """Return a credential with which a `Client` or an `Operator` can call this key's groups.
+
+        No member is contacted. `Operator.revoke` ends all credentials with one name.
+
+        Args:
+            name: The caller's name. Credentials with the same name share leases and idempotency keys.
+            role: "read" allows queries and watches, "write" also commands, and "operator" also
+                the methods of `Operator`, except those that concern keys and credentials.
+            expires_in: The lifetime, in seconds or as a ``timedelta``. By default, it does not expire.
+            prefixes: For `KeyValue`, the only prefixes of the keys and lock names that it may use.
+
+        Raises:
+            ConfigError: An argument is invalid, or the key is from `from_validator`.
+        """
+        if self.is_public:
+            raise ConfigError(
+                "a key that is derived from a validator may be public, so it cannot issue "
+                "credentials; use GroupKey.generate()"
+            )
+        if role not in ROLES:
+            raise ConfigError(f"role must be one of {', '.join(ROLES)}, not {role!r:.80}")
+        if expires_in is not None:
+            expires_in = time.time() + seconds("expires_in", expires_in, least=0.001, most=10**10)
+        limits = () if prefixes is None else _encode_prefixes(prefixes, role)
+        name = check_caller_name(name)
+        claims = Claims(name, role, limits, expires_in, self.fingerprint, self.lineage)
+        try:
+            return self.credential_for(claims_codec.encode(claims))
+        except CodecError as error:
+            raise ConfigError(f"the prefixes are too long; use fewer ({error})") from None
+
+    def credential_for(self, claims: bytes) -> Credential:
+        """Derive the credential with these encoded claims. A member checks a client's proof with it."""
+        return Credential(claims, self._expand(_CREDENTIAL + claims), self.member_key().peer)
+
+    def member_key(self) -> SecretKey:
+        """Derive the signing key with which a member proves itself to the holder of a credential."""
+        return SecretKey.from_bytes(self._expand(_MEMBER))
+
+    def _expand(self, purpose: bytes) -> bytes:
+        return HKDFExpand(SHA256(), DIGEST_SIZE, purpose).derive(self._secret)
 
     @classmethod
     def generate(cls) -> Self:
@@ -151,6 +233,7 @@ class GroupKey:
                 "the secret of a group key must not be empty; use GroupKey.generate()"
             )
         text = secret.encode() if isinstance(secret, str) else secret
+        _refuse_credential(text, "the secret")
         if _KEYS.fullmatch(text.strip()):
             return cls._parse(text.decode())
         return cls(Digest(secret))
@@ -197,14 +280,16 @@ class GroupKey:
           who sees it can compute the key.
 
         Always call `require_ticket` with the same validator. Use `generate` instead if unauthorized
-        peers must not get as far as presenting a ticket.
+        peers must not get as far as presenting a ticket. The key cannot `issue` credentials.
 
         Args:
             validator: The validator whose signature the key is derived from.
         """
         member = validator.signature
         signature = member() if callable(member) else member
-        return cls(Digest.hash(b"mosaik group key validator 1", bytes(signature)))
+        key = cls(Digest.hash(b"mosaik group key validator 1", bytes(signature)))
+        key.is_public = True
+        return key
 
     @classmethod
     def from_file(cls, path: str | Path, *, allow_group_access: bool | None = None) -> Self:
@@ -225,6 +310,7 @@ class GroupKey:
         text = read_secret_file(
             path, "group key", limit=_MAX_FILE, allow_group_access=allow_group_access
         ).strip()
+        _refuse_credential(text, f"the file {path}")
         if _KEYS.fullmatch(text) is None:
             raise ConfigError(
                 f"the group key file {path} does not hold {2 * DIGEST_SIZE} hexadecimal "
@@ -250,6 +336,7 @@ class GroupKey:
         text = self._secret.hex()
         if self.lineage != self.fingerprint:
             text += f".{self.lineage.hex()}.{self.generation}"
+        text += _PUBLIC if self.is_public else ""
         return text if self._previous is None else f"{text}\n{self._previous.reveal()}"
 
     def proof(
@@ -294,6 +381,31 @@ class GroupKey:
 
     def __reduce__(self) -> tuple[Callable[[str], Self], tuple[str]]:
         return type(self).from_secret, (self.reveal(),)
+
+
+def _refuse_credential(text: bytes, source: str) -> None:
+    if text.lstrip().startswith(CREDENTIAL_MARK.encode()):
+        raise ConfigError(
+            f"{source} holds a client's credential, but this needs the group key. A client reads "
+            "its credential with Credential.from_file or Credential.from_secret"
+        )
+
+
+def _encode_prefixes(prefixes: Iterable[str], role: Role) -> tuple[bytes, ...]:
+    if role == "operator":
+        raise ConfigError("an operator can back up every key, so that role takes no prefixes")
+    given: list[object] = [] if isinstance(prefixes, str) else list(prefixes)
+    valid = [each.encode() for each in given if isinstance(each, str) and each.isprintable()]
+    if not given or len(valid) < len(given) or not all(valid):
+        raise ConfigError('prefixes takes a list of printable, non-empty text, such as ["jobs/"]')
+    return tuple(valid)
+
+
+def read_key_or_credential(path: str | Path, allow_group_access: bool) -> GroupKey | Credential:
+    """Read a client's key file. The errors are those of `GroupKey.from_file`."""
+    text = read_secret_file(path, "key", limit=_MAX_FILE, allow_group_access=allow_group_access)
+    cls = Credential if text.lstrip().startswith(CREDENTIAL_MARK.encode()) else GroupKey
+    return cls.from_file(path, allow_group_access=allow_group_access)
 
 
 class KeyRing:

@@ -11,6 +11,7 @@ from mosaik.errors import Rejected
 from mosaik.machines.declarations.schedule import Schedule
 from mosaik.machines.events import EventHistory
 from mosaik.machines.values.copying import detach
+from mosaik.primitives.access import Caller
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
@@ -118,6 +119,11 @@ class Hasher(Protocol):
         ...
 
 
+def _refuse_prefixes(caller: Caller, _request: object) -> None:
+    if caller.prefixes:
+        raise caller.denial("is limited to prefixes, which only KeyValue has")
+
+
 class Internals(NamedTuple):
     """What mosaik needs from a machine besides its public members. `internals_of` returns it.
 
@@ -137,6 +143,8 @@ class Internals(NamedTuple):
         leader_timers: The timers for which the leader proposes commands.
         schedule: The timers of a `Machine`, which run on log time. It too is always the same object.
         set_query_context: Receives the function that returns the context for a query.
+        authorize: Raises `PermissionDenied` for a command, query or event request that a caller may
+            not make, although its role allows that kind of request. It does not read the state.
     """
 
     required_version: Callable[[Any], int]
@@ -148,6 +156,7 @@ class Internals(NamedTuple):
     leader_timers: Timers | None = None
     schedule: Schedule | None = None
     set_query_context: Callable[[Callable[[], ApplyContext]], None] = lambda _: None
+    authorize: Callable[[Caller, object], None] = _refuse_prefixes
 
 
 @lru_cache(maxsize=256)

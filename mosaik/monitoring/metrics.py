@@ -170,6 +170,9 @@ def _counters(status: NodeStatus) -> Iterator[Metric]:
             "unknown": counters.proposals_unknown,
         },
     )
+    reasons = ("expired", "foreign", "insufficient", "revoked")
+    denied = {reason: getattr(counters, f"denied_{reason}") for reason in reasons}
+    yield _counter("clients_denied", "Clients and requests that were refused.", "reason", denied)
     yield _counter(
         "snapshot_transfer_bytes",
         "Bytes of snapshots exchanged with other members.",

@@ -23,10 +23,11 @@ class Caller(NamedTuple):
     role: Role
     prefixes: tuple[bytes, ...] = ()
 
-    def require(self, role: Role, action: str) -> None:
-        """Raise `PermissionDenied` unless the caller's role includes ``role``."""
-        if ROLES.index(self.role) < ROLES.index(role):
-            raise self.denial(f"has the role {self.role}, and {action} needs the role {role}")
+    def lacks(self, role: Role, action: str) -> PermissionDenied | None:
+        """Return the error for an action that needs ``role``, or None if the caller's includes it."""
+        if ROLES.index(self.role) >= ROLES.index(role):
+            return None
+        return self.denial(f"has the role {self.role}, and {action} needs the role {role}")
 
     def denial(self, condition: str) -> PermissionDenied:
         return PermissionDenied(

@@ -64,6 +64,7 @@ class SessionOp(IntEnum):
 _COMMAND: Final = int(SessionOp.COMMAND)
 _KEYED: Final = 4
 _COMMAND_PREFIX: Final = bytes((SESSION_MARK, _COMMAND))
+_FROM_CLIENTS: Final = {bytes((SESSION_MARK, op)) for op in (_COMMAND, SessionOp.CLOSE, _KEYED)}
 _OPS: Final = {**{int(op): op for op in SessionOp}, _KEYED: SessionOp.COMMAND}
 
 
@@ -137,6 +138,11 @@ def stamp(caller: str) -> bytes:
 def stamp_of(payload: bytes) -> bytes:
     """Return the stamp at the start of a payload, or no bytes."""
     return payload[: 3 + payload[2]] if payload[:2] == _STAMP and len(payload) > 2 else b""
+
+
+def is_reserved(payload: bytes) -> bool:
+    """Return True if only a member may build this payload, such as one with a stamp."""
+    return has_session(payload) and payload[:2] not in _FROM_CLIENTS
 
 
 def caller_of(payload: bytes) -> str:

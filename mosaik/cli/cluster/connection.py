@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from mosaik.cli.config import load_config, load_key_and_machine
+from mosaik.cli.config import load_config, load_machine
 from mosaik.cli.options import GROUP_ACCESS_HELP, GROUP_HELP, config_option
 from mosaik.cli.output import format_error, print_warning
 from mosaik.client import Client
@@ -27,6 +27,7 @@ from mosaik.errors import (
     LockUnavailable,
     MosaikError,
     OutcomeUnknown,
+    PermissionDenied,
     UnknownMember,
     WrongKey,
 )
@@ -56,6 +57,7 @@ _STATUSES: Final[dict[type[MosaikError], Exit]] = {
     DialError: Exit.UNREACHABLE,
     WrongKey: Exit.DENIED,
     InvalidTicket: Exit.DENIED,
+    PermissionDenied: Exit.DENIED,
     AdminDisabled: Exit.DENIED,
     UnknownMember: Exit.NOT_FOUND,
     OutcomeUnknown: Exit.OUTCOME_UNKNOWN,
@@ -69,7 +71,7 @@ _OPTIONS: Final = (
         "--bootstrap", metavar="HOST:PORT", multiple=True, help="Address of a member; repeatable."
     ),
     click.option("--network", metavar="NAME", help="Name of the members' network."),
-    click.option("--key-file", metavar="FILE", help="Group key file."),
+    click.option("--key-file", metavar="FILE", help="A credential, or the group key."),
     click.option("--identity-file", metavar="FILE", help="Your key, if tickets are required."),
     click.option("--ticket-file", metavar="FILE", help="The ticket for that key."),
     click.option("--allow-group-access", is_flag=True, help=GROUP_ACCESS_HELP),
@@ -125,7 +127,7 @@ def with_machine(body: _Body) -> Callable[..., int]:
     """Give a command the connection options, and call it with a client and the configured machine."""
 
     async def run(config: Config, settings: Settings, **options: Any) -> int | None:
-        _, machine = load_key_and_machine(config)
+        machine = load_machine(config)
         async with Client(**settings, machine=machine) as client:
             return await body(client, machine, **options)
 

@@ -19,9 +19,10 @@ from typing import Final
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik.config import ClientsSection
-from mosaik.errors import CodecError, InvalidTicket, LinkClosed, StorageError
+from mosaik.errors import CodecError, InvalidTicket, LinkClosed, PermissionDenied, StorageError
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.admission import NO_TICKET
+from mosaik.groups.clients.admission import Pass, identify, report_denial
 from mosaik.groups.clients.operator_protocol import (
     OPERATOR_PROTOCOL,
     Greeting,
@@ -39,7 +40,6 @@ from mosaik.groups.clients.wire import (
     answer_codec,
     hello_codec,
     key_hint,
-    prove,
 )
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.primitives.peer import PeerEntry, SignedPeerEntry
@@ -143,11 +143,12 @@ class ClientAcceptor:
         if not groups:
             link.close(CloseReason.GROUP_NOT_FOUND, "no group is running here")
             return
-        for key in dict.fromkeys(running.config.key for running in groups):
-            if hmac.compare_digest(hello.proof, prove(key, link, me, network, by_client=True)):
-                break
-        else:
-            _limited_log.warning("the client %s has the key of no group", link.remote.short)
+        keys = dict.fromkeys(key for running in groups for key in running.config.keys.accepted)
+        proved = identify(link, hello, list(keys), me, network)
+        if proved is None:
+            asked = next((it for it in groups if _family(it)[1] == hello.machine.hex()), groups[0])
+            detail = f"the client {link.remote.short} has the key of no group"
+            report_denial(asked, "foreign", detail + ", nor a credential from one")
             # An application may join its next group only when the previous one is online.
             is_starting = time.monotonic() < self._started_at + _STARTING or not all(
                 running.state.online.value for running in groups
@@ -155,23 +156,27 @@ class ClientAcceptor:
             code = KEY_NOT_YET_KNOWN if is_starting else CloseReason.INVALID_PROOF
             link.close(code, "no group here has this key")
             return
-        proof = prove(key, link, me, network, by_client=False)
-        groups = [running for running in groups if running.config.key == key]
+        groups = [each for each in groups if each.config.keys.find(proved.key.fingerprint)]
         # The link has authenticated the peer, so the entry's signature would prove nothing more.
         entry = SignedPeerEntry.peek(hello.entry)
         if entry.peer != link.remote or entry.network != network:
             raise CodecError("the entry belongs to another peer or another network")
         if link.protocol == OPERATOR_PROTOCOL:
-            refusal = self._admit_operator(link, proof, entry, groups)
+            refusal = self._admit_operator(link, proved, entry, groups)
         else:
-            refusal = self._admit_client(link, proof, entry, groups, hello)
+            refusal = self._admit_client(link, proved, entry, groups, hello)
         if refusal is not None:
             link.send(answer_codec.encode(refusal))
             link.close(CloseReason.NOT_ALLOWED, refusal.reason)
 
     def _admit_operator(
-        self, link: Link, proof: bytes, entry: PeerEntry, groups: list[RunningGroup]
+        self, link: Link, proved: Pass, entry: PeerEntry, groups: list[RunningGroup]
     ) -> Refusal | None:
+        proof, caller = proved.proof, proved.caller
+        # Each group revokes names on its own.
+        groups = [each for each in groups if proved.refusal(each) is None] or groups
+        if denial := proved.refusal(groups[0]) or (caller and caller.lacks("operator", "this")):
+            return _deny(groups[0], proof, denial)
         authorized = {
             each.config.group_id: each for each in groups if _authorize(entry, each) is not None
         }
@@ -186,15 +191,16 @@ class ClientAcceptor:
         )
         link.send(greeting_codec.encode(Greeting(proof, self._node.entry().raw, hosted)))
         serving = serve_operator(
-            link, authorized, self._backups, allow_admin=self._limits.allow_admin
+            link, proved, authorized, self._backups, allow_admin=self._limits.allow_admin
         )
         task = self._operators[link] = asyncio.create_task(serving, name="mosaik operator")
         task.add_done_callback(lambda _: self._operators.pop(link))
         return None
 
     def _admit_client(
-        self, link: Link, proof: bytes, entry: PeerEntry, groups: list[RunningGroup], hello: Hello
+        self, link: Link, proved: Pass, entry: PeerEntry, groups: list[RunningGroup], hello: Hello
     ) -> Refusal | None:
+        proof = proved.proof
         family = [
             each for each in groups if each.config.components["machine"] == hello.machine.hex()
         ]
@@ -208,6 +214,8 @@ class ClientAcceptor:
                 "give the client the members' machine, created with the same arguments"
             )
             return Refusal(proof, RefusalCause.MACHINE, reason)
+        if (denial := proved.refusal(family[0])) is not None:
+            return _deny(family[0], proof, denial)
         expires = _authorize(entry, family[0])
         if expires is None:
             return Refusal(proof, RefusalCause.TICKET, NO_TICKET)
@@ -215,7 +223,7 @@ class ClientAcceptor:
         status, limit = service.publish_status(), self._limit_reached()
         if limit or status.draining:
             return Refusal(proof, RefusalCause.UNAVAILABLE, limit or status.problem, status.members)
-        service.admit(link, hello.version, proof, entry, expires)
+        service.admit(link, hello.version, proved, entry, min(expires, proved.expires))
         return None
 
     def _limit_reached(self) -> str:
@@ -249,6 +257,11 @@ class ClientAcceptor:
 
 def _family(running: RunningGroup) -> tuple[bytes, str]:
     return running.config.key.lineage, running.config.components["machine"]
+
+
+def _deny(running: RunningGroup, proof: bytes, denial: PermissionDenied) -> Refusal:
+    report_denial(running, denial.reason, denial)
+    return Refusal(proof, RefusalCause[denial.reason.upper()], str(denial))
 
 
 def _authorize(entry: PeerEntry, running: RunningGroup) -> float | None:

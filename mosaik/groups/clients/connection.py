@@ -38,12 +38,14 @@ from mosaik.errors import (
     MosaikError,
     Offline,
     OutcomeUnknown,
+    PermissionDenied,
     ProtocolViolation,
     QueryOffline,
     Rejected,
     VersionNotInForce,
 )
 from mosaik.groups.bonds.admission import NO_TICKET
+from mosaik.groups.clients.admission import Pass, authorize, report_denial
 from mosaik.groups.clients.lanes import Lanes
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import (
@@ -74,7 +76,9 @@ from mosaik.groups.runtime.requests.request import Outcomes
 from mosaik.machines.events import EventPage
 from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.peer import PeerEntry
+from mosaik.primitives.session_header import is_reserved, stamp
 from mosaik.transport.contract import CloseReason, Link
 
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
@@ -112,10 +116,15 @@ class ServedGroup(NamedTuple):
 
 
 class ClientConnection:
-    """The link to an authenticated client, whose tickets are checked again at the Unix time ``expires``."""
+    """The link to an authenticated client, which is checked again at the Unix time ``expires``."""
 
-    def __init__(self, group: ServedGroup, link: Link, entry: PeerEntry, expires: float) -> None:
+    def __init__(
+        self, group: ServedGroup, link: Link, proved: Pass, entry: PeerEntry, expires: float
+    ) -> None:
         self.link: Final = link
+        self.proved: Final = proved
+        self._caller = proved.caller
+        self._stamp = stamp(proved.caller.name if proved.caller else "")
         self.expires = expires
         self._group = group
         self._requests = group.running.requests
@@ -242,11 +251,19 @@ class ClientConnection:
 
     def _check(self, request: Request) -> None:
         try:
-            self._requests.codec.check(request.payload)
-        except CodecError as error:
+            self._validate(request)
+        except (CodecError, PermissionDenied) as error:
             self._fail(request.id, error)
         else:
             self._checked.append(request)
+
+    def _validate(self, request: Request) -> None:
+        """Check that a command is valid and permitted, and stamp it. Every command passes here."""
+        command = self._requests.codec.check(request.payload)
+        if is_reserved(request.payload):
+            command = InternalCommand()
+        authorize(self._group.running, self._caller, command, is_command=True)
+        request.payload = self._stamp + request.payload
 
     def _propose_checked(self) -> None:
         requests, self._checked = self._checked, []
@@ -294,6 +311,7 @@ class ClientConnection:
         elif isinstance(result, VersionNotInForce):
             self._fail(id_, result)
         else:
+            self._report_if_denied(result)
             self._succeed(id_, result, index)
 
     def _submit_urgent(self, requests: list[Request]) -> None:
@@ -304,10 +322,23 @@ class ClientConnection:
             or max(map(len, payloads)) > MAX_URGENT_BYTES
         ):
             raise ProtocolViolation("the client sent too many or too large urgent commands")
-        self._requests.codec.check_all(payloads)
-        if self._is_authorized():
-            report = partial(self._finish_urgent, list(map(_id, requests)))
-            self._requests.submit_each(payloads, report, is_urgent=True)
+        if not self._is_authorized():
+            return
+        permitted: list[Request] = []
+        denied: list[Reply] = []
+        for request in requests:
+            try:
+                self._validate(request)
+                permitted.append(request)
+            except PermissionDenied as error:
+                denied.append(Reply(request.id, Outcome.ERROR, OutcomeCodec.encode_error(error)))
+        if denied:
+            if self.link.backlog >= _MAX_BACKLOG:
+                raise ProtocolViolation("the client does not read the refusals of its commands")
+            self._unanswered_urgent -= len(denied)
+            self._lanes.send_urgent(self._encode(denied))
+        report = partial(self._finish_urgent, list(map(_id, permitted)))
+        self._requests.submit_each(list(map(_payload, permitted)), report, is_urgent=True)
 
     def _finish_urgent(self, ids: list[int], outcomes: Outcomes) -> None:
         ids = ids[outcomes.start : outcomes.stop]
@@ -315,11 +346,23 @@ class ClientConnection:
         if outcomes.error is not None:
             reason = _reason(outcomes.error(()))
             replies = [Reply(id_, Outcome.UNKNOWN, reason) for id_ in ids]
-        elif (encoded := self._group.outcomes.encode_small(outcomes.results)) is None:
-            replies = [Reply(id_, Outcome.NO_RESULT, b"", outcomes.first) for id_ in ids]
         else:
-            replies = list(map(Reply, ids, repeat(_RESULT), encoded, count(outcomes.first)))
+            replies = list(map(self._urgent_reply, ids, outcomes.results, count(outcomes.first)))
         self._lanes.send_urgent(self._encode(replies))
+
+    def _urgent_reply(self, id_: int, result: Any, index: int) -> Reply:
+        if (encoded := self._group.outcomes.encode_small([result])) is not None:
+            return Reply(id_, _RESULT, encoded[0], index)
+        if self._report_if_denied(result):
+            return Reply(id_, Outcome.ERROR, OutcomeCodec.encode_error(result), index)
+        return Reply(id_, Outcome.NO_RESULT, b"", index)
+
+    def _report_if_denied(self, result: object) -> bool:
+        """Log and count a refusal that was decided when the command was applied."""
+        is_denied = isinstance(result, PermissionDenied) and result.reason == "insufficient"
+        if is_denied:
+            report_denial(self._group.running, "insufficient", result)
+        return is_denied
 
     # -- queries and events -------------------------------------------------------------------------
 
@@ -342,7 +385,8 @@ class ClientConnection:
             return
         try:
             query = self._group.queries.decode(request.payload)
-        except CodecError as error:
+            authorize(self._group.running, self._caller, query, is_command=False)
+        except (CodecError, PermissionDenied) as error:
             self._fail(request.id, error)
             return
         try:
@@ -361,7 +405,9 @@ class ClientConnection:
 
     def _start_poll(self, request: Request) -> None:
         async def poll() -> EventPage:
-            return await self._host.watchers.read(event_request_codec.decode(request.payload))
+            wanted = event_request_codec.decode(request.payload)
+            authorize(self._group.running, self._caller, wanted, is_command=False)
+            return await self._host.watchers.read(wanted)
 
         task = self._loop.create_task(poll(), name="mosaik client events")
         self._when_done(task, partial(self._finish_poll, request.id))
@@ -394,7 +440,7 @@ class ClientConnection:
     def _fail(self, id_: int, error: BaseException, index: int = 0) -> None:
         if isinstance(error, Offline | QueryOffline | GroupTerminated):
             self._reply(id_, Outcome.NOT_SERVED, _reason(error))
-        elif isinstance(error, Rejected):
+        elif isinstance(error, Rejected) and type(error) is not PermissionDenied:
             self._succeed(id_, error, index)
         else:
             self._reply(id_, Outcome.ERROR, self._group.outcomes.encode_error(error), index)
@@ -444,18 +490,27 @@ class ClientConnection:
     # -- supervision --------------------------------------------------------------------------------
 
     def _is_authorized(self) -> bool:
-        """Check the tickets if that is due, and disconnect the client if they are no longer valid."""
-        config, now = self._group.running.config, time.time()
+        """Disconnect the client if its credential, its key or its tickets are no longer valid."""
+        running, now = self._group.running, time.time()
+        if (denial := self.proved.refusal(running)) is not None:
+            report_denial(running, denial.reason, denial)
+            self.link.close(CloseReason.NOT_ALLOWED, str(denial))
+            return False
         if now >= self.expires:
+            if running.config.keys.find(self.proved.key.fingerprint) is None:
+                reason = "its group key was retired"
+                self._drop(CloseReason.NOT_ALLOWED, reason, reason)
+                return False
             try:
-                self.expires = config.authorize_peer(self._entry, now).seconds
+                tickets = running.config.authorize_peer(self._entry, now)
+                self.expires = min(tickets.seconds, self.proved.expires)
             except InvalidTicket as error:
                 self._drop(CloseReason.NOT_ALLOWED, NO_TICKET, error.reason)
                 return False
         return True
 
     def supervise(self) -> None:
-        """Disconnect the client if it has stalled or its tickets have expired."""
+        """Disconnect the client if it has stalled or is no longer authorized."""
         self._empty_frames = 0
         lanes, oldest = self._lanes, self._loop.time() - IDLE_TIMEOUT
         if lanes.backlog < _MAX_BACKLOG:
@@ -464,7 +519,7 @@ class ClientConnection:
             verb = "sent" if lanes.heard_at < self._read_at else "read"
             reason = f"the client {verb} nothing for {IDLE_TIMEOUT:g} s"
             self._drop(CloseReason.TIMEOUT, reason, reason)
-        elif time.time() >= self.expires:
+        elif time.time() >= self.expires or self.proved.refusal(self._group.running):
             self._group.schedule(self)
 
     def _drop(self, code: CloseReason, reason: str, detail: str) -> None:

@@ -11,18 +11,20 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncGenerator
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, Final
 
 import msgspec
 
 from mosaik.errors import GroupError, Offline, UnknownMember
 from mosaik.groups.config import SETTINGS
+from mosaik.groups.credential import CallerName
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.status.build import is_connected
 from mosaik.groups.status.problems import is_disabled
+from mosaik.primitives.access import MAX_ITEMS, Access
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Member, Role
 
@@ -141,8 +143,39 @@ class TakeBackup(_Operation, frozen=True, tag=6):
         return stream_group(running)
 
 
+class Revoke(_Operation, frozen=True, tag=16):
+    """Revoke the credentials with a name."""
+
+    name: CallerName
+
+    async def run(self, running: RunningGroup) -> None:
+        await running.requests.change_access(Access(revoked=frozenset([self.name])))
+        if self.name not in running.host.applier.sessions.access.revoked:
+            raise GroupError(
+                f"{self.name!r} was not revoked, because {MAX_ITEMS} names are already; rotate the "
+                "group key, which ends all its credentials"
+            )
+
+
+#: The operations of the role "operator". All others need the group key itself.
+FOR_CREDENTIALS: Final = (
+    GetStatus,
+    RemoveMember,
+    TransferLeader,
+    TakeSnapshot,
+    Upgrade,
+    Reconfigure,
+    TakeBackup,
+)
 Operation = (
-    GetStatus | RemoveMember | TransferLeader | TakeSnapshot | Upgrade | Reconfigure | TakeBackup
+    Revoke
+    | GetStatus
+    | RemoveMember
+    | TransferLeader
+    | TakeSnapshot
+    | Upgrade
+    | Reconfigure
+    | TakeBackup
 )
 
 

@@ -19,7 +19,7 @@ Results are MessagePack maps with named fields, so that reports can gain fields 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Collection, Mapping
 from contextlib import aclosing
 from enum import IntEnum
 from inspect import isasyncgen
@@ -34,9 +34,12 @@ from mosaik.errors import (
     LinkClosed,
     MosaikError,
     Offline,
+    PermissionDenied,
     ProtocolViolation,
+    QueryOffline,
 )
-from mosaik.groups.clients.operations import GetStatus, Operation, perform
+from mosaik.groups.clients.admission import Pass, report_denial
+from mosaik.groups.clients.operations import FOR_CREDENTIALS, GetStatus, Operation, Revoke, perform
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import Member, Refusal
 from mosaik.groups.runtime.lifecycle import RunningGroup
@@ -119,19 +122,23 @@ def summarize(running: RunningGroup) -> HostedGroup:
 
 async def serve_operator(
     link: Link,
+    proved: Pass,
     authorized: Mapping[Digest, RunningGroup],
     backups: asyncio.Semaphore,
     *,
     allow_admin: bool,
 ) -> None:
     """Answer the one request of an operator that has been greeted, and close the link."""
+    guard = asyncio.create_task(_close_when_invalid(link, proved, authorized.values()))
     try:
         request = request_codec.decode(await link.receive(_REQUEST_TIMEOUT))
         if request.group not in authorized:
             link.close(CloseReason.NOT_ALLOWED, "the operator has no access to this group")
             return
         running = authorized[request.group]
-        work = asyncio.create_task(_answer(link, running, request.operation, backups, allow_admin))
+        work = asyncio.create_task(
+            _answer(link, proved, running, request.operation, backups, allow_admin)
+        )
         try:
             while not (await asyncio.wait([work], timeout=KEEP_ALIVE_INTERVAL))[0]:
                 if link.closed:
@@ -148,18 +155,49 @@ async def serve_operator(
     except LinkClosed:
         pass
     finally:
+        guard.cancel()
         link.close()
+
+
+async def _close_when_invalid(link: Link, proved: Pass, groups: Collection[RunningGroup]) -> None:
+    while proved.caller is not None:
+        await asyncio.sleep(KEEP_ALIVE_INTERVAL)
+        for running in groups:
+            if (denial := proved.refusal(running)) is not None:
+                report_denial(running, denial.reason, denial)
+                link.close(CloseReason.NOT_ALLOWED, str(denial))
+                return
+
+
+async def _authorize(proved: Pass, running: RunningGroup, operation: Operation) -> None:
+    """Raise an error unless an operator may make this request now."""
+    if proved.caller is not None and not isinstance(operation, FOR_CREDENTIALS):
+        denial = PermissionDenied(
+            f"not permitted: this needs the group key, not the credential {proved.caller.name!r}"
+        )
+        report_denial(running, denial.reason, denial)
+        raise denial
+    if proved.caller is not None and not isinstance(operation, GetStatus):
+        try:  # This member may not have applied a revocation yet.
+            await running.requests.catch_up()
+        except QueryOffline as error:
+            raise Offline(f"without a quorum, this needs the group key ({error})") from error
+    # The operator connects again after `Offline`, and the handshake gives it the typed error.
+    if proved.refusal(running) or not running.config.keys.find(proved.key.fingerprint):
+        raise Offline("the operator's key or credential is no longer valid")
 
 
 async def _answer(
     link: Link,
+    proved: Pass,
     running: RunningGroup,
     operation: Operation,
     backups: asyncio.Semaphore,
     allow_admin: bool,
 ) -> OperatorReply:
     try:
-        if not (allow_admin or isinstance(operation, GetStatus)):
+        await _authorize(proved, running, operation)
+        if not (allow_admin or isinstance(operation, GetStatus | Revoke)):
             raise AdminDisabled(
                 f"the member {running.node.peer.short} serves operators only its status; use the "
                 "application's Group handle, or set [clients] allow_admin = true there"

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from mosaik.config import ClientsSection
+from mosaik.groups.clients.admission import Pass
 from mosaik.groups.clients.connection import ClientConnection, ServedGroup
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import (
@@ -54,7 +55,7 @@ class ClientService:
         return len(self._connections)
 
     def admit(
-        self, link: Link, version: int, proof: bytes, entry: PeerEntry, expires: float
+        self, link: Link, version: int, proved: Pass, entry: PeerEntry, expires: float
     ) -> None:
         """Welcome an authorized client that implements the machine up to ``version``."""
         running, limits = self._running, self._group.limits
@@ -62,7 +63,7 @@ class ClientService:
         if version not in self._schemas:
             self._schemas[version] = dict(internals_of(running.machine).schema(version))
         welcome = Welcome(
-            proof=proof,
+            proof=proved.proof,
             entry=running.node.entry().raw,
             status=self.publish_status(),
             version=running.machine.version,
@@ -74,9 +75,11 @@ class ClientService:
             session_epoch=running.host.applier.sessions.epoch,
         )
         link.send(answer_codec.encode(welcome))
-        connection = ClientConnection(self._group, link, entry, expires)
+        connection = ClientConnection(self._group, link, proved, entry, expires)
         self._connections[connection] = None
-        running.state.clients[connection] = entry.name
+        # The client chooses its node name, so the name that was proved is shown with it.
+        suffix = f" ({proved.caller.name})" if proved.caller else ""
+        running.state.clients[connection] = entry.name + suffix
 
         def on_close(code: int, reason: str, died: bool) -> None:
             del self._connections[connection]
@@ -119,6 +122,7 @@ class ClientService:
     async def _supervise(self) -> None:
         running = self._running
         unwatch = watch_validators(running.config.auth, self._recheck_tickets)
+        unwatch_keys = running.config.keys.watch(self._recheck_tickets)
         try:
             while not running.has_ended:
                 self.publish_status()
@@ -127,13 +131,14 @@ class ClientService:
                 await self._wait_for_change()
         finally:
             unwatch()
+            unwatch_keys()
             for connection in self._connections:
                 connection.end()
 
     async def _wait_for_change(self) -> None:
         state, changed = self._running.state, asyncio.Event()
         watches = (state.leader, state.online, state.draining, state.machine_version)
-        waiters = [each.changed() for each in watches]
+        waiters = [each.changed() for each in (*watches, self._running.host.revocations)]
         for waiter in waiters:
             waiter.add_done_callback(lambda _: changed.set())
         try:

@@ -3,7 +3,8 @@
 Theory of operation
 -------------------
 The client sends `Hello` with its proof of the group key. The member answers with `Welcome` or
-`Refusal`, and both carry the member's own proof. A peer without the key gets only a close code.
+`Refusal`, and both carry the member's own proof. A peer without the key gets only a close code. A client
+with a credential proves that instead; see `mosaik.groups.credential`.
 
 The proof does not cover the group id, which depends on consensus parameters that a client does not
 know. The key and the machine's signature select the group.
@@ -70,6 +71,12 @@ def prove(key: GroupKey, link: Link, me: PeerId, network: Digest, *, by_client: 
     )
 
 
+def transcript(link: Link, me: PeerId, network: Digest) -> bytes:
+    """Return what the holder of a credential and the member authenticate on this link."""
+    client, member = (me, link.remote) if link.initiator else (link.remote, me)
+    return b"".join((_SCOPE, link.binding, client, member, network))
+
+
 def key_hint(fingerprint: bytes, link: Link) -> bytes:
     """Name a key to a node that knows only its fingerprint. The result is useless on other links."""
     return Digest.hash(_SCOPE, fingerprint, link.binding)
@@ -84,6 +91,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
         version: The newest machine version that the client implements.
         entry: A signed peer entry with the client's tickets.
         hint: See `key_hint`. It grants nothing, and only selects the reason for a refusal.
+        claims: Those of the client's credential, if ``proof`` is `Credential.proof`.
     """
 
     proof: _Short
@@ -91,6 +99,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     version: Annotated[int, Meta(ge=1, le=MAX_COUNT)]
     entry: bytes
     hint: _Short = b""
+    claims: bytes = b""
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
@@ -144,12 +153,16 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=0):
 
 
 class RefusalCause(IntEnum):
-    """Why a member refused a client that knows the key."""
+    """Why a member refused a client that has the key or a credential."""
 
     #: The member has reached its limit of clients, or is shutting down.
     UNAVAILABLE = 0
     MACHINE = 1
     TICKET = 2
+    #: The reasons of `PermissionDenied`.
+    INSUFFICIENT = 3
+    EXPIRED = 4
+    REVOKED = 5
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=1):

@@ -69,6 +69,10 @@ class Counters(msgspec.Struct):
         snapshot_failures: Failed attempts to take or download a snapshot.
         snapshot_bytes_sent: Bytes of snapshots sent to other members.
         snapshot_bytes_received: Bytes of snapshots received from other members.
+        denied_foreign: Clients that had neither a group's key nor a credential from it.
+        denied_expired: Connections that were refused or closed because their credential had expired.
+        denied_revoked: The same for a revoked credential.
+        denied_insufficient: Requests that a client's credential did not cover.
     """
 
     entries_applied: int = 0
@@ -84,6 +88,10 @@ class Counters(msgspec.Struct):
     snapshot_bytes_sent: int = 0
     snapshot_bytes_received: int = 0
     commands_failed: int = 0
+    denied_foreign: int = 0
+    denied_expired: int = 0
+    denied_revoked: int = 0
+    denied_insufficient: int = 0
 
 
 class ActivityReport(msgspec.Struct, frozen=True, kw_only=True):

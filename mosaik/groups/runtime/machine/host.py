@@ -10,7 +10,7 @@ from typing import Any, Final, Protocol
 from sortedcontainers import SortedList
 
 from mosaik.errors import ApplyError, GroupTerminated, Offline
-from mosaik.groups.results import Pending
+from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.machine.alarm import Alarm
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.failures.rebuild import replay
@@ -168,6 +168,9 @@ class MachineHost:
         self.gate: Final = VersionGate(machine, self.applier)
         self.activation: Final = Activation(port, self.applier, self.gate)
         self.watchers: Final = Watchers(machine, self._catch_up)
+        #: The number of revoked names, so that a revocation can be awaited.
+        self.revocations: Final = Watch(0)
+        self.authorize: Final = internals_of(machine).authorize
         self._timers: Final = internals_of(machine).leader_timers
         #: Runs the machine's timers while this node is the leader.
         self._clock: LeaderClock | None = None
@@ -187,6 +190,7 @@ class MachineHost:
     def _on_applied(self, first: int, term: int, results: Sequence[Any]) -> None:
         self.requests.on_applied(first, term, results)
         self.watchers.on_applied()
+        self.revocations.set(len(self.applier.sessions.access.revoked))
         self._publisher.on_applied(first + len(results) - 1, self.applier.version)
         self.snapshots.on_applied()
         if self._clock is None and self._timers is not None:
@@ -236,6 +240,7 @@ class MachineHost:
         """Resolve the requests that were waiting for the entries that `Applier.resume` has skipped."""
         self.is_rebuilding = False
         self.failures.on_restored()
+        self.revocations.set(len(self.applier.sessions.access.revoked))
         self.requests.on_restored(self.applier.applied)
         self._publisher.on_restored(self.applier.applied, self.applier.version)
         self._on_state_replaced()

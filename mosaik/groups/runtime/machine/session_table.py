@@ -54,6 +54,7 @@ from mosaik.groups.runtime.machine.idempotency import (
 from mosaik.machines.state_machine import StateMachine
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.primitives.access import Access, access_codec
+from mosaik.primitives.position import MAX_COUNT
 from mosaik.primitives.session_header import SessionHeader, SessionOp
 
 #: The most sessions that the table holds.
@@ -212,6 +213,8 @@ class SessionTable:
             ):  # Only a faulty member proposes that. Every replica skips it.
                 self.access = self.access.merge(access_codec.decode(header.change))
             return CachedResult(index, None)
+        if header.first_unanswered > MAX_COUNT:  # Counting on from it could overflow a snapshot.
+            return Skipped.NO_SESSION
         session = self._sessions.get(header.session)
         if session is None:
             if not self._horizon <= header.epoch <= self.epoch:
@@ -279,7 +282,7 @@ class SessionTable:
         if header.key:
             encoded = known[0] if known else self.codec.encode(results[0])
             self._keys.add(KeyRecord(scoped_key(header), time_ms, index, encoded))
-        if (observer := self.observers.get(header.session)) is not None:
+        if not header.caller and (observer := self.observers.get(header.session)) is not None:
             observer(header.sequence, index, results)
 
     def _to_cached(self, atom: Any) -> _Cached:

@@ -1,0 +1,84 @@
+"""``mosaik key issue`` and ``mosaik key revoke``: the credentials of clients."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from mosaik.cli.cluster.connection import with_operator
+from mosaik.cli.config import load_config
+from mosaik.cli.options import config_option, group_access_option, json_option, parse_duration
+from mosaik.cli.output import print_result
+from mosaik.client.operator import Operator
+from mosaik.config import DEFAULT_GROUP
+from mosaik.groups.credential import Credential
+from mosaik.groups.key import GroupKey
+from mosaik.primitives.access import ROLES, Role
+
+
+@click.command()
+@click.argument("name")
+@click.option("--role", type=click.Choice(ROLES), required=True, help="What the holder may do.")
+@click.option("--output", type=click.Path(path_type=Path), required=True, help="File to create.")
+@click.option("--expires-in", callback=parse_duration, help="Lifetime, such as 6h or 90d.")
+@click.option("--prefix", multiple=True, help="Allow only KeyValue keys with it; repeatable.")
+@config_option
+@click.option("--group", metavar="NAME", default=DEFAULT_GROUP, help="A configured group.")
+@click.option("--key-file", metavar="FILE", help="Group key file.")
+@group_access_option
+@json_option
+def issue(
+    name: str,
+    role: Role,
+    output: Path,
+    expires_in: float | None,
+    prefix: tuple[str, ...],
+    config_file: str | None,
+    group: str,
+    key_file: str | None,
+    allow_group_access: bool,
+    as_json: bool,
+) -> None:
+    """Issue a credential named NAME from the group key. No member is contacted.
+
+    Give it to a client in place of the group key. The role read allows queries and watches, write
+    also commands, and operator also administration and backups.
+    """
+    config = load_config(config_file, {})
+    key_file = key_file or config.for_group(group).group.key_file
+    if key_file is None:
+        raise click.UsageError("pass the group key with --key-file, or a node's file with --config")
+    is_shared = allow_group_access or config.network.allow_group_access
+    key = GroupKey.from_file(key_file, allow_group_access=is_shared)
+    credential = key.issue(name, role=role, expires_in=expires_in, prefixes=prefix or None)
+    credential.write_file(output)
+    text = f"{output}: wrote the {role} credential {name}; use it as the client's key file"
+    print_result(describe_credential(credential), text, as_json=as_json)
+
+
+@click.command()
+@with_operator
+@click.argument("name")
+@json_option
+async def revoke(operator: Operator, name: str, as_json: bool) -> None:
+    """Revoke every credential named NAME, and disconnect its clients. It needs the group key.
+
+    This cannot be undone, and also covers credentials that get this name later.
+    """
+    await operator.revoke(name)
+    text = f"revoked {name}; give its replacement a new name"
+    print_result({"revoked": name}, text, as_json=as_json)
+
+
+def describe_credential(credential: Credential) -> dict[str, str]:
+    """Return what a credential states, without its secret."""
+    expires = credential.expires
+    return {
+        "kind": "credential",
+        "name": credential.name,
+        "role": credential.role,
+        "prefixes": " ".join(credential.prefixes) or "any",
+        "expires": expires.isoformat(timespec="seconds") if expires else "never",
+        "issuer": credential.issuer.hex(),
+    }

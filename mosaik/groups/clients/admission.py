@@ -1,0 +1,102 @@
+"""What a member lets a client do: the check of its proof, and of each request of a credential.
+
+Theory of operation
+-------------------
+A role and prefixes never change, so the member that receives a request decides on them alone, before
+anything enters the log. What depends on replicated state is decided when a command is applied: whether its
+caller is revoked, and whose lease it names. For that, the member stamps each command with the caller's name.
+
+A member checks for a revocation before it runs a client's query or sends it events. Even a member that is
+cut off or replays its log therefore shows a client only states from before its revocation.
+"""
+
+from __future__ import annotations
+
+import hmac
+import logging
+import time
+from math import inf
+from typing import Final, NamedTuple
+
+from mosaik._util.logging import RateLimitedLog
+from mosaik.errors import PermissionDenied
+from mosaik.groups.clients.wire import Hello, prove, transcript
+from mosaik.groups.credential import claims_codec
+from mosaik.groups.key import GroupKey
+from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.primitives.access import Caller
+from mosaik.primitives.entry import InternalCommand
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.transport.contract import Link
+
+_limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
+
+
+class Pass(NamedTuple):
+    """What a client has proved: the group key ``key``, or a credential that this key has issued.
+
+    ``proof`` is the member's answer. ``expires`` is a Unix time.
+    """
+
+    key: GroupKey
+    proof: bytes
+    caller: Caller | None = None
+    expires: float = inf
+
+    def refusal(self, running: RunningGroup) -> PermissionDenied | None:
+        """Return why a group no longer accepts the credential, or None."""
+        if self.caller is None:
+            return None
+        if time.time() >= self.expires:
+            when = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(self.expires))
+            message = f"the credential {self.caller.name!r} expired at {when} UTC. Issue a new one"
+            return PermissionDenied(message, "expired")
+        return running.host.applier.sessions.access.refusal(self.caller.name)
+
+
+def identify(
+    link: Link, hello: Hello, keys: list[GroupKey], me: PeerId, network: Digest
+) -> Pass | None:
+    """Return what a `Hello` proves with one of these keys, or None. Invalid claims raise `CodecError`."""
+    if not hello.claims:
+        for key in keys:
+            if hmac.compare_digest(hello.proof, prove(key, link, me, network, by_client=True)):
+                return Pass(key, prove(key, link, me, network, by_client=False))
+        return None
+    claims, signed = claims_codec.decode(hello.claims), transcript(link, me, network)
+    key = next((each for each in keys if each.fingerprint == claims.issuer), None)
+    if key is None or key.is_public:
+        return None
+    if not hmac.compare_digest(hello.proof, key.credential_for(hello.claims).proof(signed)):
+        return None
+    return Pass(key, key.member_key().sign(signed), claims.caller, claims.expires or inf)
+
+
+def authorize(
+    running: RunningGroup, caller: Caller | None, request: object, *, is_command: bool
+) -> None:
+    """Raise `PermissionDenied` unless a client may make a command, a query or an `EventRequest`.
+
+    ``caller`` is None for a client with the group key. A refusal is logged and counted.
+    """
+    try:
+        if isinstance(request, InternalCommand):
+            raise PermissionDenied("not permitted: only a member may submit an internal command")
+        if caller is None:
+            return
+        if (refusal := running.host.applier.sessions.access.refusal(caller.name)) is not None:
+            raise refusal
+        if is_command and (refusal := caller.lacks("write", "a command")) is not None:
+            raise refusal
+        running.host.authorize(caller, request)
+    except PermissionDenied as error:
+        report_denial(running, error.reason, error)
+        raise
+
+
+def report_denial(running: RunningGroup, reason: str, detail: object) -> None:
+    """Count and log a refusal. ``reason`` is "foreign", or one of `PermissionDenied`."""
+    counters, name = running.activity.counters, f"denied_{reason}"
+    setattr(counters, name, getattr(counters, name) + 1)
+    template = f"%s: refused a client ({reason}): %s"  # Each reason has its own rate limit.
+    _limited_log.warning(template, running.config, detail)
