@@ -67,6 +67,7 @@ nav:
           - how-to/use-without-asyncio.md
           - how-to/choose-storage.md
           - how-to/require-tickets.md
+          - how-to/rotate-the-group-key.md
       - Test:
           - how-to/test-crash-recovery.md
           - how-to/check-linearizability.md

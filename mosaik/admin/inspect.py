@@ -47,7 +47,7 @@ class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
     If the log's metadata is corrupt, only ``group`` and ``corruption`` are set.
 
     Attributes:
-        key: The fingerprint of the group key.
+        key: The lineage of the group key.
         components: The other inputs of the group id.
         cluster_id: The cluster id; empty before bootstrap.
         voted_for: Its vote in that term, as ``peer/store.incarnation``.

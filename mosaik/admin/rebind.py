@@ -1,4 +1,4 @@
-"""Move a log to a new group id, after the group's parameters were changed on purpose.
+"""Move a log to a new group id, after the group's parameters or key were changed on purpose.
 
 A group's id is derived from its key and its parameters. With other parameters it is a different
 group, which would start with an empty log. `rebind` carries the existing log over instead. It must
@@ -11,6 +11,7 @@ to restore them.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -45,7 +46,7 @@ def rebind(
     snapshot: SnapshotRef | None = None,
     group: str | None = None,
 ) -> LogIdentity:
-    """Move a log that has the same group key as ``identity`` to that identity.
+    """Move a log that has the same group key as ``identity``, or else the same machine, to it.
 
     After a crash at any point, the log is complete under either the old or the new identity.
 
@@ -64,20 +65,25 @@ def rebind(
 
 def _select(store: Store, identity: LogIdentity, prefix: str | None) -> LogIdentity:
     """Return the log to move. Ignore the unused logs that refused joins have left, if there are others."""
+    in_use = [each for each in store.logs() if not is_unused(store.shared.catalog.get(each.group))]
     logs = [each for each in store.logs() if each.key == identity.key]
+    if not any(each in in_use for each in logs):  # The key may have changed.
+        logs = [each for each in in_use if each.machine == identity.machine] or logs
     if not logs:
         raise ConfigError(
-            f"the store {store.describe().url} holds no log under this group key (its logs: "
+            f"the store {store.describe().url} holds no log with this key or machine (its logs: "
             f"{', '.join(short(each.group) for each in store.logs()) or 'none'})"
         )
-    used = [each for each in logs if not is_unused(store.shared.catalog.get(each.group))]
+    used = [each for each in logs if each in in_use]
     own = [each for each in used or logs if each.machine == identity.machine]
     candidates = {each.group: each for each in (logs if prefix else own or used or logs)}
     old, *others = (candidates[group] for group in select_groups([*candidates], prefix))
     if others:
         groups = ", ".join(map(short, candidates))
-        raise ConfigError(f"several logs have this group key: {groups}; select one with --group")
-    if taken := [each.group for each in own if each != old]:
+        raise ConfigError(
+            f"several logs have this key or machine: {groups}; select one with --group"
+        )
+    if taken := [each.group for each in own if each != old and each.key == identity.key]:
         raise ConfigError(
             f"this key and machine already have the log of group {short(taken[0])}, which a "
             "rebind would replace; check [group] machine, or have that group leave() first"
@@ -95,10 +101,9 @@ class RebindResult(NamedTuple):
     @property
     def changes(self) -> dict[str, tuple[str | None, str]]:
         """The old and new value of each changed component. The old value is None if it was not set."""
+        old, new = ({"key": each.key.hex(), **each.components} for each in (self.old, self.new))
         return {
-            name: (self.old.components.get(name), value)
-            for name, value in self.new.components.items()
-            if self.old.components.get(name) != value
+            name: (old.get(name), value) for name, value in new.items() if old.get(name) != value
         }
 
 
@@ -110,21 +115,29 @@ def rebind_store(
     *,
     group: str | None = None,
     snapshots: str | None = None,
+    other_keys: Container[bytes] = (),
 ) -> RebindResult:
     """Move a stopped node's log to a new identity, and update the node's manifest.
 
-    The key of ``identity`` selects the log. The caller should hold the lock of ``data_dir``.
+    The log is selected as by `rebind`, but never has one of ``other_keys``, those of the node's other
+    groups. The caller should hold the lock of ``data_dir``.
     """
     location = _node_store_url(url, identity.peer)
     files = SnapshotFiles(url, data_dir, snapshots)
     # Open the store twice, because a log that was opened for reading cannot be moved.
     with open_offline(location, data_dir=data_dir) as store:
         old = _select(store, identity, group)
+        if old.key in other_keys:
+            raise ConfigError(
+                f"the log of group {short(old.group)} belongs to another configured group, and this "
+                "one has no log to move; check --group"
+            )
         ref = _find_snapshot(store, old, machine, files) if old.group != identity.group else None
         if old.machine != identity.machine:
             _require_decodable(store, old, machine)
     manifest = Manifest(data_dir)
-    if old.machine != identity.machine and (unused := manifest.get(identity)) is not None:
+    is_renamed = (old.key, old.machine) != (identity.key, identity.machine)
+    if is_renamed and (unused := manifest.get(identity)) is not None:
         manifest.mark_reset(unused)  # After a crash, the node would refuse the moved log.
     moved = files.rewrite(old, ref, identity, ref.metadata) if ref is not None else None
     with open_offline(location, data_dir=data_dir) as store:

@@ -90,6 +90,8 @@ class Group(Closing[aio.Group[C, Q, R]], Generic[C, Q, R]):
     snapshot = waits(aio.Group[C, Q, R].snapshot)
     backup = waits(aio.Group[C, Q, R].backup)
     upgrade = waits(aio.Group[C, Q, R].upgrade)
+    replace_key = waits(aio.Group[C, Q, R].replace_key)
+    finish_key_rotation = waits(aio.Group[C, Q, R].finish_key_rotation)
     reconfigure = waits(aio.Group[C, Q, R].reconfigure)
     transfer_leadership = waits(aio.Group[C, Q, R].transfer_leadership)
     remove = waits(aio.Group[C, Q, R].remove)

@@ -27,20 +27,24 @@ def load_config(path: str | None, arguments: dict[str, Any]) -> Config:
     return config
 
 
+def load_key(config: Config) -> GroupKey:
+    """Return the configured group's key."""
+    if config.group.key_file is None:
+        raise ConfigError(
+            "the group has no key; create one with `mosaik key generate group.key` and set [group] key_file"
+        )
+    return GroupKey.from_file(
+        config.group.key_file, allow_group_access=config.network.allow_group_access
+    )
+
+
 def load_key_and_machine(config: Config) -> tuple[GroupKey, StateMachine[Any, Any, Any]]:
     """Return the configured group's key and a new instance of its state machine."""
     if config.network.name is None:
         raise ConfigError(
             "the node's network has no name; set [network] name in ./mosaik.toml or the --config file"
         )
-    if config.group.key_file is None:
-        raise ConfigError(
-            "the group has no key; create one with `mosaik key generate group.key` and set [group] key_file"
-        )
-    key = GroupKey.from_file(
-        config.group.key_file, allow_group_access=config.network.allow_group_access
-    )
-    return key, load_machine(config)
+    return load_key(config), load_machine(config)
 
 
 def load_machine(config: Config) -> StateMachine[Any, Any, Any]:

@@ -10,6 +10,7 @@ import click
 
 from mosaik._util.secret_file import KeyFile
 from mosaik.cli.cluster.credentials import describe_credential, issue, revoke
+from mosaik.cli.cluster.rotate import rotate
 from mosaik.cli.options import group_access_option, json_option
 from mosaik.cli.output import format_fields, print_json, print_lines
 from mosaik.errors import ConfigError
@@ -52,6 +53,7 @@ def key() -> None:
 
 key.add_command(issue)
 key.add_command(revoke)
+key.add_command(rotate)
 
 
 @key.command()
@@ -118,7 +120,8 @@ def _describe_key(path: Path, allow_group_access: bool) -> dict[str, str]:
         group_key = read_key_or_credential(path, allow_group_access)
         if isinstance(group_key, Credential):
             return describe_credential(group_key)
-        return {"kind": "group key", "fingerprint": group_key.fingerprint.hex()}
+        names = zip(("fingerprint", "previous"), group_key.keys, strict=False)
+        return {"kind": "group key", **{name: each.fingerprint.hex() for name, each in names}}
     try:
         signing = load_signing_key(path, allow_group_access=allow_group_access)
     except ConfigError:

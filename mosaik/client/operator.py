@@ -274,6 +274,15 @@ class Operator:
         """
         await self._change(operations.Revoke(check_caller_name(name)), type(None))
 
+    async def finish_key_rotation(self) -> list[PeerId]:
+        """Retire the old key, and return the removed members; see `Group.finish_key_rotation`.
+
+        Raises:
+            GroupError: This operator lacks the new key, or the voters that have it are no quorum.
+        """
+        removed = await self._change(operations.FinishKeyRotation(), list[bytes])
+        return [PeerId.from_bytes(peer) for peer in removed]
+
     async def resolve(self, member: PeerId | str) -> PeerId:
         """Return the id of the member that has an id, a prefix of an id, a name or an address."""
         text = member.hex() if isinstance(member, bytes) else member

@@ -14,7 +14,9 @@ from mosaik._util.loops import require_loop
 from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated
 from mosaik.groups.bonds.bond import Bonds
+from mosaik.groups.clients.operations import finish_key_rotation
 from mosaik.groups.config import Changes, ConsensusConfig, GroupConfig
+from mosaik.groups.key import GroupKey
 from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt, Watch
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
@@ -449,6 +451,36 @@ class Group(Generic[C, Q, R]):
         """
         self._require_open()
         return await upgrade(self._running)
+
+    async def replace_key(self, key: GroupKey) -> None:
+        """Use another key on this node, without interrupting it. Call this on every member.
+
+        Args:
+            key: The result of `GroupKey.successor`, to accept both keys. Or the old key, to undo
+                that before `finish_key_rotation`. Join with the same key after a restart.
+
+        Raises:
+            ConfigError: The key is unrelated to the group's, or is retired. Nothing has changed.
+        """
+        self._require_open()
+        self._running.config.keys.replace(key)
+
+    async def finish_key_rotation(self) -> list[PeerId]:
+        """Retire the old key on every member, for good. Any member with the new key may call this.
+
+        Peers and clients with the old key or its credentials are disconnected. Members that have not
+        proved the new key are removed, also those that are down. They join again once they have it.
+
+        Returns:
+            The members that were removed.
+
+        Raises:
+            GroupError: This node has no new key, or the voters that have it are no quorum.
+            OutcomeUnknown: The key is retired, but a removal was not confirmed. Repeat the call.
+            StorageUnavailable: The store is not open, or the data directory cannot be written.
+        """
+        self._require_open()
+        return await finish_key_rotation(self._running)
 
     # -- membership ---------------------------------------------------------------------------------
 

@@ -132,7 +132,7 @@ def test_rebind_on_full_disk_keeps_the_old_watermark(tmp_path: Path) -> None:
 
 def test_rebind_refuses_missing_open_or_foreign_log(opened: OpenBackend) -> None:
     store = opened()
-    with pytest.raises(ConfigError, match="no log under this group key"):
+    with pytest.raises(ConfigError, match="no log with this key or machine"):
         rebind(store, NEW)
     log = store.log(OLD)
     log.append(RUN[:1])

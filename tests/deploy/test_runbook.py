@@ -78,6 +78,9 @@ class Site:
                 self.start(host)
             elif line in ("sudo systemctl stop mosaik", "sudo systemctl disable --now mosaik"):
                 host.stop(float(self._service["TimeoutStopSec"]))
+            elif line == "sudo systemctl reload mosaik":
+                assert self._service["ExecReload"] == "/bin/kill -HUP $MAINPID"
+                host.reload()
             else:
                 command = line.removeprefix("sudo -u mosaik ")
                 output += host.run(

@@ -110,3 +110,37 @@ def test_proof_depends_on_every_field_and_key(field: str) -> None:
 def test_proof_refuses_field_of_wrong_width() -> None:
     with pytest.raises(ConfigError):
         GroupKey.generate().proof(**dict(FIELDS, binding=b"short"))
+
+
+def test_successor_keeps_both_keys_through_text_file_and_pickle(tmp_path: Path) -> None:
+    first = GroupKey.generate()
+    second = first.successor().keys[0]
+    key = second.successor()
+    key.write_file(tmp_path / "key")
+    for restored in (
+        GroupKey.from_secret(key.reveal()),
+        GroupKey.from_file(tmp_path / "key"),
+        pickle.loads(pickle.dumps(key)),
+    ):
+        assert restored.keys == (key, second)
+        assert [(each.lineage, each.generation) for each in restored.keys] == [
+            (first.fingerprint, 2),
+            (first.fingerprint, 1),
+        ]
+    assert second.reveal() not in key.keys[0].reveal()
+    with pytest.raises(ConfigError, match="in progress"):
+        key.successor()
+
+
+def test_two_keys_that_are_not_successive_are_refused() -> None:
+    new, old = GroupKey.generate().successor().keys
+    for first, second in ((old, new), (new, GroupKey.generate())):
+        with pytest.raises(ConfigError, match="must be the successor"):
+            GroupKey.from_secret(f"{first.reveal()}\n{second.reveal()}")
+
+
+def test_derived_key_rotates_with_its_parent() -> None:
+    old = GroupKey.generate()
+    derived = old.successor().derive("a")
+    assert derived.keys[1] == old.derive("a") != derived
+    assert derived.lineage == old.derive("a").lineage != old.derive("b").lineage

@@ -142,11 +142,13 @@ def _lines(report: GroupReport) -> list[str]:
     machine = f"{printable(report.machine)}, version {report.machine_version}"
     tolerated = (sum(member.role == "voter" for member in report.members) - 1) // 2
     warning = ["", "With fewer than three voters, the group tolerates no failure."]
+    rotating = ["", "Two group keys are accepted; see `mosaik key rotate status`."]
     return [
         f"group {report.group[:10]} ({machine}): {health}",
         f"term {report.term}, commit index {report.commit_index:,}, reported by {report.peer[:10]}",
         "",
         *format_members(report),
         *format_problems(report),
+        *(rotating if len(report.keys) > 1 else []),
         *(warning if health == "healthy" and not tolerated else []),
     ]

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from mosaik.admin.rebind import RebindResult, rebind_store
-from mosaik.cli.config import load_config, load_group
+from mosaik.cli.config import load_config, load_group, load_key
 from mosaik.cli.options import GROUP_ACCESS_HELP, GROUP_HELP, config_option, json_option
 from mosaik.cli.output import print_json
 from mosaik.client.settings import select_group
@@ -35,11 +35,14 @@ def rebind(
     group: str,
     as_json: bool,
 ) -> None:
-    """Keep a log across a change of the group's parameters.
+    """Keep a log across a change of the group's parameters or key.
 
     The group id depends on the state machine, the consensus settings and the ticket requirements. This
     command moves the log to the group id that results from the current configuration. URL defaults to the
     configured store. If it has several logs with this key and other machines, select one with --group.
+
+    If no log has the configured key, the log with the configured machine moves to that key. To change the
+    key without stopping the nodes, use `mosaik key rotate` instead.
 
     Stop every node, change its configuration, and run this command on it. Only then restart the nodes.
     Nodes with different group ids do not find each other.
@@ -51,7 +54,8 @@ def rebind(
         "snapshots.url": snapshots,
         "network.allow_group_access": allow_group_access or None,
     }
-    config, group = select_group(load_config(config_file, arguments), group)
+    whole = load_config(config_file, arguments)
+    config, group = select_group(whole, group)
     allow_group_access = config.network.allow_group_access
     url = url or config.storage.url
     if config.network.data_dir is None or url is None:
@@ -68,6 +72,7 @@ def rebind(
             "[network] data_dir"
         )
     new, machine = load_group(config)
+    keys = {load_key(whole.for_group(name)).lineage for name in whole.group_names}
     with closing(Identity.in_directory(directory, allow_group_access=allow_group_access)) as node:
         identity = LogIdentity(
             group=new.group_id, peer=node.peer, key=new.key.lineage, components=new.components
@@ -79,6 +84,7 @@ def rebind(
             machine,
             group=group or None,
             snapshots=config.snapshots.url,
+            other_keys=keys - {new.key.lineage},
         )
     _print_result(result, as_json)
 

@@ -63,7 +63,7 @@ def node(
 ) -> None:
     """Run a node of the configured groups until SIGTERM or SIGINT.
 
-    The options override the configuration file. If the group requires tickets, SIGHUP reloads the
+    The options override the configuration file. SIGHUP reloads the group key, the
     ticket and the issuer's keys.
 
     If a state machine's exception ends its group, the node keeps serving its status and its other

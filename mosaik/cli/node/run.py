@@ -20,7 +20,7 @@ from typing import Any, Final, TypeVar
 import click
 
 from mosaik._util.loops import new_event_loop, run_together
-from mosaik.cli.config import load_key_and_machine
+from mosaik.cli.config import load_key, load_key_and_machine
 from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.cli.output import format_error
 from mosaik.config import Config, LoggingSection
@@ -84,9 +84,8 @@ def run_node(load: Callable[[], Config], *, events: bool, control: bool, apply_t
     with suppress(ValueError, OSError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     configure_logging(config.logging)
-    if config.group.has_tickets:
-        # Until the handler is installed, SIGHUP must not kill the node. Startup reads the files anyway.
-        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    # Until the handler is installed, SIGHUP must not kill the node. Startup reads the files anyway.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
     writer = EventWriter() if events else None
     try:
         report = writer.report if writer is not None else _log_event
@@ -157,14 +156,13 @@ async def _serve(
     loop = asyncio.get_running_loop()
     for signum in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(signum, stop.set)
+    loop.add_signal_handler(signal.SIGHUP, renew.set)
     os.register_at_fork(after_in_child=_reset_signals)
     keys, machines = zip(
         *(load_key_and_machine(config.for_group(name)) for name in config.group_names), strict=True
     )
-    if len(set(keys)) < len(keys):
+    if len({key.lineage for key in keys}) < len(keys):
         raise ConfigError("two groups have the same key; run `mosaik key generate` for each group")
-    if config.group.has_tickets:
-        loop.add_signal_handler(signal.SIGHUP, renew.set)
     if apply_trace and config.network.data_dir is not None:
         from mosaik.testing.checks.apply_trace import trace_machine
 
@@ -184,7 +182,7 @@ async def _serve(
         # A program that controls the node, such as a test, learns of a failure from the exit.
         watch = _watch if control else partial(_watch, halted=halted)
         coroutines: list[Coroutine[Any, Any, Any]] = [*map(watch, groups, reports), stop.wait()]
-        coroutines.append(_renew_tickets(renew, network, reload))
+        coroutines.append(_reload_files(renew, network, groups, reload))
         if control:
             coroutines.append(serve_requests(groups[0], machines[0], report))
         await run_together(coroutines, until=asyncio.FIRST_COMPLETED)
@@ -199,7 +197,7 @@ async def _serve(
 def _reset_signals() -> None:
     """Reset signal handling in a forked child, so that its signals do not wake the node's event loop."""
     signal.set_wakeup_fd(-1)
-    for signum in (signal.SIGTERM, signal.SIGINT):
+    for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(signum, signal.SIG_DFL)
 
 
@@ -218,14 +216,22 @@ async def _leave(group: Group[Any, Any, Any], report: ReportEvent) -> None:
         report("left")
 
 
-async def _renew_tickets(
-    requested: asyncio.Event, network: Network, reload: Callable[[], Config]
+async def _reload_files(
+    requested: asyncio.Event,
+    network: Network,
+    groups: Sequence[Group[Any, Any, Any]],
+    reload: Callable[[], Config],
 ) -> None:
-    """Reload the ticket and the issuer's keys each time the event is set."""
+    """Reload the group keys, the ticket and the issuer's keys each time the event is set."""
     while True:
         await requested.wait()
         requested.clear()
         network.renew_tickets(reload)
+        for name, group in zip(network.config.group_names, groups, strict=True):
+            try:
+                await group.replace_key(await asyncio.to_thread(load_key, reload().for_group(name)))
+            except (ConfigError, GroupTerminated) as error:
+                logging.getLogger("mosaik.node").error("keeping the previous group key: %s", error)  # noqa: TRY400 - not a bug
 
 
 async def _watch(

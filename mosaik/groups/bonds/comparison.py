@@ -88,7 +88,7 @@ class Comparisons:
         link.limit_frames(MAX_HANDSHAKE)
         handshake.start(link, self._node.entry())
         theirs = await self._receive(link)
-        handshake.check(link, theirs.proof, by_initiator=False)
+        handshake.check(link, theirs.proof)
         if theirs.components is not None:
             link.send(comparison_codec.encode(Comparison(b"", dict(self._config.components))))
             # Wait until the acceptor has read the components and closed the link, because this node

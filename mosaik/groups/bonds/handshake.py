@@ -10,6 +10,9 @@ another group.
 
 The initiator sends its proof first, so an acceptor never reveals a proof to a peer without the key.
 The same two frames negotiate the protocol version; see `versions`.
+
+During a rotation, each side sends one proof for each of its two keys, and one valid proof is enough. When
+its keys change, a member sends new proofs on its bonds, so that they need not be formed again.
 """
 
 from __future__ import annotations
@@ -19,19 +22,22 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from mosaik.errors import CodecError, GroupError
+from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.bonds.versions import SUPPORTED, VersionRange
 from mosaik.groups.bonds.wire import (
     MAX_HANDSHAKE,
     HandshakeEnd,
     HandshakeStart,
+    KeyProofs,
     MachineInfo,
     end_codec,
     start_codec,
 )
 from mosaik.groups.config import GroupConfig
+from mosaik.groups.key import GroupKey, KeyRing
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 from mosaik.primitives.machine_record import Schema
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
@@ -71,12 +77,25 @@ class Handshake:
         self._versions = SUPPORTED
 
     def proof(self, link: Link, *, by_initiator: bool) -> bytes:
-        """Compute the proof that the initiator or the acceptor of this link must present."""
+        """Compute the proofs that the initiator or the acceptor of this link presents."""
+        keys = self._config.keys.accepted
+        return b"".join(self._proof_of(key, link, by_initiator) for key in keys)
+
+    def proven_key(self, link: Link, proofs: bytes) -> GroupKey | None:
+        """Return the newest accepted key that the peer's proofs show it to have, or None."""
+        for key in self._config.keys.accepted:
+            expected = self._proof_of(key, link, not link.initiator)
+            for proof in (proofs[:DIGEST_SIZE], proofs[DIGEST_SIZE:]):
+                if hmac.compare_digest(proof, expected):
+                    return key
+        return None
+
+    def _proof_of(self, key: GroupKey, link: Link, by_initiator: bool) -> bytes:
         group = self._config.group_id
         if self._other is not None:
             group = Digest.hash(b"mosaik comparison 1", *sorted((group, self._other)))
         initiator, acceptor = (self._me, link.remote) if link.initiator else (link.remote, self._me)
-        return self._config.key.proof(
+        return key.proof(
             binding=link.binding,
             initiator=initiator,
             acceptor=acceptor,
@@ -102,14 +121,14 @@ class Handshake:
         link.limit_frames(MAX_HANDSHAKE, once=True)
         self.start(link, entry, machine)
         end = await receive(link, end_codec, timeout)
-        self.check(link, end.proof, by_initiator=False)
+        self.check(link, end.proof)
         return self._entry_of(link, end.entry), end
 
     def verify(self, link: Link, start: HandshakeStart) -> SignedPeerEntry:
         """Verify an initiator's network, proof and entry. Return the entry, or raise `HandshakeFailed`."""
         if start.network != self._network:
             raise HandshakeFailed(CloseReason.DIFFERENT_NETWORK, "the peer is in another network")
-        self.check(link, start.proof, by_initiator=True)
+        self.check(link, start.proof)
         return self._entry_of(link, start.entry)
 
     def answer(
@@ -136,9 +155,9 @@ class Handshake:
             )
         return version
 
-    def check(self, link: Link, proof: bytes, *, by_initiator: bool) -> None:
+    def check(self, link: Link, proof: bytes) -> None:
         """Verify the peer's proof. Call this before any expensive work, such as checking a signature."""
-        if not hmac.compare_digest(proof, self.proof(link, by_initiator=by_initiator)):
+        if self.proven_key(link, proof) is None:
             raise HandshakeFailed(CloseReason.INVALID_PROOF, "the proof of the group key is wrong")
 
     def _present(self, link: Link, entry: SignedPeerEntry) -> bytes:
@@ -161,6 +180,54 @@ class Handshake:
                 "the entry belongs to another peer or another network",
             )
         return entry
+
+
+class BondKeys:
+    """The keys that the bonded peers have proved. It ends each bond that has no accepted key left."""
+
+    def __init__(self, keys: KeyRing, handshake: Handshake) -> None:
+        self._keys = keys
+        self._handshake = handshake
+        #: The link of each bond's handshake, to which all its proofs refer, and the peer's last message.
+        self._bonds: dict[Bond, tuple[Link, KeyProofs]] = {}
+        self._has_changed = keys.floor > 0
+        keys.watch(self._on_change)
+
+    def proven(self, bond: Bond) -> GroupKey | None:
+        """Return the newest accepted key that the peer has proved, or None."""
+        link, message = self._bonds[bond]
+        return self._handshake.proven_key(link, message.proofs)
+
+    def on_bonded(self, bond: Bond, link: Link, proofs: bytes) -> None:
+        self._bonds[bond] = link, KeyProofs(proofs, 0)
+        if self._has_changed:  # The handshake has no floor, and its proofs may be out of date.
+            self._announce(bond)
+
+    def on_unbonded(self, bond: Bond) -> None:
+        del self._bonds[bond]
+
+    def on_message(self, bond: Bond, message: KeyProofs) -> None:
+        self._bonds[bond] = self._bonds[bond][0], message
+        self._verify(bond)
+
+    def _on_change(self) -> None:
+        self._has_changed = True
+        for bond in list(self._bonds):
+            self._announce(bond)
+
+    def _announce(self, bond: Bond) -> None:
+        if bond in self._bonds and self._verify(bond):
+            link, _ = self._bonds[bond]
+            proofs = self._handshake.proof(link, by_initiator=link.initiator)
+            bond.send(KeyProofs(proofs, self._keys.floor))
+
+    def _verify(self, bond: Bond) -> bool:
+        if (key := self.proven(bond)) is None:
+            bond.end(CloseReason.INVALID_PROOF, "the group key is no longer accepted")
+            return False
+        # A key can retire only those before it.
+        self._keys.retire_before(min(self._bonds[bond][1].floor, key.generation))
+        return True
 
 
 async def receive(link: Link, codec: Codec[T], timeout: float) -> T:

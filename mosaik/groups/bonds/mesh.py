@@ -56,14 +56,14 @@ from mosaik.groups.bonds.bond import Bond, BondEvent, BondTable, BondTermination
 from mosaik.groups.bonds.comparison import Comparisons
 from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.bonds.dialer import MAX_BACKOFF, MIN_BACKOFF, BondPacer, DialLimit, PeerSearch
-from mosaik.groups.bonds.handshake import Handshake, HandshakeFailed
+from mosaik.groups.bonds.handshake import BondKeys, Handshake, HandshakeFailed
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.statuses import PeerStatuses
 from mosaik.groups.bonds.wire import (
     HandshakeEnd,
     HandshakeStart,
-    MachineInfo,
+    KeyProofs,
     PeerBonded,
     StatusReply,
     StatusRequest,
@@ -140,6 +140,7 @@ class Mesh:
         self._handshake = Handshake(
             config, node.peer, node.network_id, connection_of=peering.connection_of
         )
+        self.keys: Final = BondKeys(config.keys, self._handshake)
         self.comparisons: Final = Comparisons(node, config, HANDSHAKE_TIMEOUT)
         self.statuses: Final = PeerStatuses(bonds)
         #: The entries whose peers answered but did not prove the key.
@@ -414,7 +415,7 @@ class Mesh:
                 self.bonds.refused[CloseReason.NOT_ALLOWED.name] += 1
                 link.close(CloseReason.NOT_ALLOWED, NO_TICKET)
             else:
-                self._form_bond(link, entry, version, end.machine)
+                self._form_bond(link, entry, version, end)
         finally:
             self._handshaking.discard(peer)
         return self.bonds.contains_peer(peer)
@@ -468,17 +469,17 @@ class Mesh:
             _log_failure(error.code, "%s: refused %s: %s", self._config, link.remote.short, error)
             link.close(error.code, str(error))
             return
-        self._answer(link, entry, version, start.machine)
+        self._answer(link, entry, version, start)
 
     def _answer(
-        self, link: Link, entry: SignedPeerEntry, version: int, theirs: MachineInfo
+        self, link: Link, entry: SignedPeerEntry, version: int, start: HandshakeStart
     ) -> None:
         """Reply to an admitted initiator, and bond with it unless the schemas differ."""
         ours = self._schemas.info()
-        differing = self._schemas.first_difference(ours, theirs)
+        differing = self._schemas.first_difference(ours, start.machine)
         if not differing:
             self._handshake.answer(link, self._node.entry(), ours)
-            self._form_bond(link, entry, version, theirs)
+            self._form_bond(link, entry, version, start)
             return
         self._handshake.answer(link, self._node.entry(), ours, self._schemas.schema(differing))
         reason = f"its commands of machine version {differing} differ"
@@ -519,21 +520,25 @@ class Mesh:
     # -- established bonds --------------------------------------------------------------------------
 
     def _form_bond(
-        self, link: Link, entry: SignedPeerEntry, version: int, machine: MachineInfo
+        self,
+        link: Link,
+        entry: SignedPeerEntry,
+        version: int,
+        theirs: HandshakeStart | HandshakeEnd,
     ) -> None:
         if self._stopped:  # The mesh stopped in the turn in which the handshake completed.
             link.close(CloseReason.CANCELLED, "the group was closed")
             return
-        shared = self.peering.connection_of(link)
+        shared, stream = self.peering.connection_of(link), link
         if shared is None:
             shared = self.peering.share(link, entry)
-            link = shared.streams.first
+            stream = shared.streams.first
         bond = Bond(
-            link,
+            stream,
             shared,
             entry,
             version,
-            machine,
+            theirs.machine,
             self._config.consensus,
             self._on_message,
             self._on_bond_ended,
@@ -542,6 +547,7 @@ class Mesh:
             other.introduce(entry)
             bond.introduce(other.peer())
         self.bonds.add(bond)
+        self.keys.on_bonded(bond, link, theirs.proof)
         self._pacer.on_bonded(bond.remote)
         self._schemas.forget(bond.remote)
         self._known[bond.remote] = None
@@ -562,6 +568,7 @@ class Mesh:
         if not self.bonds.remove(bond):
             return False
         self.statuses.on_unbonded(bond)
+        self.keys.on_unbonded(bond)
         self._pacer.unheard.discard(bond.remote)
         self._listener.on_unbonded(bond, termination)
         return True
@@ -571,6 +578,8 @@ class Mesh:
             return  # The bond was replaced in the turn in which this message was read.
         if isinstance(message, StatusRequest | StatusReply):
             self.statuses.on_message(bond, message)
+        elif isinstance(message, KeyProofs):
+            self.keys.on_message(bond, message)
         elif isinstance(message, PeerBonded):
             self._mark_known(PeerId.from_bytes(message.peer))
         else:

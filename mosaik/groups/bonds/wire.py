@@ -29,6 +29,8 @@ MAX_SNAPSHOT_WINDOW: Final = 16 * MAX_SNAPSHOT_CHUNK
 MAX_STATUS_MEMBERS: Final = 1024
 
 _Id = Annotated[bytes, Meta(min_length=32, max_length=32)]
+#: One proof for each key that the sender accepts.
+_Proofs = Annotated[bytes, Meta(min_length=32, max_length=64)]
 _Entry = Annotated[bytes, Meta(max_length=128 * 1024)]
 #: Limited to printable ASCII, because it appears in log lines.
 _Text = Annotated[str, Meta(max_length=64, pattern=r"\A[ -~]*\Z")]
@@ -62,7 +64,7 @@ class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
 
     network: _Id
     group: _Id
-    proof: _Id
+    proof: _Proofs
     entry: _Entry
     own_group: _Id | None = None
     versions: VersionRange = FIRST
@@ -75,7 +77,7 @@ class HandshakeEnd(msgspec.Struct, frozen=True, array_like=True):
     ``schema`` is its command schema of the first machine version in which the two differ, if any.
     """
 
-    proof: _Id
+    proof: _Proofs
     entry: _Entry
     versions: VersionRange
     machine: MachineInfo = MachineInfo()
@@ -89,7 +91,7 @@ class Comparison(msgspec.Struct, frozen=True, array_like=True):
     receiver lacks a ticket that the sender requires.
     """
 
-    proof: Annotated[bytes, Meta(max_length=32)]
+    proof: Annotated[bytes, Meta(max_length=64)]
     components: Annotated[dict[_Text, _Text], Meta(max_length=256)] | None
 
 
@@ -139,6 +141,13 @@ class Quiesce(_Message, frozen=True, tag=51):
 
 class Wake(_Message, frozen=True, tag=52):
     """The notice that the sender is not quiescent, and expects or sends heartbeats."""
+
+
+class KeyProofs(_Message, frozen=True, tag=60):
+    """The sender's current proofs and floor; see `mosaik.groups.runtime.rotation`."""
+
+    proofs: _Proofs
+    floor: Count
 
 
 class Raft(_Message, frozen=True, tag=6):
@@ -340,6 +349,7 @@ BondMessage = (
     | PeerBonded
     | Quiesce
     | Wake
+    | KeyProofs
     | Raft
     | Forward
     | ForwardAccepted

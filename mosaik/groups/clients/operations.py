@@ -22,7 +22,7 @@ from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
-from mosaik.groups.status.build import is_connected
+from mosaik.groups.status.build import is_connected, proven_key
 from mosaik.groups.status.problems import is_disabled
 from mosaik.primitives.access import MAX_ITEMS, Access
 from mosaik.primitives.ids import PeerId
@@ -143,6 +143,47 @@ class TakeBackup(_Operation, frozen=True, tag=6):
         return stream_group(running)
 
 
+class FinishKeyRotation(_Operation, frozen=True, tag=20):
+    """Retire the keys before the operator's own. The result lists the members that were removed."""
+
+    async def run(self, running: RunningGroup) -> list[bytes]:
+        return [bytes(peer) for peer in await finish_key_rotation(running)]
+
+
+async def finish_key_rotation(running: RunningGroup) -> list[PeerId]:
+    """Retire the old key and remove the members without the new one; see `runtime.rotation`."""
+    keys = running.config.keys
+    await running.mesh.statuses.refresh()
+    new = keys.accepted[0]
+    if not new.generation:
+        raise GroupError("this member has no new key; start with `mosaik key rotate begin`")
+    voters = [PeerId.from_bytes(voter.peer) for voter in _configuration(running).voters]
+    absent = [v for v in voters if proven_key(running, v) != new or not _is_available(running, v)]
+    if len(voters) - len(absent) <= len(voters) // 2:
+        raise GroupError(
+            f"retiring the old key would lose the quorum: {len(absent)} of {len(voters)} voters have "
+            f"not proved the new key or cannot write ({', '.join(v.short for v in absent)}). Give "
+            'it to those that are yours; if the others are not, see "A key has leaked" in the runbook'
+        )
+    keys.retire_before(new.generation)
+    if failure := await running.retired_keys.save():
+        raise failure
+    await running.mesh.statuses.refresh()  # A peer that replies has received the floor.
+    removed: list[PeerId] = []
+    while unproven := [
+        PeerId.from_bytes(member.replica.peer)
+        for member in _configuration(running).members
+        if proven_key(running, member.replica.peer) != new and member.replica.peer not in removed
+    ]:
+        removed.append(unproven[0])
+        try:
+            await remove(running, unproven[0])
+        except GroupError:  # The leader may have removed the member by itself.
+            if _configuration(running).of_peer(unproven[0]) is not None:
+                raise
+    return removed
+
+
 class Revoke(_Operation, frozen=True, tag=16):
     """Revoke the credentials with a name."""
 
@@ -157,7 +198,7 @@ class Revoke(_Operation, frozen=True, tag=16):
             )
 
 
-#: The operations of the role "operator". All others need the group key itself.
+#: The operations of the role "operator". All others need the newest group key itself.
 FOR_CREDENTIALS: Final = (
     GetStatus,
     RemoveMember,
@@ -176,6 +217,7 @@ Operation = (
     | Upgrade
     | Reconfigure
     | TakeBackup
+    | FinishKeyRotation
 )
 
 

@@ -160,9 +160,12 @@ async def serve_operator(
 
 
 async def _close_when_invalid(link: Link, proved: Pass, groups: Collection[RunningGroup]) -> None:
-    while proved.caller is not None:
+    while True:
         await asyncio.sleep(KEEP_ALIVE_INTERVAL)
         for running in groups:
+            if running.config.keys.find(proved.key.fingerprint) is None:
+                link.close(CloseReason.NOT_ALLOWED, "the operator's group key was retired")
+                return
             if (denial := proved.refusal(running)) is not None:
                 report_denial(running, denial.reason, denial)
                 link.close(CloseReason.NOT_ALLOWED, str(denial))
@@ -171,10 +174,10 @@ async def _close_when_invalid(link: Link, proved: Pass, groups: Collection[Runni
 
 async def _authorize(proved: Pass, running: RunningGroup, operation: Operation) -> None:
     """Raise an error unless an operator may make this request now."""
-    if proved.caller is not None and not isinstance(operation, FOR_CREDENTIALS):
-        denial = PermissionDenied(
-            f"not permitted: this needs the group key, not the credential {proved.caller.name!r}"
-        )
+    has_newest_key = proved.caller is None and proved.key == running.config.keys.accepted[0]
+    if not (has_newest_key or isinstance(operation, FOR_CREDENTIALS)):
+        held = f"the credential {proved.caller.name!r}" if proved.caller else "its predecessor"
+        denial = PermissionDenied(f"not permitted: this needs the group key, not {held}")
         report_denial(running, denial.reason, denial)
         raise denial
     if proved.caller is not None and not isinstance(operation, GetStatus):

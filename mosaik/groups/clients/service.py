@@ -79,7 +79,7 @@ class ClientService:
         self._connections[connection] = None
         # The client chooses its node name, so the name that was proved is shown with it.
         suffix = f" ({proved.caller.name})" if proved.caller else ""
-        running.state.clients[connection] = entry.name + suffix
+        running.state.clients[connection] = entry.name + suffix, proved.key.generation
 
         def on_close(code: int, reason: str, died: bool) -> None:
             del self._connections[connection]

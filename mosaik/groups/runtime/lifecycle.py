@@ -70,6 +70,7 @@ from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.versions.code import require_stored_record
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.requests.owner import Requests
+from mosaik.groups.runtime.rotation import RetiredKeys
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.resume import (
@@ -171,6 +172,7 @@ class RunningGroup:
         self._interrupt: asyncio.Future[StorageError | None] = self._loop.create_future()
         port = self.port = CorePort(node.peer, config, self.state, self._on_fatal)
         self.bonds, self.activity = port.bonds, port.activity
+        self.retired_keys = RetiredKeys(config, node.data_dir, self.activity)
         self.host = MachineHost(port, machine)
         self.requests = Requests(port, self.host)
         self.snapshots = SnapshotManager(port, self.host, policy)
@@ -488,6 +490,7 @@ class RunningGroup:
             self.activity.record("closed", f"closed at index {applied}", index=applied)
         self._driver.stop(self.terminated)
         await self.mesh.stop("the group was closed", self.terminated)
+        await self.retired_keys.save()
         if self.storage.ends_with_group and not self._log_deleted:
             await self._delete_snapshots()  # The log is gone, and no later run would delete them.
         if self._archive is not None and self.policy.store is None:

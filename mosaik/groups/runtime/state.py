@@ -78,7 +78,7 @@ class GroupState:
         self.commit_history = CommitHistory()
         self.last_view: View | None = None
         self.write_blocker = ""
-        self.clients: dict[object, str] = {}
+        self.clients: dict[object, tuple[str, int]] = {}
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
         """Fail all waiters, because the group has ended."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Mapping
+from math import inf
 from typing import Final
 
 from msgspec.structs import replace
@@ -13,6 +14,7 @@ from mosaik._version import __version__
 from mosaik.consensus import View
 from mosaik.groups.bonds.wire import MAX_STATUS_MEMBERS, StatusReply
 from mosaik.groups.config import SETTINGS, ConsensusConfig
+from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.status.problems import find_problems, is_disabled, own_problems
 from mosaik.groups.status.reports import (
@@ -93,13 +95,21 @@ def build_report(running: RunningGroup) -> GroupReport:
         },
         pending=running.requests.commands_pending,
         clients=len(running.state.clients),
-        client_names=dict(Counter(running.state.clients.values()).most_common(100)),
+        client_names=_count_clients(running, before=inf),
+        keys=tuple(key.fingerprint.hex() for key in running.config.keys.accepted),
+        old_key_clients=_count_clients(running, before=running.config.keys.accepted[0].generation),
         watchers=running.host.watchers.waiting,
         leases=machine.lease_count if isinstance(machine, KeyValue) else None,
         events=tuple(running.activity.events),
         activity=running.activity.report(),
     )
     return replace(report, problems=find_problems(running, view, report))
+
+
+def _count_clients(running: RunningGroup, before: float) -> dict[str, int]:
+    """Count the clients whose key is of an earlier generation, by their most frequent names."""
+    names = (name for name, generation in running.state.clients.values() if generation < before)
+    return dict(Counter(names).most_common(100))
 
 
 def describe_to_peer(running: RunningGroup) -> StatusReply:
@@ -141,6 +151,14 @@ def is_connected(running: RunningGroup, peer: bytes) -> bool:
     if peer == running.node.peer:
         return True
     return running.bonds.contains_peer(peer) and not running.mesh.statuses.is_silent(peer)
+
+
+def proven_key(running: RunningGroup, peer: bytes) -> GroupKey | None:
+    """Return the newest key that this node shares with a bonded peer, or with itself."""
+    if peer == running.node.peer:
+        return running.config.keys.accepted[0]
+    bond = running.bonds.get(peer)
+    return bond and running.mesh.keys.proven(bond)
 
 
 def _has_quorum(running: RunningGroup, view: View) -> bool:
@@ -189,6 +207,7 @@ def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ..
                 match_index=match_index,
                 lag=None if match_index is None else max(0, commit_index - match_index),
                 applied=applier.applied if is_self else reply.applied if reply else None,
+                key=key.fingerprint.hex() if (key := proven_key(running, peer)) else None,
             )
         )
     return tuple(reports)

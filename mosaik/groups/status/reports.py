@@ -47,6 +47,8 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
         match_index: The highest index that the leader knows to be durable on it, or None if unknown.
         lag: The number of committed entries that it lacks, or None if unknown.
         applied: The index of the last entry that it has applied, or None if it has not said.
+        key: The fingerprint, in hex, of the newest group key that it has proved to this node, or None
+            if it is not connected.
     """
 
     peer: str
@@ -63,6 +65,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     match_index: int | None = None
     lag: int | None = None
     applied: int | None = None
+    key: str | None = None
 
 
 class LogReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -171,6 +174,9 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         pending: The number of commands submitted through this node that have no outcome yet.
         clients: The number of clients that are connected to this node.
         client_names: Their number by name, for the 100 most frequent names.
+        keys: The fingerprints, in hex, of the group keys that this node accepts, the newest first.
+        old_key_clients: The number of its clients that use the older of two keys, or a credential of
+            that key, by name as in ``client_names``.
         watchers: The number of watch requests that wait on this node.
         leases: The number of leases, or None unless the machine is a `KeyValue`.
         events: The newest events, oldest first.
@@ -211,6 +217,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     pending: int = 0
     clients: int = 0
     client_names: Mapping[str, int] = {}
+    keys: tuple[str, ...] = ()
+    old_key_clients: Mapping[str, int] = {}
     watchers: int = 0
     leases: int | None = None
     events: tuple[EventReport, ...] = ()

@@ -1,7 +1,7 @@
 """The manifest: the data directory's record of which store holds each of the node's logs.
 
 It is the directory ``manifest`` with one small JSON file per log. A file is named after the group key's
-fingerprint and the state machine, not after the group id, which changes with the group's parameters. Files
+lineage and the state machine, not after the group id, which changes with the group's parameters. Files
 are replaced atomically. `mosaik.storage.data_dir.store_check` compares stores with them. Every method blocks.
 """
 
@@ -43,7 +43,7 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     """The record of which store holds one log. The field names are the keys of the JSON file.
 
     Attributes:
-        key: The group key's fingerprint, in hex.
+        key: The group key's lineage, in hex.
         machine: The state machine's signature.
         url: The URL at which the store was last opened, without secrets.
         progress: A lower bound on the log's incarnation, its term, and its last index in that term.
@@ -94,7 +94,7 @@ class Manifest:
         return self._read(self._path(identity.key.hex(), identity.components.get("machine", "")))
 
     def with_key(self, key: bytes) -> list[ManifestEntry]:
-        """Return the entries of all logs with this key fingerprint; raises like `get`."""
+        """Return the entries of all logs with this key lineage; raises like `get`."""
         entries = map(self._read, self._files(f"{key.hex()[:32]}-"))
         return [entry for entry in entries if entry is not None]
 
@@ -142,9 +142,9 @@ class Manifest:
         """Move a log's entry to the identity that `mosaik log rebind` gave the log."""
         if (entry := self.get(old)) is None:
             return
-        machine = new.components.get("machine", "")
-        self.put(msgspec.structs.replace(entry, group=new.group.hex(), machine=machine))
-        if machine != entry.machine:
+        key, machine = new.key.hex(), new.components.get("machine", "")
+        self.put(msgspec.structs.replace(entry, group=new.group.hex(), key=key, machine=machine))
+        if (key, machine) != (entry.key, entry.machine):
             self.remove(entry)
 
     def _path(self, key: str, machine: str) -> Path:

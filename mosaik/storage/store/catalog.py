@@ -41,7 +41,7 @@ class LogCatalog:
         self.engine = engine
         self._watermark = watermark
         self._url = url
-        #: For each key fingerprint, the groups that have or once had a log. Read on first use, so
+        #: For each key lineage, the groups that have or once had a log. Read on first use, so
         #: that adding a log does not read the records of all others.
         self._by_key: dict[bytes, list[bytes]] | None = None
 
@@ -82,7 +82,7 @@ class LogCatalog:
             raise CorruptEntry(error.index, reason, url=self._url) from error
 
     def with_key(self, key: bytes) -> list[LogIdentity]:
-        """Return the identities of the logs with this key fingerprint; raises like `identity`."""
+        """Return the identities of the logs with this key lineage; raises like `identity`."""
         if self._by_key is None:
             identities = [self.identity(group) for group in self.groups()]
             self._by_key = {}

@@ -282,7 +282,7 @@ class EngineStore:
                     raise
 
     def logs_with_key(self, key: bytes) -> list[LogIdentity]:
-        """Return the logs with this key fingerprint; raises like `logs`."""
+        """Return the logs with this key lineage; raises like `logs`."""
         with self._lock, self.translate_errors():
             self._require_usable()
             return self.catalog.with_key(key)

@@ -17,6 +17,7 @@ from mosaik.machines import Counter
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.storage import LogIdentity, list_backends, open_storage
+from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.tickets import Es256SigningKey
 from mosaik.transport.identity import Identity
 from tests.storage.durability.restarts import KEY, add
@@ -224,3 +225,25 @@ def test_rebind_does_not_create_missing_node_key(
     assert node.rebind() == 1
     assert "there is no node key in" in capsys.readouterr().err
     assert not list((tmp_path / "other").iterdir())
+
+
+def test_rebind_moves_the_log_to_an_unrelated_key(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    new = GroupKey.generate()
+    new.write_file(tmp_path / "new.key")
+    times = "election_timeout = 0.03\nelection_timeout_jitter = 0.01\nbootstrap_delay = 0.01\n"
+    text = SETTINGS.format(storage="sqlite", key="new.key", heartbeat=0.01) + times
+    settings = tmp_path / "mosaik.toml"
+    assert add(tmp_path / "node", "sqlite") == 1
+
+    KEY.write_file(tmp_path / "old.key")
+    settings.write_text(text + '[groups.other]\nkey_file = "old.key"\n')
+    assert main(["log", "rebind", "--config", str(settings)]) == 1
+    assert "belongs to another configured group" in capsys.readouterr().err
+
+    settings.write_text(text)
+    assert main(["log", "rebind", "--config", str(settings)]) == 0
+    assert f"key: {KEY.lineage.hex()} -> {new.lineage.hex()}" in capsys.readouterr().out
+    assert add(tmp_path / "node", "sqlite", key=new) == 2
+    assert [each.key for each in Manifest(tmp_path / "node").entries()] == [new.lineage.hex()]

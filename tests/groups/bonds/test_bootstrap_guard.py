@@ -19,6 +19,7 @@ from mosaik.groups import ConsensusConfig, Group, GroupConfig, GroupKey, Observe
 from mosaik.groups.bonds.comparison import Comparisons
 from mosaik.groups.bonds.handshake import Handshake
 from mosaik.groups.bonds.wire import PROTOCOL, Comparison, comparison_codec
+from mosaik.groups.key import KeyRing
 from mosaik.machines import Counter, NoOp
 from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import Ticket
@@ -234,7 +235,7 @@ async def test_peer_without_key_cannot_stop_bootstrap_or_read_components(nodes: 
         await dialled[0].receive(5)
 
     link = await outsider.transport.dial(network.addresses[0], PROTOCOL)
-    claimed.key = GroupKey.generate()
+    claimed.keys = KeyRing(GroupKey.generate())
     handshake = Handshake(claimed, outsider.peer, outsider.network_id, ours.group_id)
     handshake.start(link, outsider.discovery().catalog().local())
     with pytest.raises(LinkClosed) as closed:

@@ -129,7 +129,7 @@ async def test_changed_key_or_machine_is_refused_at_every_start_until_the_printe
             async with join(node) as old:
                 assert await add(old) == count
         assert (error.part, old.id.short in str(error)) == (part, True)
-        assert ("rebind" in str(error)) == (part == "machine")
+        assert f"To move the log to this {part}, run `mosaik log rebind" in str(error)
         command = printed(error, "reset")
     assert main([*command, "--yes"]) == 0
     assert await add_once(directory, *changed) == 1

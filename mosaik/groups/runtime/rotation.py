@@ -1,0 +1,81 @@
+"""The rotation of a group's key.
+
+Theory of operation
+-------------------
+The new key is a successor of the old one: it has the same lineage, and so leads to the same group id.
+The operator gives it to each member. It never travels through the log or a link, because a thief of the
+old key may be a member. Until the rotation is finished, a member accepts both keys and proves both to its
+peers (see `bonds.handshake`). Nothing is recorded until then, so taking the new key away undoes it.
+
+Finishing raises the *floor*, the first generation that is still valid. The floor spreads over the bonds,
+and a member believes it only from a peer that has proved a key of that generation. It does not go through
+the log, because a leader with the old key could withhold the entry. Each member records the floor in its
+data directory, and reads it before it accepts a link.
+
+The old key is retired before its members are removed, or they would join again at once. The voters with
+the new key must be a majority. They then hold every committed entry, and can commit the removals alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from pathlib import Path
+from typing import Final
+
+from mosaik._util.fs import make_directory
+from mosaik.errors import StorageUnavailable
+from mosaik.groups.config import GroupConfig
+from mosaik.groups.runtime.activity import Activity
+
+
+class RetiredKeys:
+    """The record of a group's floor in the data directory: an empty directory with the floor as its name.
+
+    Creating the object retires the recorded keys. It raises `ConfigError` if that leaves none.
+    """
+
+    def __init__(self, config: GroupConfig, data_dir: Path | None, activity: Activity) -> None:
+        self._keys: Final = config.keys
+        self._activity: Final = activity
+        # The family outlasts a change of the group's parameters.
+        self._path: Final = data_dir and data_dir / "retired-keys" / config.family.hex()
+        self._keys.retire_before(self._read())
+        self._recorded = self._keys.floor
+        self._lock: Final = asyncio.Lock()
+        self._saving: asyncio.Task[object] | None = None
+        self._keys.watch(self._on_change)
+
+    def _read(self) -> int:
+        try:
+            names = os.listdir(self._path) if self._path else []
+        except FileNotFoundError:
+            return 0
+        except OSError as error:
+            raise self._failure(error) from error
+        return max((int(name) for name in names if name.isdecimal()), default=0)
+
+    def _on_change(self) -> None:
+        accepted = " and ".join(key.fingerprint.short for key in self._keys.accepted)
+        self._activity.record("keys_changed", f"now accepts the group key {accepted}")
+        self._saving = asyncio.create_task(self.save())
+
+    async def save(self) -> StorageUnavailable | None:
+        """Make the floor durable. If that fails, log the error and return it."""
+        async with self._lock:
+            if self._path is not None and (floor := self._keys.floor) > self._recorded:
+                try:
+                    await asyncio.to_thread(make_directory, self._path / str(floor))
+                except OSError as error:
+                    failure = self._failure(error)
+                    self._activity.record("keys_not_recorded", str(failure), logging.ERROR)
+                    return failure
+                self._recorded = floor
+        return None
+
+    def _failure(self, error: OSError) -> StorageUnavailable:
+        return StorageUnavailable(
+            f"the record of retired group keys, {self._path}, is inaccessible: {error.strerror}; the "
+            "node needs a writable data directory with free space"
+        )

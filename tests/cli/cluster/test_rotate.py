@@ -1,0 +1,93 @@
+"""``mosaik key rotate``: the commands that edit a key file, and a rotation of real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+from contextlib import closing
+from io import StringIO
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik import KV, Client, GroupKey
+from mosaik.cli import main
+from mosaik.machines import KeyValue
+from mosaik.testing import Cluster
+from tests.processes.test_operator import FAST, mosaik
+from tests.waiting import until
+
+
+def rotate(command: str, path: Path) -> int:
+    return main(["key", "rotate", command, str(path)])
+
+
+def test_begin_undo_and_prune_edit_the_key_file(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path, old = tmp_path / "group.key", GroupKey.generate()
+    old.write_file(path)
+    path.chmod(0o400)
+    assert rotate("undo", path) == 1
+    assert rotate("begin", path) == 0
+    first = GroupKey.from_file(path)
+    assert rotate("begin", path) == 1
+    assert GroupKey.from_file(path).keys == (first, old)
+
+    assert rotate("undo", path) == 0
+    assert GroupKey.from_file(path).keys == (old,)
+    saved = tmp_path / f"group.key.{first.fingerprint.short}"
+    assert rotate("prune", saved) == 0
+    assert GroupKey.from_file(saved).keys == (first,)
+    assert path.stat().st_mode & 0o777 == 0o400
+    assert first.reveal()[:64] not in "".join(capsys.readouterr())
+
+
+@pytest.mark.slow
+async def test_three_processes_rotate_under_load_with_no_failed_request(tmp_path: Path) -> None:
+    machine, path = "mosaik.machines:KeyValue", tmp_path / "group.key"
+    async with Cluster(tmp_path, machine=machine, consensus=FAST) as cluster:
+        await cluster.wait_online()
+        config = ("--config", str(cluster.nodes[0]._config_file))
+        written: list[str] = []
+
+        async def work(key: GroupKey, stop: asyncio.Event) -> None:
+            credential = key.issue("worker", role="write")
+            async with Client(
+                cluster.network, bootstrap=cluster.addresses, key=credential, machine=KeyValue()
+            ) as client:
+                while not stop.is_set():
+                    name = f"{key.generation}/{len(written)}"
+                    await KV(client).put(name, b"x")
+                    written.append(name)
+                    await asyncio.sleep(0.005)  # Leaves CPU time for the commands.
+
+        async def progress(generation: int) -> None:
+            count = len(written)
+            await until(lambda: any(n.startswith(f"{generation}/") for n in written[count:]), 60)
+
+        async with asyncio.TaskGroup() as workers:
+            stop_old, stop_new = asyncio.Event(), asyncio.Event()
+            old_worker = workers.create_task(work(cluster.key, stop_old))
+            await progress(0)
+            assert rotate("begin", path) == 0
+            for node in cluster.nodes:
+                node.process.send_signal(signal.SIGHUP)
+                await node.wait_for_log("now accepts")
+                await progress(0)
+            workers.create_task(work(GroupKey.from_file(path), stop_new))
+            await progress(1)
+            stop_old.set()
+            await old_worker
+
+            assert await mosaik("key", "rotate", "finish", *config) == {"removed": []}
+            assert rotate("prune", path) == 0
+            await cluster.nodes[0].restart()
+            await cluster.wait_online()
+            await progress(1)
+            stop_new.set()
+
+        stored = await mosaik("kv", "list", *config)
+        assert {each["key"] for each in stored} == set(written)

@@ -1,0 +1,80 @@
+"""Clients and operators while the group key is rotated."""
+
+from __future__ import annotations
+
+import pytest
+
+from mosaik import PermissionDenied
+from mosaik.errors import LinkClosed, WrongKey
+from mosaik.groups.clients import acceptor, operator_protocol
+from mosaik.machines import Counter
+from tests.client.member import KEY, member
+from tests.client.test_operator import operator_of
+from tests.waiting import until
+
+BOTH = KEY.successor()
+NEW = BOTH.keys[0]
+
+
+@pytest.fixture(autouse=True)
+def started_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(acceptor, "_STARTING", 0.0)
+
+
+async def test_old_key_and_its_credentials_are_listed_and_then_open_nothing() -> None:
+    old_credential = KEY.issue("web", role="write")
+    async with (
+        member(Counter()) as node,
+        node.client(Counter(), key=KEY, node_name="keyed") as keyed,
+        node.client(Counter(), key=old_credential, node_name="old") as old,
+    ):
+        await node.group.replace_key(BOTH)
+        credential = BOTH.issue("web", role="write")
+        async with node.client(Counter(), key=credential, node_name="new") as new:
+            for client in (keyed, old):
+                await client.execute(Counter.Increment(1), idempotency_key="once")
+            report = await node.group.inspect()
+            assert report.old_key_clients == {"keyed": 1, "old (web)": 1}
+            assert report.keys == (NEW.fingerprint.hex(), KEY.fingerprint.hex())
+
+            await node.group.finish_key_rotation()
+            await until(lambda: len(node.group._running.state.clients) == 1)
+            # The name keeps what it owns.
+            assert (await new.execute(Counter.Increment(1), idempotency_key="once")).result == 2
+        for key in (KEY, KEY.issue("admin", role="operator")):
+            async with operator_of(node, key=key) as operator:
+                with pytest.raises(WrongKey):
+                    await operator.status()
+        with pytest.raises(WrongKey):
+            await node.client(Counter(), key=old_credential).__aenter__()
+
+
+async def test_only_the_new_key_can_finish_or_revoke() -> None:
+    async with member(Counter()) as node:
+        await node.group.replace_key(BOTH)
+        for key in (KEY, BOTH.issue("admin", role="operator")):
+            async with operator_of(node, key=key) as operator:
+                await operator.status()
+                with pytest.raises(PermissionDenied, match="needs the group key"):
+                    await operator.finish_key_rotation()
+                with pytest.raises(PermissionDenied, match="needs the group key"):
+                    await operator.revoke("web")
+        async with operator_of(node, key=KEY.successor()) as competitor:
+            with pytest.raises(WrongKey):
+                await competitor.finish_key_rotation()
+        assert node.group.config.keys.accepted == (NEW, KEY)
+        async with operator_of(node, key=BOTH) as operator:
+            assert await operator.finish_key_rotation() == []
+        assert node.group.config.keys.accepted == (NEW,)
+
+
+async def test_open_link_of_an_operator_closes_when_its_key_is_retired(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(operator_protocol, "KEEP_ALIVE_INTERVAL", 0.01)
+    async with member(Counter()) as node, operator_of(node) as operator:
+        link = (await operator._find(None)).link
+        await node.group.replace_key(BOTH)
+        await node.group.finish_key_rotation()
+        with pytest.raises(LinkClosed, match="was retired"):
+            await link.receive(30)
