@@ -208,6 +208,49 @@ def test_cluster_is_recovered_from_one_node_and_then_restored_from_a_backup(site
         assert before_backup <= load.counts()[0] <= after_backup + WRITERS < acknowledged
 
 
+def test_leaked_key_is_replaced_and_an_earlier_backup_is_restored(site: Site) -> None:
+    begin, install, status, finish = blocks("A key has leaked")
+    (back_up,) = blocks("Back up")
+    set_aside, restore, start_other = blocks("Restore")
+    first, thief = site.nodes[0], site.spare
+
+    def install_everywhere() -> None:
+        for host in site.nodes:
+            site.follow(host, install, NEW=str(first.path(f"{STATE}/new.key")))
+
+    def rotation_status() -> str:
+        command = shlex.split(status[0].removeprefix("sudo -u mosaik "))
+        code, output = first.attempt(command, {}, directory=DIRECTORY)
+        assert code != 0, "the thief has the old key"
+        return output
+
+    site.start(*site.nodes)
+    site.check(first)
+    site.start(thief)
+    wait_for(lambda: thief.ip in site.follow(first, ["mosaik member list"]))
+    with site.load() as load:
+        before_backup = load.counts()[-1]
+        backup = site.follow(first, back_up).partition(":")[0]
+        site.follow(first, begin)
+        install_everywhere()
+        wait_for(lambda: len(re.findall(r"  new  ", rotation_status())) == 3)
+    site.follow(site.client, install[:1], NEW=str(first.path(f"{STATE}/new.key")))
+    with site.load():
+        assert site.follow(first, finish).count("which has not proved the new key") == 1
+        install_everywhere()
+        assert thief.ip not in site.check(first)
+    assert "the old key is not accepted" in site.follow(first, status)
+
+    for host in site.nodes:
+        site.follow(host, set_aside)
+    site.follow(first, restore, BACKUP=backup)
+    for host in site.nodes[1:]:
+        site.follow(host, start_other)
+    assert thief.ip not in site.check(first)
+    with site.load() as load:
+        assert load.counts()[0] >= before_backup
+
+
 def test_node_with_a_full_disk_continues_once_the_reserve_is_deleted(site: Site) -> None:
     prepare, free = blocks("Full disk")
     host = site.nodes[0]

@@ -59,7 +59,7 @@ class GroupState:
         machine_version: The machine version in force after the last applied entry.
         last_view: The core's view after its last step, even while the store is closed.
         write_blocker: Why the store accepts no writes, as the code of a `Problem`; or empty.
-        clients: The name of each connected client, by its connection.
+        clients: The name of each connected client and the generation of its key, by its connection.
     """
 
     def __init__(self) -> None:

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import signal
-from contextlib import closing
-from io import StringIO
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from mosaik import KV, Client, GroupKey
+from mosaik import Client, GroupKey
 from mosaik.cli import main
+from mosaik.coordination import KV
 from mosaik.machines import KeyValue
 from mosaik.testing import Cluster
 from tests.processes.test_operator import FAST, mosaik
@@ -22,6 +21,10 @@ from tests.waiting import until
 
 def rotate(command: str, path: Path) -> int:
     return main(["key", "rotate", command, str(path)])
+
+
+def has_reloaded(log: Path) -> bool:
+    return "now accepts the group key" in log.read_text()
 
 
 def test_begin_undo_and_prune_edit_the_key_file(
@@ -53,11 +56,12 @@ async def test_three_processes_rotate_under_load_with_no_failed_request(tmp_path
         config = ("--config", str(cluster.nodes[0]._config_file))
         written: list[str] = []
 
+        def connect(key: GroupKey) -> Client[Any, Any, Any]:
+            credential, addresses = key.issue("worker", role="write"), cluster.addresses
+            return Client(cluster.network, bootstrap=addresses, key=credential, machine=KeyValue())
+
         async def work(key: GroupKey, stop: asyncio.Event) -> None:
-            credential = key.issue("worker", role="write")
-            async with Client(
-                cluster.network, bootstrap=cluster.addresses, key=credential, machine=KeyValue()
-            ) as client:
+            async with connect(key) as client:
                 while not stop.is_set():
                     name = f"{key.generation}/{len(written)}"
                     await KV(client).put(name, b"x")
@@ -75,7 +79,7 @@ async def test_three_processes_rotate_under_load_with_no_failed_request(tmp_path
             assert rotate("begin", path) == 0
             for node in cluster.nodes:
                 node.process.send_signal(signal.SIGHUP)
-                await node.wait_for_log("now accepts")
+                await until(partial(has_reloaded, tmp_path / f"{node.name}.log"), 60)
                 await progress(0)
             workers.create_task(work(GroupKey.from_file(path), stop_new))
             await progress(1)
@@ -84,10 +88,11 @@ async def test_three_processes_rotate_under_load_with_no_failed_request(tmp_path
 
             assert await mosaik("key", "rotate", "finish", *config) == {"removed": []}
             assert rotate("prune", path) == 0
-            await cluster.nodes[0].restart()
+            await cluster.nodes[0].stop()
+            await cluster.nodes[0].start()
             await cluster.wait_online()
             await progress(1)
             stop_new.set()
 
-        stored = await mosaik("kv", "list", *config)
-        assert {each["key"] for each in stored} == set(written)
+        async with connect(GroupKey.from_file(path)) as client:
+            assert {item.key async for item in KV(client).items()} == set(written)
