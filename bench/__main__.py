@@ -22,6 +22,7 @@ from bench import machines, many_groups, monitoring, snapshots
 from bench.baseline import compare as baseline
 from bench.chart import draw, draw_disk_usage
 from bench.clients import crowd, failover, locks, startup
+from bench.groups import flood
 from bench.groups.compare import Comparison, Failure, compare
 from bench.groups.on_etcd import Etcd
 from bench.groups.on_mosaik import Mosaik
@@ -177,6 +178,11 @@ def _monitoring(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(measured))
 
 
+def _flood(options: argparse.Namespace) -> Report:
+    measured = flood.run(options.stores[-1], runs=min(options.runs, 3), seconds=options.seconds)
+    return Report.of_tables(run_async(measured))
+
+
 PARTS = {
     "storage": _storage,
     "groups": _groups,
@@ -189,6 +195,7 @@ PARTS = {
     "failover": _failover,
     "many-groups": _many_groups,
     "monitoring": _monitoring,
+    "flood": _flood,
 }
 
 

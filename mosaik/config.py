@@ -59,7 +59,7 @@ _PATHS: Final = {
 }
 #: Settings that are lists, comma-separated in text form. Address lists may be empty.
 _ADDRESSES: Final = {"advertise", "bootstrap"}
-_LISTS: Final = {*_ADDRESSES, "issuer_keys"}
+_LISTS: Final = {*_ADDRESSES, "allowed_hosts", "issuer_keys"}
 #: A group's name is in lower case, so that a variable can spell it.
 _GROUP_SECTION: Final = re.compile(rf"groups\.(?!{DEFAULT_GROUP}$)[a-z0-9_-]+")
 _NO_KEY: Final = "[groups.{0}] has no key_file; create one with `mosaik key generate {0}.key`"
@@ -184,6 +184,7 @@ class MonitoringSection(msgspec.Struct, frozen=True, kw_only=True):
     """The `[monitoring]` section: the read-only HTTP endpoint. Without `listen`, it is off."""
 
     listen: str | None = None
+    allowed_hosts: tuple[str, ...] = ()
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True):

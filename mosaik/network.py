@@ -347,6 +347,7 @@ class Network:
                 address_book=self._directory and self._directory / "peers",
                 config=self._discovery_config,
                 name=self._node_name,
+                badges=transport.badges if isinstance(transport, TlsTransport) else None,
             )
             undo.push_async_callback(discovery.close)
             self.register(DISCOVERY_PROTOCOL, discovery.accept)
@@ -371,7 +372,9 @@ class Network:
         await asyncio.to_thread(_import_monitoring_extra)
         from mosaik.monitoring.server import MonitoringServer
 
-        server = await MonitoringServer.start(self.monitoring_app(), self._monitoring)
+        own = [address.rpartition(":")[0] for address in self._advertise]
+        hosts = [*self.config.monitoring.allowed_hosts, *own]
+        server = await MonitoringServer.start(self.monitoring_app(), self._monitoring, hosts)
         undo.push_async_callback(server.close)
         return server.address
 
@@ -508,6 +511,7 @@ class _GroupsNode:
         self.consensus: Final = network.config.consensus.settings()
         self.snapshots: Final = network.config.snapshots.settings()
         self._discovery = running.discovery
+        self.badges: Final = running.discovery.badges
         self.accept: Final = handlers.add
 
     def entry(self) -> SignedPeerEntry:

@@ -1,4 +1,5 @@
 # Scrapes three mosaik nodes. Each needs `[monitoring] listen`, for example "0.0.0.0:9100".
+# A target with a public name, such as node-1.example.com, also needs `[monitoring] allowed_hosts`.
 global:
   scrape_interval: 5s
   evaluation_interval: 5s

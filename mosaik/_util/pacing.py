@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
-from collections.abc import Callable, Collection, Coroutine
-from contextlib import suppress
+import time
+from collections.abc import Callable, Collection, Coroutine, Generator
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 #: After each piece of work that unverified peers control, pause for this multiple of its duration.
@@ -30,6 +32,32 @@ class Backoff:
 
     def reset(self) -> None:
         self._pause = self._first
+
+
+class Budget:
+    """A share of the event loop's time. Up to ``burst`` seconds of unused time can be spent at once."""
+
+    def __init__(self, burst: float, share: float = 0.05) -> None:
+        self._burst = burst
+        self._share = share
+        self._repaid_at = -math.inf
+
+    def charge(self, seconds: float) -> None:
+        earliest = time.monotonic() - self._burst / self._share
+        self._repaid_at = max(self._repaid_at, earliest) + seconds / self._share
+
+    @contextmanager
+    def spending(self) -> Generator[None]:
+        """Charge the processor time of a block, which must not await."""
+        started_at = time.thread_time()
+        try:
+            yield
+        finally:
+            self.charge(time.thread_time() - started_at)
+
+    def delay(self) -> float:
+        """Return the seconds until more work is allowed, or 0 if it is allowed now."""
+        return max(0.0, self._repaid_at - time.monotonic())
 
 
 class Window:

@@ -16,6 +16,7 @@ from mosaik.client.router import Router
 from mosaik.client.settings import (
     check_addresses,
     make_credentials,
+    open_transport,
     read_settings,
     require_instance,
 )
@@ -54,7 +55,6 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.position import Applied
 from mosaik.primitives.ticket import Ticket
 from mosaik.transport.contract import Transport
-from mosaik.transport.tls import TlsTransport
 
 if TYPE_CHECKING:
     from mosaik.tickets.validator import TicketValidator
@@ -126,7 +126,7 @@ class Client(Generic[C, Q, R]):
         self._credentials = make_credentials(
             name, key, machine, identity, tickets, validators, node_name
         )
-        self._make_transport = transport or TlsTransport
+        self._make_transport = transport
         self._machine = machine
         self._required_version = internals_of(machine).required_version
         self._has_versions = machine.version > 1
@@ -454,7 +454,7 @@ class Client(Generic[C, Q, R]):
             loop = asyncio.get_running_loop()
             credentials = self._credentials
             dispatcher = Dispatcher(self._outcomes)
-            transport = self._make_transport(credentials.secret, credentials.network)
+            transport = open_transport(self._make_transport, credentials)
             router = Router(transport, credentials, self._bootstrap, dispatcher)
             self._running, self._pid = (loop, dispatcher, router), os.getpid()
         require_loop(self._running[0], self)

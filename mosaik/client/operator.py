@@ -23,7 +23,13 @@ import msgspec
 from mosaik._util.validation import Seconds, seconds
 from mosaik.client.connection import authenticate
 from mosaik.client.search import MemberSearch, most_specific
-from mosaik.client.settings import check_addresses, make_credentials, read_settings, select_group
+from mosaik.client.settings import (
+    check_addresses,
+    make_credentials,
+    open_transport,
+    read_settings,
+    select_group,
+)
 from mosaik.config import Config
 from mosaik.errors import (
     CodecError,
@@ -60,7 +66,6 @@ from mosaik.primitives.ticket import Ticket
 from mosaik.storage.backup import verify_stream
 from mosaik.storage.backup_location import save_backup
 from mosaik.transport.contract import Link, Transport
-from mosaik.transport.tls import TlsTransport
 
 if TYPE_CHECKING:
     from mosaik.tickets.validator import TicketValidator
@@ -139,7 +144,7 @@ class Operator:
         self._prefix = group.hex() if isinstance(group, bytes) else group.lower()
         self._groups: dict[Digest, HostedGroup] = {}
         self._timeout = seconds("timeout", timeout, least=0.001)
-        self._make_transport = transport or TlsTransport
+        self._make_transport = transport
         self._transport: Transport | None = None
         self._is_closed = False
 
@@ -405,7 +410,7 @@ class Operator:
             raise GroupTerminated("the operator is closed; create a new one")
         credentials = self._credentials
         if self._transport is None:
-            self._transport = self._make_transport(credentials.secret, credentials.network)
+            self._transport = open_transport(self._make_transport, credentials)
         link, greeting, _ = await authenticate(
             self._transport, address, credentials, OPERATOR_PROTOCOL, greeting_codec, met
         )

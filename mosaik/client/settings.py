@@ -19,7 +19,9 @@ from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
 from mosaik.transport.address import HostPort
+from mosaik.transport.contract import Transport
 from mosaik.transport.identity import Identity
+from mosaik.transport.tls import TlsTransport
 
 if TYPE_CHECKING:
     from mosaik.tickets.validator import TicketValidator
@@ -91,6 +93,16 @@ def make_credentials(
         validators=tuple(validators),
         node_name=check_node_name(node_name),
     )
+
+
+def open_transport(
+    factory: Callable[[SecretKey, Digest], Transport] | None, credentials: Credentials
+) -> Transport:
+    """Create a client's transport. With TLS it shows the key's badge, so that members serve it first."""
+    transport = (factory or TlsTransport)(credentials.secret, credentials.network)
+    if isinstance(transport, TlsTransport):
+        transport.badges.add(credentials.key.lineage)
+    return transport
 
 
 def require_instance(name: str, value: object, cls: type[object], example: str) -> None:

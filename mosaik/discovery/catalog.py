@@ -14,7 +14,7 @@ directly connected, therefore evicts a random peer that is known only through go
 from __future__ import annotations
 
 import random
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from enum import Enum
 from types import MappingProxyType
 from typing import Final, NamedTuple
@@ -183,13 +183,17 @@ class PeerTable:
         self._entries[signed.entry.peer] = signed
         return result
 
-    def evict_for(self, signed: SignedPeerEntry, keep: Container[PeerId]) -> list[PeerId]:
-        """Evict random peers that are not in `keep` until the entry fits. Return the evicted peers."""
+    def evict_for(
+        self, signed: SignedPeerEntry, keep: Container[PeerId], has_badge: Callable[[PeerId], bool]
+    ) -> list[PeerId]:
+        """Evict random peers until the entry fits, except those in `keep` or with a badge. Return them."""
         others = [p for p in self._entries if p not in keep and p != signed.entry.peer]
         removed: list[PeerId] = []
         while others and not self._has_room(signed):
-            removed.append(others.pop(random.randrange(len(others))))  # noqa: S311 - not for security
-            self._remove(removed[-1])
+            peer = others.pop(random.randrange(len(others)))  # noqa: S311 - not for security
+            if not has_badge(peer):
+                removed.append(peer)
+                self._remove(peer)
         return removed
 
     def depart(self, peer: PeerId, tombstone: Tombstone) -> bool:

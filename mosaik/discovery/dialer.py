@@ -23,7 +23,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from mosaik._util.logging import RateLimitedLog
-from mosaik._util.pacing import Backoff, jittered, run_scans
+from mosaik._util.pacing import Backoff, Budget, jittered, run_scans
 from mosaik.discovery.address_book import MAX_ENTRIES
 from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
@@ -34,6 +34,8 @@ from mosaik.transport.address import HostPort
 
 #: A link that lasted this many seconds resets the peer's backoff.
 _STABLE_LINK_AGE: Final = 10.0
+#: Seconds of the loop's time that a dial is assumed to take. Anyone can make up peers to dial.
+_DIAL_COST: Final = 0.005
 
 log = logging.getLogger("mosaik.discovery")
 
@@ -115,6 +117,7 @@ class NeighbourDialer:
         self._backoffs: dict[_Key, Backoff] = {}
         self._not_before: dict[_Key, float] = {}
         self._dialling: dict[_Target, asyncio.Task[None]] = {}
+        self._budget = Budget(burst=100 * _DIAL_COST)
         self._wakeup = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._quiet = RateLimitedLog(log)
@@ -160,6 +163,9 @@ class NeighbourDialer:
         free = self._config.min_neighbours - len(neighbours)
         free -= sum(not target.is_required for target in self._dialling)
         next_due: float | None = None
+        if delay := self._budget.delay():
+            free = 0
+            next_due = now + delay
         for target in self._targets(neighbours, include_catalog=free > 0):
             if not target.is_required and free <= 0:
                 break
@@ -168,6 +174,7 @@ class NeighbourDialer:
                 next_due = due if next_due is None else min(due, next_due)
                 continue
             free -= not target.is_required
+            self._budget.charge(_DIAL_COST if target.expect else 0.0)
             task = asyncio.create_task(
                 self._attempt(target), name=f"mosaik discovery dial {target.key}"
             )
@@ -192,7 +199,7 @@ class NeighbourDialer:
                 continue
             if target.key not in busy:
                 yield target
-        for peer, addresses in self._absent_peers(is_crowded):
+        for peer, addresses in self._absent_peers(is_crowded or self._budget.delay() > 0):
             if peer not in neighbours and peer not in busy:
                 yield _Target(peer, addresses, peer)
         if not include_catalog:

@@ -34,6 +34,7 @@ from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeer
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.refresh import OwnTickets
 from mosaik.tickets.validator import TicketValidator
+from mosaik.transport.badges import Badges
 from mosaik.transport.contract import CloseReason, Link, Transport
 
 #: Attempts of `sync_with` when its link keeps being replaced by a simultaneous dial.
@@ -63,6 +64,7 @@ class Discovery:
         address_book: The file that stores the last known addresses of group members, or None.
         config: Timing and limits.
         name: The node's name; see `PeerEntry`.
+        badges: The group keys whose users' entries are handled first.
         now_ms: Returns the wall clock, in milliseconds since 1970.
     """
 
@@ -76,11 +78,13 @@ class Discovery:
         address_book: Path | None = None,
         config: DiscoveryConfig | None = None,
         name: str = "",
+        badges: Badges | None = None,
         now_ms: Callable[[], int] = _wall_clock_ms,
     ) -> None:
         #: Returns the validators of the node's running groups, which determine the tickets still
         #: needed.
         self.validators: Callable[[], Sequence[TicketValidator]] = tuple
+        self.badges: Final = badges or Badges(secret.peer)
         self._secret = secret
         self._transport = transport
         self._config: Final = config or DiscoveryConfig()
@@ -95,7 +99,7 @@ class Discovery:
             name=name,
         )
         self._table = PeerTable(entry.sign(secret), self._config)
-        self._gossip = Gossip(self._table, self._config, self, now_ms)
+        self._gossip = Gossip(self._table, self._config, self, now_ms, self.badges)
         self._address_book = AddressBook(address_book)
         bootstrap = tuple(bootstrap)
         self._dial_log = DialLog(bootstrap, self._loop.time)
@@ -259,7 +263,7 @@ class Discovery:
             # future.
             me = msgspec.structs.replace(me, version=PeerVersion(now, now))
             self._purge(now)
-        self._set_own(me.revised(now, **changes))
+        self._set_own(me.revised(now, badges=self.badges.for_entry(), **changes))
 
     def _set_own(self, entry: PeerEntry) -> None:
         if self._closed:
@@ -479,4 +483,5 @@ class Discovery:
 
     def _notify_watchers(self) -> None:
         self._notify_scheduled = False
-        self._watchers.publish(self.catalog())
+        with self._gossip.budget.spending():
+            self._watchers.publish(self.catalog())

@@ -15,6 +15,10 @@ queued updates are discarded. Senders therefore pace the updates that they forwa
 `rate_limit`. Every new link has a new rate limit, so the queues also have a limit in total. They
 outlast their link, because a departure or a referral is the last thing that a link carries.
 Nothing in this module blocks on a peer.
+
+Anyone can gossip, so all of it shares a twentieth of the event loop's time. Entries with a badge (see
+`mosaik.transport.badges`) do not wait for that budget. They go to the front of every queue, and
+displace other peers from a full catalog.
 """
 
 from __future__ import annotations
@@ -28,6 +32,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from mosaik._util.logging import RateLimitedLog
+from mosaik._util.pacing import Budget
 from mosaik.discovery.catalog import PeerTable, Tombstone, UpsertResult
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.gossip_peer import WORK_OVERHEAD, GossipPeer, Work
@@ -45,10 +50,15 @@ from mosaik.discovery.wire import (
 from mosaik.errors import CodecError, ProtocolViolation
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SignedPeerEntry
+from mosaik.transport.badges import Badges
 from mosaik.transport.contract import CloseReason, Link
 
 #: Seconds spent on queued updates before yielding to the event loop.
 _TIME_SLICE: Final = 0.001
+#: Seconds of gossip that a quiet node handles at once. They suffice for a full catalog.
+BURST: Final = 1.5
+#: Seconds by which the budget may be overdrawn before neighbours without a badge are disconnected.
+_MAX_DELAY: Final = 5.0
 #: Two links with one peer that are created within this many seconds count as a simultaneous dial.
 _SIMULTANEOUS_DIAL_WINDOW: Final = 5.0
 #: Number of entries sent to a peer that is refused for lack of room, so that it can dial others.
@@ -80,7 +90,10 @@ class Gossip:
         config: DiscoveryConfig,
         handler: GossipHandler,
         now_ms: Callable[[], int],
+        badges: Badges,
     ) -> None:
+        self.budget: Final = Budget(BURST)
+        self._badges = badges
         self._table = table
         self._config = config
         self._handler = handler
@@ -91,7 +104,7 @@ class Gossip:
         #: The current and former neighbours that have queued work, in the order of their turns.
         self._work: dict[GossipPeer, None] = {}
         self._max_work = 2 * (config.max_bytes + WORK_OVERHEAD * config.max_peers)
-        self._working = False
+        self._next_slice: asyncio.Handle | None = None
         self._outgoing: dict[PeerId, tuple[Update, GossipPeer | None]] = {}
 
     # Links.
@@ -105,16 +118,29 @@ class Gossip:
                 return None
             self._drop(existing, CloseReason.ALREADY_BONDED, "replaced by another link")
         elif not link.initiator and len(self.neighbours) >= self._config.max_neighbours:
-            self._reject_with_referral(link)
-            return None
+            stranger = next((each for each in self.neighbours.values() if not each.has_badge), None)
+            if stranger is None or not self._has_badge(link.remote):
+                with self.budget.spending():
+                    self._reject_with_referral(link)
+                return None
+            self._drop(stranger, CloseReason.TOO_MANY, "too many neighbours")
         link.limit_frames(codec.limit)
-        neighbour = GossipPeer(link, self._config)
+        neighbour = GossipPeer(link, self._config, self.budget)
+        neighbour.has_badge = self._has_badge(link.remote)
         self.neighbours[link.remote] = neighbour
         link.on_frame = partial(self._on_frame, neighbour)
         link.on_close = partial(self._on_close, neighbour)
+        if (
+            self.budget.delay()
+        ):  # The catalog may have to wait, but the peer must see this node's badge.
+            neighbour.enqueue(self._table.local.entry.peer, self._table.local.raw, urgent=True)
         neighbour.send_catalog(self._table.iter_raws())
         self._handler.neighbours_changed()
         return neighbour
+
+    def _has_badge(self, peer: PeerId) -> bool:
+        signed = self._table.get(peer)
+        return signed is not None and self._badges.knows(signed.entry)
 
     def _should_replace(self, link: Link, existing: GossipPeer) -> bool:
         """Return True if a new link should replace the existing link with the same peer.
@@ -203,32 +229,61 @@ class Gossip:
 
     def _flush(self) -> None:
         updates, self._outgoing = self._outgoing, {}
+        urgent = {peer for peer in updates if self._has_badge(peer)} | {
+            self._table.local.entry.peer
+        }
         for neighbour in list(self.neighbours.values()):
             for peer, (update, source) in updates.items():
                 if source is not neighbour:
-                    neighbour.enqueue(peer, update)
+                    neighbour.enqueue(peer, update, urgent=peer in urgent)
             neighbour.flush()
 
     # Receiving.
 
     def _on_frame(self, neighbour: GossipPeer, frame: bytes) -> None:
         try:
-            self._enqueue_message(neighbour, codec.decode(frame))
+            with self.budget.spending():
+                self._enqueue_message(neighbour, codec.decode(frame))
         except (CodecError, ProtocolViolation):  # the link closes itself on these errors
             self._discard_work(neighbour)
             raise
-        if neighbour.work_size:
+        if not neighbour.has_badge and self.budget.delay() > _MAX_DELAY:
+            self._discard_work(neighbour)
+            neighbour.link.close(CloseReason.TOO_MANY, "too much gossip at once")
+        elif neighbour.work_size:
             self._work[neighbour] = None
             self._limit_work()
-        if self._work and not self._working:
-            self._working = True
-            self._loop.call_soon(self._process_work)
+            if self._next_slice is None or neighbour.urgent_work:
+                self._schedule_work()
+
+    def _schedule_work(self) -> None:
+        if self._next_slice is not None:
+            self._next_slice.cancel()
+        self._next_slice = None
+        if self._next_to_serve() is not None:
+            self._next_slice = self._loop.call_soon(self._process_work)
+        elif self._work:
+            delay = self.budget.delay() + 20 * _TIME_SLICE  # enough for a whole slice
+            self._next_slice = self._loop.call_later(delay, self._process_work)
+
+    def _next_to_serve(self) -> GossipPeer | None:
+        must_wait = self.budget.delay() > 0
+        return next((each for each in self._work if each.urgent_work or not must_wait), None)
+
+    def _is_urgent(self, neighbour: GossipPeer, raw: bytes) -> bool:
+        entry = SignedPeerEntry.peek(raw)
+        has_badge = self._badges.are_in(entry)
+        neighbour.has_badge |= has_badge and entry.peer == neighbour.peer
+        return has_badge and neighbour.has_badge
 
     def _enqueue_message(self, neighbour: GossipPeer, message: Message) -> None:
         match message:
             case Entries(raws):
                 neighbour.charge(len(raws), sum(map(len, raws)))
-                neighbour.add_work(*raws)
+                for position, raw in enumerate(raws):
+                    # A peer sends its own entry first. A stranger's other entries are not worth a look.
+                    is_examined = neighbour.has_badge or position == 0
+                    neighbour.add_work(raw, urgent=is_examined and self._is_urgent(neighbour, raw))
             case Pull():
                 catalog = self._table.raws()
                 neighbour.charge(len(catalog), sum(map(len, catalog)))
@@ -242,15 +297,13 @@ class Gossip:
 
     def _process_work(self) -> None:
         deadline = time.perf_counter() + _TIME_SLICE
-        while self._work and time.perf_counter() < deadline:
-            neighbour = next(iter(self._work))
+        while (neighbour := self._next_to_serve()) and time.perf_counter() < deadline:
             del self._work[neighbour]
-            self._handle(neighbour, neighbour.take_work())
+            with self.budget.spending():
+                self._handle(neighbour, neighbour.take_work())
             if neighbour.work_size:
                 self._work[neighbour] = None
-        self._working = bool(self._work)
-        if self._working:
-            self._loop.call_soon(self._process_work)
+        self._schedule_work()
 
     def _handle(self, neighbour: GossipPeer, item: Work) -> None:
         try:
@@ -267,7 +320,9 @@ class Gossip:
     def _handle_entry(self, neighbour: GossipPeer, raw: bytes) -> None:
         entry = SignedPeerEntry.peek(raw)
         result = self._table.classify(entry, self._now_ms())
-        if result.is_accepted or (result is UpsertResult.FULL and entry.peer == neighbour.peer):
+        if result.is_accepted or (
+            result is UpsertResult.FULL and self._may_evict(entry, neighbour)
+        ):
             self.accept_entry(SignedPeerEntry.decode(raw), neighbour)
         elif result is UpsertResult.OWN:
             if entry.is_newer_than(self._table.local.entry):
@@ -284,6 +339,9 @@ class Gossip:
         elif entry.peer == neighbour.peer:
             self._send_newer_version(neighbour, entry)
 
+    def _may_evict(self, entry: PeerEntry, source: GossipPeer | None) -> bool:
+        return source is None or source.peer == entry.peer or self._badges.are_in(entry)
+
     def _send_newer_version(self, neighbour: GossipPeer, entry: PeerEntry) -> None:
         """Tell a neighbour that its own entry is superseded, so that it bumps its version."""
         tombstone = self._table.tombstone(entry.peer)
@@ -299,12 +357,12 @@ class Gossip:
     ) -> UpsertResult:
         """Store a verified entry, and forward it if it is new.
 
-        If the table is full, other peers are evicted for a neighbour's own entry and for an entry
-        that did not arrive by gossip.
+        If the table is full, other peers are evicted for a neighbour's own entry, for one with a badge,
+        and for one that did not arrive by gossip.
         """
         result = self._table.upsert(signed, self._now_ms())
-        if result is UpsertResult.FULL and (source is None or source.peer == signed.entry.peer):
-            for peer in self._table.evict_for(signed, keep=self.neighbours):
+        if result is UpsertResult.FULL and self._may_evict(signed.entry, source):
+            for peer in self._table.evict_for(signed, self.neighbours, self._has_badge):
                 self._handler.peer_departed(peer)
             result = self._table.upsert(signed, self._now_ms())
         if result.is_accepted:

@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from mosaik._util.pacing import Budget
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.rate_limit import SENDER_SHARE, TokenBucket, Update, UpdateQueue, update_size
 from mosaik.discovery.wire import CatalogEnd, Pull, codec, encode_batches
@@ -31,9 +32,12 @@ class GossipPeer:
 
     Times are the event loop's. ``has_synced`` is set once the peer's full catalog has arrived.
     ``work_size`` is the bytes of memory that the received items take until they are processed.
+    The first ``urgent_work`` of them have a badge. ``has_badge`` is set once the peer has shown one.
     """
 
-    def __init__(self, link: Link, config: DiscoveryConfig) -> None:
+    def __init__(self, link: Link, config: DiscoveryConfig, budget: Budget) -> None:
+        self._budget = budget
+        self.has_badge = False
         self._loop = asyncio.get_running_loop()
         self.link: Final = link
         self.created_at: Final = self._loop.time()
@@ -43,10 +47,11 @@ class GossipPeer:
         self._close_info: tuple[int, str] | None = None
         self._receive_limit = TokenBucket(config, self.created_at)
         self._send_limit = TokenBucket(config, self.created_at, SENDER_SHARE)
+        self._urgent = UpdateQueue(config)
         self._pending = UpdateQueue(config)
         self._catalog: Iterator[bytes] | None = None  # the part that is still to be sent
         self._work: deque[Work] = deque()
-        self.work_size = 0
+        self.work_size = self.urgent_work = 0
         self._timer: asyncio.TimerHandle | None = None
 
     @property
@@ -63,32 +68,48 @@ class GossipPeer:
         if not self._receive_limit.spend(entries, size, self.last_heard):
             raise ProtocolViolation("the peer exceeded the gossip rate limit for entries or bytes")
 
-    def add_work(self, *items: Work) -> None:
-        self._work.extend(items)
+    def add_work(self, *items: Work, urgent: bool = False) -> None:
+        (self._work.extendleft if urgent else self._work.extend)(items)
+        self.urgent_work += urgent * len(items)
         self.work_size += sum(map(_work_size, items))
 
     def take_work(self) -> Work:
         self.work_size -= _work_size(self._work[0])
+        self.urgent_work = max(0, self.urgent_work - 1)
         return self._work.popleft()
 
     def clear_work(self) -> None:
         self._work.clear()
-        self.work_size = 0
+        self.work_size = self.urgent_work = 0
 
-    def enqueue(self, peer: PeerId, update: Update) -> None:
+    def enqueue(self, peer: PeerId, update: Update, *, urgent: bool = False) -> None:
         """Queue an update about a peer for the next `flush`."""
-        self._pending.put(peer, update)
+        (self._urgent if urgent else self._pending).put(peer, update)
 
     def flush(self) -> None:
-        """Send as much as the window and the rate limit allow, and schedule the rest."""
+        """Send as much as the window, the rate limit and the budget allow, and schedule the rest."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        now, room = self._loop.time(), _WINDOW - self.link.backlog
+        now = self._loop.time()
+        urgent_only = not self.has_badge and self._budget.delay() > 0
+        with self._budget.spending():
+            self._send(now, urgent_only=urgent_only)
+        if (self._catalog or self._urgent or self._pending) and not self.link.closed:
+            # Poll, because a link does not announce that it has drained.
+            wait = 0.0 if self._catalog else self._send_limit.delay(now)
+            self._timer = self._loop.call_later(max(wait, _FLUSH_INTERVAL), self.flush)
+
+    def _send(self, now: float, *, urgent_only: bool) -> None:
+        room = _WINDOW - self.link.backlog
         entries: list[bytes] = []
         others: list[bytes] = []
-        while room > 0 and (self._catalog or (self._pending and not self._send_limit.delay(now))):
-            item = next(self._catalog, CatalogEnd()) if self._catalog else self._pending.pop()
+        while room > 0:
+            catalog = None if urgent_only else self._catalog
+            updates = self._urgent if urgent_only else self._urgent or self._pending
+            if not catalog and (not updates or self._send_limit.delay(now)):
+                break
+            item = next(catalog, CatalogEnd()) if catalog else updates.pop()
             self._send_limit.spend(1, _work_size(item) - WORK_OVERHEAD, now)
             room -= _work_size(item)
             if isinstance(item, bytes):
@@ -99,10 +120,6 @@ class GossipPeer:
                 self._catalog = None
         for frame in (*encode_batches(entries), *others):
             self.link.send(frame)
-        if (self._catalog or self._pending) and not self.link.closed:
-            # Poll, because a link does not announce that it has drained.
-            wait = 0.0 if self._catalog else self._send_limit.delay(now)
-            self._timer = self._loop.call_later(max(wait, _FLUSH_INTERVAL), self.flush)
 
     def send_catalog(self, raws: Iterator[bytes]) -> None:
         """Send a whole catalog, in place of an unfinished one. Only updates wait for the rate limit."""

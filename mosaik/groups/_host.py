@@ -9,6 +9,7 @@ from typing import Any, Protocol
 from mosaik.discovery import BootstrapStatus
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
+from mosaik.transport.badges import Badges
 from mosaik.transport.contract import Link
 
 
@@ -43,6 +44,9 @@ class HostNode(Protocol):
     def snapshots(self) -> Mapping[str, Any]:
         """The snapshot settings that the node's configuration sets, by name."""
         ...
+
+    @property
+    def badges(self) -> Badges: ...
 
     def entry(self) -> SignedPeerEntry: ...
 

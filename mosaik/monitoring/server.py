@@ -11,9 +11,6 @@ loop of its own, and uvicorn parses the requests. This module adds the limits th
   Idle connections therefore cannot lock out a health probe.
 * **Time and size.** A connection is dropped if it completes no request in time, or sends too much.
 
-A loopback address is meant to keep other machines out. But a web page can point its own name at that address
-and read the responses (DNS rebinding). Such a server therefore refuses requests for other host names.
-
 `uvicorn.Server` is not used. It has no hook for these limits, and forked children would keep its sockets.
 """
 
@@ -25,12 +22,10 @@ import selectors
 import socket
 import threading
 import time
+from collections.abc import Collection
 from concurrent.futures import Future
-from contextlib import suppress
 from functools import partial
-from ipaddress import ip_address
 from typing import Final, Self
-from urllib.parse import urlsplit
 
 import uvicorn
 from starlette.datastructures import Headers
@@ -41,6 +36,7 @@ from uvicorn.server import ServerState
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik._util.loops import run_to_completion
+from mosaik.monitoring.hosts import is_allowed_host
 from mosaik.transport.address import HostPort
 from mosaik.transport.listener import Listener, listening_socket
 
@@ -79,8 +75,8 @@ class MonitoringServer:
         self._log = RateLimitedLog(log, interval=60.0)
 
     @classmethod
-    async def start(cls, app: ASGIApp, address: HostPort) -> Self:
-        """Listen on an address and start the server's thread.
+    async def start(cls, app: ASGIApp, address: HostPort, hosts: Collection[str] = ()) -> Self:
+        """Listen on an address and start the server's thread. See `is_allowed_host` for ``hosts``.
 
         Raises:
             NetworkError: The address is in use or does not belong to this machine.
@@ -88,8 +84,7 @@ class MonitoringServer:
         listening = await listening_socket(
             address, "--monitoring, monitoring= or [monitoring] listen"
         )
-        if ip_address(listening.getsockname()[0]).is_loopback:
-            app = partial(_require_local_name, app, address.host.lower())
+        app = partial(_require_host, app, [address.host, *hosts])
         server = cls(app, listening, str(HostPort(address.host, listening.getsockname()[1])))
         threading.Thread(target=server._run, name="mosaik monitoring", daemon=True).start()
         log.info("the monitoring endpoint is at http://%s/", server.address)
@@ -133,23 +128,14 @@ class MonitoringServer:
         self._log.warning("the monitoring endpoint cannot accept a connection: %s", error)
 
 
-async def _require_local_name(
-    app: ASGIApp, configured: str, scope: Scope, receive: Receive, send: Send
+async def _require_host(
+    app: ASGIApp, hosts: Collection[str], scope: Scope, receive: Receive, send: Send
 ) -> None:
     """Pass a request to the application, unless another party may control the name in its Host header."""
-    if not _is_local_name(Headers(scope=scope).get("host", "localhost"), configured):
-        refusal = "use localhost or an IP address as the Host, also in a reverse proxy\n"
+    if not is_allowed_host(Headers(scope=scope).get("host", "localhost"), hosts):
+        refusal = "use an IP address as the Host, or add the name to [monitoring] allowed_hosts\n"
         app = PlainTextResponse(refusal, 403)
     await app(scope, receive, send)
-
-
-def _is_local_name(host: str, configured: str) -> bool:
-    with suppress(ValueError):
-        name = urlsplit(f"//{host}").hostname or ""
-        if name != configured and name.rpartition(".")[2] != "localhost":
-            ip_address(name)
-        return True
-    return False
 
 
 class _Config(uvicorn.Config):

@@ -115,6 +115,9 @@ class PeerVersion(NamedTuple):
         return PeerVersion(self.start_ms, max(self.update_ms, now_ms) + 1)
 
 
+#: Bytes of one badge; see `mosaik.transport.badges`.
+BADGE_SIZE: Final = 12
+
 _Id = Annotated[bytes, Meta(min_length=DIGEST_SIZE, max_length=DIGEST_SIZE)]
 _Address = Annotated[str, Meta(min_length=1, max_length=255)]
 _Millis = Annotated[int, Meta(ge=0, le=2**53)]
@@ -139,6 +142,7 @@ class _Wire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     groups: Annotated[tuple[_Id, ...], Meta(max_length=MAX_GROUPS)]
     name: Annotated[str, Meta(max_length=MAX_NAME, pattern=rf"\A[{NAME_CHARACTERS}]*\Z")]
     tickets: Annotated[tuple[_WireTicket, ...], Meta(max_length=MAX_TICKETS)]
+    badges: Annotated[bytes, Meta(max_length=2 * MAX_GROUPS * BADGE_SIZE)] = b""
 
 
 class _WireSigned(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -163,6 +167,7 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
         tickets: The node's credentials for groups that require them. They are distinct, and
             receivers see them sorted by class and data.
         name: The name that the node shows to operators. It need not be unique, and may be empty.
+        badges: Evidence of the node's group keys, which only their other users can check.
     """
 
     network: Digest
@@ -173,6 +178,7 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
     groups: frozenset[Digest] = frozenset()
     tickets: tuple[Ticket, ...] = ()
     name: str = ""
+    badges: bytes = b""
 
     @property
     def label(self) -> str:
@@ -222,6 +228,7 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
                 groups=tuple(sorted(self.groups)),
                 tickets=tuple(_WireTicket(t.class_, t.data) for t in sorted(self.tickets)),
                 name=self.name,
+                badges=self.badges,
             )
         )
 
@@ -251,6 +258,7 @@ def _decode_entry(encoded: bytes) -> PeerEntry:
         groups=frozenset(map(Digest.from_bytes, wire.groups)),
         tickets=tickets,
         name=wire.name,
+        badges=wire.badges,
     )
 
 

@@ -15,6 +15,7 @@ from typing import Final
 
 from mosaik._util.descriptors import new_socket, track_loop, track_socket, tracking
 from mosaik._util.loops import run_in_thread
+from mosaik._util.pacing import Budget
 from mosaik.errors import NetworkError
 from mosaik.transport.address import HostPort
 
@@ -23,6 +24,9 @@ from mosaik.transport.address import HostPort
 _RETRY_DELAY: Final = 0.1
 #: Maximum connections accepted in one iteration of the event loop.
 _ACCEPT_BATCH: Final = 16
+#: The share of the loop's time for accepting. It is large, because a connection that waits in the
+#: kernel's queue cannot be told from a stranger's.
+_ACCEPT_SHARE: Final = 0.15
 
 
 async def listening_socket(address: HostPort, setting: str) -> socket.socket:
@@ -72,12 +76,24 @@ class Listener:
         self._on_error = on_error
         self._loop = asyncio.get_running_loop()
         self._retry_timer: asyncio.TimerHandle | None = None
+        self._budget = Budget(burst=0.1, share=_ACCEPT_SHARE)
         track_loop(self._loop)
         self._listen()
 
     def _listen(self) -> None:
         self._retry_timer = None
-        self._loop.add_reader(self._socket, self._accept_pending)
+        self._loop.add_reader(self._socket, self._on_readable)
+
+    def _pause(self, seconds: float) -> None:
+        self._loop.remove_reader(self._socket)
+        self._retry_timer = self._loop.call_later(seconds, self._listen)
+
+    def _on_readable(self) -> None:
+        if delay := self._budget.delay():
+            self._pause(delay)
+            return
+        with self._budget.spending():
+            self._accept_pending()
 
     def _accept_pending(self) -> None:
         for _ in range(_ACCEPT_BATCH):
@@ -88,8 +104,7 @@ class Listener:
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
-                self._loop.remove_reader(self._socket)
-                self._retry_timer = self._loop.call_later(_RETRY_DELAY, self._listen)
+                self._pause(_RETRY_DELAY)
                 self._on_error(error)
                 return
             accepted_socket.setblocking(False)

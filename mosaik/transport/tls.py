@@ -16,6 +16,10 @@ connection of the source address with the most connections is evicted. A flood t
 evict a peer at another address. The choice is random because always evicting the oldest would lock
 out a peer with high latency.
 
+Their processor time is bounded too. The acceptor looks at a ClientHello before TLS does. One with a
+badge (see `badges`) is served at once, and is evicted last. The others share a twentieth of the event
+loop's time. They wait in line, and are disconnected if their turn does not come soon.
+
 Established links are limited too, in total and per peer.
 """
 
@@ -27,14 +31,15 @@ import random
 import socket
 from collections import Counter
 from collections.abc import Callable, Container, Sequence
+from contextlib import suppress
 from functools import cached_property, partial
 from ipaddress import ip_address
-from ssl import SSLContext, SSLError
+from ssl import SSLContext, SSLError, SSLObject
 from typing import Final
 
 from mosaik._util.descriptors import new_socket
 from mosaik._util.logging import RateLimitedLog
-from mosaik._util.pacing import run_staggered
+from mosaik._util.pacing import Budget, run_staggered
 from mosaik.errors import (
     ConfigError,
     DialCause,
@@ -46,6 +51,7 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport.address import HostPort, check_local_address, source_key
 from mosaik.transport.announce import AnnouncedAddresses
+from mosaik.transport.badges import Badges
 from mosaik.transport.certificates import (
     client_context,
     prefers_x25519,
@@ -69,6 +75,12 @@ from mosaik.transport.resolver import Resolver
 MAX_HALF_OPEN: Final = 256
 #: Seconds allowed for the TLS handshake and the hello together.
 HANDSHAKE_TIMEOUT: Final = 5.0
+#: Seconds of handshakes without a badge that a quiet node serves at once.
+STRANGER_BURST: Final = 0.5
+#: Seconds that such a handshake may wait. A node that has joined a group since then redials with a badge.
+_STRANGER_WAIT: Final = 2.0
+#: Seconds charged for its sockets, its hello and its protocol's first frame, besides what is measured.
+_STRANGER_OVERHEAD: Final = 0.001
 #: Maximum links in total, and per peer.
 MAX_LINKS: Final = 4096
 MAX_LINKS_PER_PEER: Final = 256
@@ -132,6 +144,8 @@ class TlsLink(BaseLink):
             self._connection.limit_frames(size, once=once)
 
     def _on_handler_set(self) -> None:
+        if isinstance(self._connection, _Accepted):
+            self._connection.budget = None
         if not self._has_protocol_limit:
             self._connection.limit_frames(MAX_FRAME)
 
@@ -151,6 +165,31 @@ class TlsLink(BaseLink):
         before, self._unread = self._unread, self._unread - size - _FRAME_COST
         if self._unread <= MAX_UNREAD < before and not self._connection.lost.done():
             self._connection.transport.resume_reading()
+
+
+class _Accepted(Connection):
+    """An accepted connection. A stranger's input is charged until a protocol has taken over the link."""
+
+    budget: Budget | None = None
+
+    def data_received(self, data: bytes) -> None:
+        if self.budget is None:
+            super().data_received(data)
+            return
+        with self.budget.spending():
+            super().data_received(data)
+
+
+def _metered(context: SSLContext, budget: Budget) -> SSLContext:
+    """Charge a context's handshakes, whose cost depends on the key exchange that the peer picks."""
+
+    class Metered(SSLObject):
+        def do_handshake(self) -> None:
+            with budget.spending():
+                super().do_handshake()
+
+    context.sslobject_class = Metered
+    return context
 
 
 def _ip(source: str) -> str:
@@ -189,6 +228,8 @@ class TlsTransport:
         bootstrap: Sequence[str] = (),
     ) -> None:
         self.peer: Final = secret.peer
+        #: The group keys whose users are served first.
+        self.badges: Final = Badges(secret.peer)
         self._network = network
         self._listen = HostPort.parse(listen)
         self._source = None if source is None else (_ip(source), 0)
@@ -199,11 +240,15 @@ class TlsTransport:
         self._secret = secret
         #: Created by `start`, because a client never listens.
         self._server_context: SSLContext | None = None
+        self._stranger_context: SSLContext | None = None
+        self._budget = Budget(STRANGER_BURST)
+        self._stranger_turn = asyncio.Lock()
         self._client_context = client_context(secret, x25519=prefers_x25519())
         self._quiet = RateLimitedLog(log)
         self._accept: Callable[[Link], None]  # Set by `start`.
         self._listener: Listener | None = None
-        self._half_open: dict[asyncio.Task[None], bytes] = {}  # handshake task -> source key
+        #: The source key of each handshake task, or None if it has shown a badge.
+        self._half_open: dict[asyncio.Task[None], bytes | None] = {}
         self._resolver = Resolver()
         self._connections: dict[Connection, PeerId] = {}
         self._links_per_peer: Counter[PeerId] = Counter()
@@ -225,6 +270,7 @@ class TlsTransport:
         """
         self._accept = accept
         self._server_context = server_context(self._secret)
+        self._stranger_context = _metered(server_context(self._secret), self._budget)
         if self._source is not None:
             # Fail early. Otherwise every dial would fail and the node would stay isolated.
             check_local_address(self._source[0])
@@ -270,10 +316,16 @@ class TlsTransport:
         except OSError:  # the peer has already disconnected
             sock.close()
             return
+        first = _peek(sock)
+        has_badge = None if first is None else self.badges.redeem(first)
+        if has_badge is False and len(self._half_open) >= MAX_HALF_OPEN and self._budget.delay():
+            sock.close()  # This costs far less than an eviction.
+            return
         self._evict_half_open()
-        connection = Connection(self._on_initiator_hello, str(HostPort(host, port)))
-        task = asyncio.create_task(self._handshake(sock, connection), name="mosaik handshake")
-        self._half_open[task] = source_key(host)
+        connection = _Accepted(self._on_initiator_hello, str(HostPort(host, port)))
+        handshake = self._handshake(sock, connection, has_badge)
+        task = asyncio.create_task(handshake, name="mosaik handshake")
+        self._half_open[task] = None if has_badge else source_key(host)
 
         def done(_: asyncio.Task[None]) -> None:
             self._half_open.pop(task, None)
@@ -285,21 +337,47 @@ class TlsTransport:
     def _evict_half_open(self) -> None:
         if len(self._half_open) < MAX_HALF_OPEN:
             return
-        [(busiest, _)] = Counter(self._half_open.values()).most_common(1)
+        sources = Counter(filter(None, self._half_open.values()))
+        busiest = max(sources, key=sources.__getitem__, default=None)
         candidates = [task for task, source in self._half_open.items() if source == busiest]
         victim = random.choice(candidates)  # noqa: S311 - not for security
         del self._half_open[victim]
         victim.cancel()
         self._quiet.warning("more than %d half-open connections", MAX_HALF_OPEN)
 
-    async def _handshake(self, sock: socket.socket, connection: Connection) -> None:
+    async def _wait_for_turn(
+        self, sock: socket.socket, connection: _Accepted, has_badge: bool | None
+    ) -> SSLContext | None:
+        """Wait until a handshake may start. ``has_badge`` is None if the peer has sent nothing yet."""
+        if has_badge is None:
+            await _readable(sock)
+            has_badge = self.badges.redeem(_peek(sock) or b"")
+        if has_badge:
+            if (task := asyncio.current_task()) in self._half_open:
+                self._half_open[task] = None
+            return self._server_context
+        try:
+            async with asyncio.timeout(_STRANGER_WAIT), self._stranger_turn:
+                while delay := self._budget.delay():  # noqa: ASYNC110 - running handshakes extend it
+                    await asyncio.sleep(delay)
+                self._budget.charge(_STRANGER_OVERHEAD)
+                await asyncio.sleep(0)  # One for each iteration of the loop.
+        except TimeoutError:
+            raise OSError("too many handshakes of peers without a group key") from None
+        connection.budget = self._budget
+        return self._stranger_context
+
+    async def _handshake(
+        self, sock: socket.socket, connection: _Accepted, has_badge: bool | None
+    ) -> None:
         loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT):
+                context = await self._wait_for_turn(sock, connection, has_badge)
                 await loop.connect_accepted_socket(
                     lambda: connection,
                     sock,
-                    ssl=self._server_context,
+                    ssl=context,
                     ssl_handshake_timeout=HANDSHAKE_TIMEOUT,
                     ssl_shutdown_timeout=SHUTDOWN_TIMEOUT,
                 )
@@ -436,7 +514,7 @@ class TlsTransport:
                     lambda: connection,
                     sock=connected,
                     ssl=context,
-                    server_hostname="",  # no SNI, because peers are identified by key
+                    server_hostname=self.badges.server_name(expect),
                     ssl_handshake_timeout=timeout,
                     ssl_shutdown_timeout=SHUTDOWN_TIMEOUT,
                 )
@@ -484,6 +562,22 @@ class TlsTransport:
                 del self._links_per_peer[remote]
 
         connection.lost.add_done_callback(forget)
+
+
+def _peek(sock: socket.socket) -> bytes | None:
+    """Return the first bytes of a connection without consuming them, or None if none have arrived."""
+    with suppress(OSError):
+        return sock.recv(2048, socket.MSG_PEEK)
+    return None
+
+
+async def _readable(sock: socket.socket) -> None:
+    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(sock.fileno(), ready.set)
+    try:
+        await ready.wait()
+    finally:
+        loop.remove_reader(sock.fileno())
 
 
 def _remote(connection: Connection) -> PeerId:

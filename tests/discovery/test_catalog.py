@@ -164,10 +164,10 @@ def test_eviction_spares_kept_peers() -> None:
     for key in keys:
         table.upsert(entry(secret=key), NOW)
     kept = {key.peer for key in keys[:2]}
-    assert table.evict_for(entry(), kept) == [keys[2].peer]
-    assert table.evict_for(entry(), kept) == [], "there is room"
+    assert table.evict_for(entry(), kept, lambda _: False) == [keys[2].peer]
+    assert table.evict_for(entry(), kept, lambda _: False) == [], "there is room"
     assert table.upsert(entry(), NOW) is UpsertResult.NEW
-    assert table.evict_for(entry(secret=OWN), {*kept, PEER.peer}) == []
+    assert table.evict_for(entry(secret=OWN), {*kept, PEER.peer}, lambda _: False) == []
 
 
 def test_snapshot_is_unaffected_by_later_changes() -> None:

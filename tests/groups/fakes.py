@@ -26,6 +26,7 @@ from mosaik.storage.store.ownership import claim
 from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.store import EngineStore
 from mosaik.transport import Link, MemoryHub, MemoryTransport
+from mosaik.transport.badges import Badges
 
 
 def fast(**changes: Any) -> ConsensusConfig:
@@ -74,6 +75,13 @@ class World:
             await node.transport.close()
 
 
+class _Credulous(Badges):
+    """Takes every entry for one with a badge, as if its author had learned the key's lineage."""
+
+    def are_in(self, entry: PeerEntry) -> bool:
+        return True
+
+
 class FakeNode:
     """A node on a `MemoryHub`."""
 
@@ -81,6 +89,7 @@ class FakeNode:
         self.world = world
         self.secret = SecretKey.generate()
         self.peer = self.secret.peer
+        self.badges: Badges = _Credulous(self.peer)
         self.network_id = world.network
         self.durable = durable
         self.crashed = False

@@ -18,6 +18,7 @@ import pytest
 
 from bench.groups.on_mosaik import enable_monitoring, monitoring_url
 from mosaik import GroupKey, Network
+from mosaik.config import Config
 from mosaik.errors import NetworkError
 from mosaik.machines import Map
 from mosaik.monitoring import server
@@ -174,6 +175,17 @@ async def test_cluster_nodes_serve_their_status_and_stay_alive_without_a_quorum(
             await asyncio.gather(*(node.kill() for node in others))
             await get_until(http, "/readyz", 503, "no quorum")
             assert (await http.get("/healthz")).status_code == 200
+
+
+async def test_endpoint_on_all_interfaces_accepts_only_private_and_allowed_hosts() -> None:
+    config = Config.load(environ={"MOSAIK_MONITORING__ALLOWED_HOSTS": "*.Example.org"})
+    allowed = ("10.1.2.3:9100", "node-1:9100", "a.b.svc.cluster.local", "n.example.org", "me.test")
+    async with Network("n", monitoring="0.0.0.0:0", advertise=["me.test:1"], config=config) as node:
+        port = HostPort.parse(node.monitoring_address or "").port
+        async with http_client(f"http://127.0.0.1:{port}") as http:
+            for host in (*allowed, "example.com", "local.example.com", "example."):
+                response = await http.get("/healthz", headers={"host": host})
+                assert response.status_code == (200 if host in allowed else 403), host
 
 
 async def test_loopback_endpoint_refuses_a_foreign_host_name() -> None:

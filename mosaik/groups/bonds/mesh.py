@@ -6,7 +6,8 @@ Discovery reports which peers list the group in their entries, but any node can 
 peer is *known* if the log names it, if it has had a bond with this node, or if a bonded peer
 reports a bond with it. A known peer without a bond is redialled with exponential backoff for as
 long as it lists the group. All other peers are *unverified* and are dialled a few at a time (see
-`dialer`), so their number cannot keep members apart.
+`dialer`), so their number cannot keep members apart. A peer whose entry has no badge (see
+`mosaik.transport.badges`) does not know the key. It is ignored, unless it is at a bootstrap address.
 
 The backoff also applies after a bond ends, and it keeps growing until a bond has been stable.
 Otherwise two incompatible peers would handshake in a busy loop.
@@ -257,11 +258,13 @@ class Mesh:
         return self._unverified([*unknown, *others])
 
     def _unverified(self, entries: Iterable[SignedPeerEntry]) -> list[SignedPeerEntry]:
-        """Return the entries whose peers have no bond and were not refused for their tickets."""
+        """Return the entries whose peers have no bond, were not refused, and may know the key."""
+        chosen = self._node.bootstrap_status().peers
         return [
             entry
             for entry in entries
-            if not self.bonds.contains_peer(entry.entry.peer)
+            if (self._node.badges.knows(entry.entry) or entry.entry.peer in chosen)
+            and not self.bonds.contains_peer(entry.entry.peer)
             and self._admission.cached_verdict(entry) is not False
         ]
 

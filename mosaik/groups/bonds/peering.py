@@ -32,14 +32,20 @@ from mosaik.groups.bonds.connection import ConnectionHost, SharedConnection
 from mosaik.groups.bonds.dialer import DialLimit
 from mosaik.groups.config import FAMILY_SIZE, GroupConfig
 from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.peer import MAX_ENTRY_SIZE, MAX_GROUPS, PeerEntry, SignedPeerEntry
+from mosaik.primitives.peer import (
+    BADGE_SIZE,
+    MAX_ENTRY_SIZE,
+    MAX_GROUPS,
+    PeerEntry,
+    SignedPeerEntry,
+)
 from mosaik.transport.contract import Link
 from mosaik.transport.multiplex import Multiplexer, Substream
 
 #: Seconds, per listed group, between two changes of the groups in this node's entry.
 _PAUSE_PER_GROUP: Final = 0.001
 #: The bytes that one group adds to an entry.
-_GROUP_BYTES: Final = 34
+_GROUP_BYTES: Final = 34 + BADGE_SIZE
 #: The most quiescent groups that are replacing a lost peer at one time.
 _MAX_FAILOVERS: Final = 16
 #: The most groups without a leader whose election timers run at one time.
@@ -130,12 +136,14 @@ class Peering:
             self._unwatch = self._node.watch(self._on_catalog_changed)
             self._seen = {signed.entry.peer: signed for signed in self._node.peers()}
         self._groups[config.group_id] = config, group
+        self._node.badges.add(config.key.lineage)
         if self._pause is None:
             self._publish()
 
     def remove(self, group_id: Digest) -> None:
         """Undo `add`."""
-        del self._groups[group_id]
+        config, _ = self._groups.pop(group_id)
+        self._node.badges.remove(config.key.lineage)
         if not self._groups and self._unwatch is not None:
             self._unwatch()
             self._unwatch, self._seen = None, {}

@@ -39,6 +39,7 @@ async def dialling(answer: Reply) -> AsyncGenerator[tuple[Group[Any, Any, Any], 
 
         impostor.register(PROTOCOL, accept)
         group_id = GroupConfig(KEY, FAST, Counter().signature()).group_id
+        impostor.discovery().badges.add(KEY.lineage)  # Otherwise it would not be dialled.
         impostor.discovery().add_groups(group_id)
         builder = honest.groups().with_key(KEY).with_state_machine(Counter())
         async with builder.with_consensus_config(FAST).join() as group:

@@ -134,7 +134,7 @@ async def test_join_raises_if_entry_has_no_room(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = await world.node()
-    monkeypatch.setattr(peering, "MAX_ENTRY_SIZE", len(node.entry().raw) + 40)
+    monkeypatch.setattr(peering, "MAX_ENTRY_SIZE", len(node.entry().raw) + 50)
     groups = join_many([node], 1, CONFIG)
     with pytest.raises(GroupError, match="room for only 1 groups; remove tickets"):
         join(node)

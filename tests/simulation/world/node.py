@@ -86,6 +86,7 @@ class _SimHost:
     def __init__(self, transport: SimTransport, discovery: Discovery) -> None:
         self.peer: Final = transport.peer
         self.network_id: Final = NETWORK_ID
+        self.badges: Final = discovery.badges
         self.durable: Final = True
         self.data_dir: Final[Path | None] = None
         self.storage_url: Final[str | None] = None

@@ -81,6 +81,7 @@ def patch_system(
     patches: list[tuple[Any, str, Any]] = [
         (time, "monotonic", monotonic),
         (time, "perf_counter", perf_counter),
+        (time, "thread_time", lambda: 0.0),
         (time, "time_ns", lambda: wall_ms() * 1_000_000),
         (time, "time", lambda: wall_ms() / 1000),
         (os, "urandom", context.entropy.randbytes),

@@ -1,0 +1,106 @@
+"""Members and clients are served although strangers have filled the catalog and used up every budget."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING
+
+import pytest
+
+from mosaik import Client, Network, Operator
+from mosaik.discovery import DiscoveryConfig
+from mosaik.discovery.wire import Entries
+from mosaik.groups.bonds import bootstrap_guard
+from mosaik.machines import KeyValue
+from mosaik.machines.key_value import Put
+from mosaik.primitives.ids import Digest
+from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
+from mosaik.transport import CloseReason, MemoryHub, TlsTransport
+from tests.discovery.conftest import Attacker
+from tests.groups.fakes import KEY, fast
+from tests.waiting import leave_time, until
+
+if TYPE_CHECKING:
+    from tests.discovery.conftest import Net
+
+FOREVER = 1e6
+
+
+def false_peer(network: Digest, *groups: Digest) -> SignedPeerEntry:
+    secret, now = SecretKey.generate(), int(time.time() * 1000)
+    return PeerEntry(
+        network=network,
+        version=PeerVersion(now, now),
+        peer=secret.peer,
+        addresses=("memory:nowhere",),
+        groups=frozenset(groups),
+    ).sign(secret)
+
+
+async def test_false_peers_delay_neither_a_bootstrap_nor_a_new_member(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(bootstrap_guard, "CLAIM_TIMEOUT", FOREVER)
+    hub, limits = MemoryHub(), DiscoveryConfig(max_peers=40)
+    async with AsyncExitStack() as stack:
+        nodes = [
+            await stack.enter_async_context(Network("n", transport=hub.bind, discovery=limits))
+            for _ in range(3)
+        ]
+        stages = [
+            node.groups().with_key(KEY).with_state_machine(KeyValue()).with_consensus_config(fast())
+            for node in nodes
+        ]
+        groups = [stages[0].join()]
+        for node in nodes:
+            for _ in range(limits.max_peers):
+                node.discovery().feed(false_peer(node.network_id, groups[0].id))
+            node.discovery()._gossip.budget.charge(FOREVER)
+            node.discovery()._dialer._budget.charge(FOREVER)
+        await asyncio.wait_for(groups[0].when().online(), 30)
+        for node, stage in zip(nodes[1:], stages[1:], strict=True):
+            groups.append(stage.join())
+            await until(lambda: node.discovery().me().groups)  # noqa: B023 - awaited at once
+            await node.discovery().dial(*nodes[0].addresses)
+        await until(lambda: all(len(group.bonds()) == 2 for group in groups))
+
+
+async def test_member_client_and_operator_connect_while_strangers_have_no_budget() -> None:
+    async with AsyncExitStack() as stack:
+        first = await stack.enter_async_context(Network("n"))
+        assert isinstance(first.transport, TlsTransport)
+        first.transport._budget.charge(FOREVER)
+        stage = first.groups().with_key(KEY).with_state_machine(KeyValue())
+        group = stage.with_consensus_config(fast()).join()
+        await group.when().online()
+        async with Client("n", bootstrap=first.addresses, key=KEY, machine=KeyValue()) as client:
+            await client.execute(Put("key", b"value"))
+        async with Operator("n", bootstrap=first.addresses, key=KEY) as operator:
+            await operator.status()
+        second = await stack.enter_async_context(Network("n", bootstrap=first.addresses))
+        stage = second.groups().with_key(KEY).with_state_machine(KeyValue())
+        joined = stage.with_consensus_config(fast()).join()
+        await until(lambda: len(joined.bonds()) == 1)
+
+
+async def test_gossip_of_a_stranger_waits_for_the_budget(net: Net) -> None:
+    (one,) = await net.full(1)
+    stranger, budget = Attacker(net), one.discovery._gossip.budget
+    await stranger.dial(one)
+    budget.delay = lambda: 0.01  # type: ignore[method-assign]  # exhausted until it is deleted
+    stranger.send(Entries((stranger.signed().raw,)))
+    await leave_time(0.05)
+    assert not one.knows(stranger.peer)
+    del budget.delay
+    await until(lambda: one.knows(stranger.peer))
+
+
+async def test_stranger_that_overdraws_the_budget_is_disconnected(net: Net) -> None:
+    (one,) = await net.full(1)
+    stranger = Attacker(net)
+    await stranger.dial(one)
+    one.discovery._gossip.budget.charge(FOREVER)
+    stranger.send(Entries(()))
+    assert (await asyncio.wait_for(stranger.close_future, 30))[0] == CloseReason.TOO_MANY

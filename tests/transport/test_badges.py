@@ -1,0 +1,98 @@
+"""Handshakes without a badge share a budget. Those with one do not wait for it."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+import pytest
+
+from mosaik._util.pacing import Budget
+from mosaik.errors import DialError
+from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
+from mosaik.transport import TlsTransport, tls
+from mosaik.transport.badges import Badges
+from tests.transport.echo import NETWORK, Node, client_context
+from tests.waiting import until
+
+ONE, TWO = SecretKey.generate().peer, SecretKey.generate().peer
+LINEAGE = b"a key"
+
+
+def holder(*lineages: bytes) -> Badges:
+    badges = Badges(ONE)
+    for lineage in lineages:
+        badges.add(lineage)
+    return badges
+
+
+def test_server_name_is_accepted_once_and_only_by_the_dialled_user_of_the_key() -> None:
+    acceptor, dialler = holder(LINEAGE), holder(b"another key", LINEAGE)
+    for expect in (ONE, None):
+        name = dialler.server_name(expect).encode()
+        assert [acceptor.redeem(name), acceptor.redeem(name)] == [True, False]
+    assert not acceptor.redeem(dialler.server_name(TWO).encode())
+    assert not acceptor.redeem(holder(b"another key").server_name(ONE).encode())
+    acceptor.remove(LINEAGE)
+    assert not acceptor.redeem(dialler.server_name(ONE).encode())
+
+
+def test_badge_copied_into_another_entry_is_invalid() -> None:
+    badges = holder(LINEAGE)
+    for peer in (ONE, TWO):
+        entry = PeerEntry(
+            network=NETWORK, version=PeerVersion(1, 1), peer=peer, badges=badges.for_entry()
+        )
+        assert badges.knows(entry) is (peer == ONE)
+
+
+def test_budget_allows_a_burst_and_then_its_share(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time, "monotonic", lambda: 1000.0)
+    budget = Budget(burst=1.0, share=0.25)
+    budget.charge(1.0)
+    assert budget.delay() == 0
+    budget.charge(0.5)
+    assert budget.delay() == 2.0
+
+
+async def test_abandoned_handshake_is_charged_its_processor_time(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    charges: list[float] = []
+    monkeypatch.setattr(node.transport._budget, "charge", charges.append)
+    client = await node.raw(client_context())
+    client.writer.transport.abort()
+    assert charges[0] == tls._STRANGER_OVERHEAD
+    assert charges[1:]
+
+
+async def test_exhausted_budget_stops_strangers_but_not_a_member_at_the_same_address(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tls, "_STRANGER_WAIT", 0.05)
+    node.transport.badges.add(LINEAGE)
+    node.transport._budget.charge(1000)
+    peer = TlsTransport(SecretKey.generate(), NETWORK)
+    with pytest.raises(DialError):
+        await peer.dial(node.transport.addresses[0], "echo")
+    peer.badges.add(LINEAGE)
+    await peer.dial(node.transport.addresses[0], "echo")
+    await peer.close()
+
+
+async def test_flood_does_not_evict_a_handshake_with_a_badge(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tls, "MAX_HALF_OPEN", 2)
+    node.transport.badges.add(LINEAGE)
+    member = await node.raw()
+    name = holder(LINEAGE).server_name(None)
+    await member.writer.start_tls(client_context(), server_hostname=name)
+    (handshake,) = node.transport._half_open
+    flood = [await node.raw() for _ in range(20)]
+    ends = [asyncio.create_task(client.end()) for client in flood]
+    await until(lambda: sum(end.done() for end in ends) >= 19)
+    assert not handshake.done()
+    for client in (member, *flood):
+        client.writer.transport.abort()
+    await asyncio.gather(*ends)
