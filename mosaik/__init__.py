@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from mosaik.machines.values.unknown import Unknown
     from mosaik.network import Network
     from mosaik.primitives.encoding.records import Since
+    from mosaik.primitives.encryption import EncryptionKey
     from mosaik.primitives.ids import Digest, PeerId
     from mosaik.primitives.position import Applied, Cursor, Index, IndexRange, Term
 
@@ -57,6 +58,7 @@ __all__ = [
     "Consistency",
     "Cursor",
     "Digest",
+    "EncryptionKey",
     "Group",
     "GroupKey",
     "Credential",
@@ -99,6 +101,7 @@ _HOMES = {
     "Consistency": _GROUPS,
     "Cursor": _CURSOR,
     "Digest": _DIGEST,
+    "EncryptionKey": "mosaik.primitives.encryption",
     "Group": _GROUPS,
     "GroupKey": _GROUPS,
     "Credential": _GROUPS,

@@ -55,11 +55,13 @@ _PATHS: Final = {
     ("network", "data_dir"),
     ("clients", "identity_file"),
     ("groups", "key_file"),
+    ("storage", "encryption_key_file"),
+    ("storage", "previous_encryption_key_files"),
     *(("group", name) for name in ("key_file", "issuer_keys", "ticket_file")),
 }
 #: Settings that are lists, comma-separated in text form. Address lists may be empty.
 _ADDRESSES: Final = {"advertise", "bootstrap"}
-_LISTS: Final = {*_ADDRESSES, "allowed_hosts", "issuer_keys"}
+_LISTS: Final = {*_ADDRESSES, "allowed_hosts", "issuer_keys", "previous_encryption_key_files"}
 #: A group's name is in lower case, so that a variable can spell it.
 _GROUP_SECTION: Final = re.compile(rf"groups\.(?!{DEFAULT_GROUP}$)[a-z0-9_-]+")
 _NO_KEY: Final = "[groups.{0}] has no key_file; create one with `mosaik key generate {0}.key`"
@@ -83,6 +85,19 @@ class StorageSection(msgspec.Struct, frozen=True, kw_only=True):
     """The `[storage]` section: the log store. Without `url`, logs are kept in memory."""
 
     url: str | None = None
+    encryption_key_file: str | None = None
+    previous_encryption_key_files: tuple[str, ...] = ()
+
+    def key_files(self) -> tuple[str, ...]:
+        """Return the files of the encryption keys, the current one first."""
+        if self.encryption_key_file is not None:
+            return (self.encryption_key_file, *self.previous_encryption_key_files)
+        if self.previous_encryption_key_files:
+            raise ConfigError(
+                "[storage] previous_encryption_key_files requires encryption_key_file; to turn "
+                "encryption off, use `mosaik log copy --decrypt`"
+            )
+        return ()
 
 
 class LoggingSection(msgspec.Struct, frozen=True, kw_only=True):

@@ -7,11 +7,13 @@ import logging
 import os
 import warnings
 from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import AsyncExitStack
-from functools import cached_property
+from contextlib import AsyncExitStack, suppress
+from functools import cached_property, partial
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, overload
+
+import msgspec
 
 from mosaik._util.loops import is_interactive
 from mosaik._util.validation import check_node_name
@@ -19,6 +21,7 @@ from mosaik.config import DEFAULT_GROUP, Config, GroupSection
 from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY_PROTOCOL
 from mosaik.errors import ConfigError, NetworkError
+from mosaik.primitives.encryption import EncryptionKey, Keys, read_keys
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
 from mosaik.transport import CloseReason, Identity, Link, TlsTransport, Transport
@@ -77,6 +80,9 @@ class Network:
         source: The local IP address for outgoing connections.
         allow_group_access: Accept the node's key and the issuers' keys in files that their group
             can access, as on a Kubernetes volume or secret with `fsGroup`.
+        encryption_key: Encrypts the logs, snapshots and backups of all groups of this node.
+        previous_encryption_keys: Keys that the node used before. A group rewrites its data with
+            `encryption_key` before it starts, and then no longer needs them.
         monitoring: The `host:port` of a read-only HTTP endpoint with metrics, health probes and a
             dashboard. It has no authentication. It is off by default, and needs the extra `monitoring`.
         transport: Creates the transport. Defaults to TLS over TCP.
@@ -99,6 +105,8 @@ class Network:
         advertise: Sequence[str] = (),
         source: str | None = None,
         allow_group_access: bool | None = None,
+        encryption_key: EncryptionKey | None = None,
+        previous_encryption_keys: Sequence[EncryptionKey] = (),
         monitoring: str | None = None,
         transport: TransportFactory | None = None,
         discovery: DiscoveryConfig | None = None,
@@ -124,6 +132,7 @@ class Network:
         self._allow_group_access = (
             settings.allow_group_access if allow_group_access is None else allow_group_access
         )
+        self._encryption_keys = _checked_keys(encryption_key, previous_encryption_keys)
         if transport is None:
             # Validate the addresses now. Later, a malformed one would look like a peer that is
             # down.
@@ -238,7 +247,7 @@ class Network:
 
             tickets = running.tickets
             validators = [tickets.validator] if tickets and tickets.validator else []
-            node = _GroupsNode(self, running, self._handlers)
+            node = _GroupsNode(self, running, self._handlers, self._encryption_keys)
             running.groups = Groups(node, validators, self.config.clients, running.roster)
             running.discovery.validators = running.groups.validators
         return running.groups
@@ -332,6 +341,9 @@ class Network:
             tickets = await asyncio.to_thread(
                 _load_tickets, self.config.group, self._allow_group_access
             )
+            if not self._encryption_keys and (files := self.config.storage.key_files()):
+                load = partial(read_keys, files, self._allow_group_access)
+                self._encryption_keys = await asyncio.to_thread(load)
             identity = await asyncio.to_thread(self._open_identity)
             if identity is not self._identity_argument:
                 undo.callback(identity.close)
@@ -466,6 +478,17 @@ def _import_monitoring_extra() -> None:
         ) from error
 
 
+def _checked_keys(key: object, previous: object) -> Keys:
+    if key is None and not previous:
+        return ()
+    with suppress(msgspec.ValidationError):
+        return (msgspec.convert(key, EncryptionKey), *msgspec.convert(previous, Keys))
+    raise ConfigError(
+        "encryption_key takes an EncryptionKey, such as EncryptionKey.from_file(path). "
+        "previous_encryption_keys takes a list of them, and requires encryption_key"
+    )
+
+
 def _list(addresses: Iterable[str], name: str) -> tuple[str, ...]:
     if isinstance(addresses, str):
         raise ConfigError(
@@ -502,7 +525,10 @@ class _Handlers:
 class _GroupsNode:
     """The interface through which groups use the node. It has no reference to `Network` either."""
 
-    def __init__(self, network: Network, running: _Running, handlers: _Handlers) -> None:
+    def __init__(
+        self, network: Network, running: _Running, handlers: _Handlers, keys: Keys
+    ) -> None:
+        self.encryption_keys: Final = keys
         self.peer: Final = running.identity.peer
         self.network_id: Final = network.network_id
         self.durable: Final = running.identity.durable

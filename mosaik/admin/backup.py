@@ -15,12 +15,14 @@ from mosaik.admin.copy import require_finished
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, no_progress, warn
 from mosaik.admin.snapshots import SnapshotFiles, run_blocking
 from mosaik.errors import ConfigError, CorruptEntry, StorageUnavailable
+from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import short
 from mosaik.storage.backup import (
     BackupHeader,
     BlockingRunner,
     LogHeader,
+    encrypt_backup,
     intact_header,
     read_header,
     start_at_snapshot,
@@ -58,8 +60,8 @@ def back_up_store(
     store. With ``salvage``, a corrupt log is backed up to its first corrupt entry instead of failing.
     Later entries are omitted even if they were acknowledged.
     """
-    files = SnapshotFiles(url, data_dir, snapshots)
     with open_offline(url, data_dir=data_dir) as store:
+        files = SnapshotFiles(url, data_dir, snapshots, store.shared.keys)
         redacted = store.describe().url
         if salvage:
             engine = store.shared
@@ -79,6 +81,7 @@ def back_up_store(
         backup_header = BackupHeader.now(redacted, peer, hot=False)
         with progress("backing up", sum(header.count for header in headers)) as advance:
             chunks = stream_backup(backup_header, logs, _inline_runner(advance), files.open)
+            chunks = encrypt_backup(keys_in_use().keys, chunks)
             path, size = run_blocking(lambda: save_backup(target, peer, chunks))
     return BackupResult(path, size, headers)
 

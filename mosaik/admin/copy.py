@@ -34,6 +34,7 @@ from mosaik.admin.progress import (
 )
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry, StorageError, StorageFull, StorageMismatch
+from mosaik.primitives.encryption import keys_in_use, using_keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
@@ -203,6 +204,7 @@ def copy_store(
     data_dir: Path | None = None,
     snapshots: str | None = None,
     target_snapshots: str | None = None,
+    decrypt: bool = False,
     progress: ProgressTracker = no_progress,
 ) -> CopyResult:
     """Copy all logs of a stopped node to an empty store, then read both stores and compare them.
@@ -211,9 +213,10 @@ def copy_store(
 
     ``data_dir`` is required if the source is on a database server. ``target_snapshots`` is the URL of a
     snapshot store. It defaults to the source's, or to that of the target's own data directory if it has
-    one.
+    one. The copy is encrypted with the first of the keys in use, unless ``decrypt`` is set.
     """
-    with open_offline(source, data_dir=data_dir) as old:
+    keys = () if decrypt else keys_in_use().keys[:1]
+    with open_offline(source, data_dir=data_dir) as old, using_keys(keys):
         source_url = old.describe().url
         if data_dir is None and old.shared.header is None:  # It is on a database server.
             raise ConfigError(
@@ -226,10 +229,10 @@ def copy_store(
             raise ConfigError(f"{source_url} holds no logs, so there is nothing to copy")
         require_finished(headers, source_url)
         total, peer = sum(header.count for header in headers), headers[0].identity.peer
-        files = SnapshotFiles(source, data_dir, snapshots)
+        files = SnapshotFiles(source, data_dir, snapshots, old.shared.keys)
         new_files = SnapshotFiles(target, data_dir, target_snapshots or snapshots)
         if not new_files.is_located and target_snapshots is None:
-            new_files = files
+            new_files = SnapshotFiles(source, data_dir, snapshots)
         recorded = [header.identity for header in headers if header.snapshot is not None]
         usable = [(each, files.find_usable(old.log(each))) for each in recorded]
         refs = [(identity, ref) for identity, ref in usable if ref is not None]
@@ -260,6 +263,8 @@ def copy_store(
             for header in headers:
                 require_equal(old, new, header.identity, advance)
             activate_logs(new, headers)
+        if refs and files.keys[:1] != keys:
+            warn(f"the source's own snapshots stay in {files.url}; delete them with the source")
     return CopyResult(source_url, target_url, headers, new_files.url if refs else "")
 
 

@@ -123,9 +123,9 @@ def rebind_store(
     groups. The caller should hold the lock of ``data_dir``.
     """
     location = _node_store_url(url, identity.peer)
-    files = SnapshotFiles(url, data_dir, snapshots)
     # Open the store twice, because a log that was opened for reading cannot be moved.
     with open_offline(location, data_dir=data_dir) as store:
+        files = SnapshotFiles(url, data_dir, snapshots, store.shared.keys)
         old = _select(store, identity, group)
         if old.key in other_keys:
             raise ConfigError(

@@ -96,7 +96,7 @@ class _LogRepair:
         self._remaining = self._scan()
         self._corrupt_before = _count(self._remaining)
         log = inspect_log(engine, self._group).log
-        self._files = search_snapshots(url, snapshots, log)
+        self._files = search_snapshots(url, snapshots, log, engine.keys)
         self._snapshot_problem = self._files.check(log)
         self._taken = 0
 

@@ -9,7 +9,8 @@ A log's snapshots are deleted after the log, unless another store of the node ma
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -17,6 +18,7 @@ from mosaik.admin.inspect import StoredLogReport, StoreReport, inspect_store, se
 from mosaik.admin.progress import warn
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry
+from mosaik.primitives.encryption import Keys
 from mosaik.primitives.ids import DIGEST_SIZE
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
@@ -38,7 +40,7 @@ class ResetPlan(NamedTuple):
     logs: list[StoredLogReport]
     manifest: Manifest | None
     entries: list[ManifestEntry]
-    files: SnapshotFiles | None = None
+    files: Callable[[Keys], SnapshotFiles] | None = None
 
     @property
     def missing(self) -> list[ManifestEntry]:
@@ -66,7 +68,7 @@ def plan_reset(
         raise ConfigError("pass the store's URL or, if the store is gone, only --data-dir")
     manifest = Manifest(data_dir.absolute()) if data_dir is not None else None
     entries = manifest.entries() if manifest is not None else []
-    files = SnapshotFiles(url, data_dir, snapshots) if url is not None else None
+    files = partial(SnapshotFiles, url, data_dir, snapshots) if url is not None else None
     report = StoreReport(url=StorageURL.redact(url) if url else "", bytes=0)
     if url is not None and not (manifest and entries and _is_missing(url, manifest.data_dir)):
         report, data_dir = _inspect(url, data_dir)
@@ -87,8 +89,8 @@ def apply_reset(plan: ResetPlan) -> Iterator[tuple[str, str | None]]:
         with open_offline(plan.url, data_dir=plan.data_dir) as store:
             for log in plan.logs:
                 hard_state = reset_log(store.shared, bytes.fromhex(log.group))
-                if log.snapshot is not None:
-                    _discard_snapshots(plan, log)
+                if log.snapshot is not None and plan.files is not None:
+                    _discard_snapshots(plan, log, plan.files(store.shared.keys))
                 yield log.group, hard_state.store.hex() if hard_state is not None else None
     if plan.manifest is not None:
         for entry in plan.entries:
@@ -97,9 +99,7 @@ def apply_reset(plan: ResetPlan) -> Iterator[tuple[str, str | None]]:
     yield from ((entry.group, None) for entry in plan.missing if entry.group not in emptied)
 
 
-def _discard_snapshots(plan: ResetPlan, log: StoredLogReport) -> None:
-    if (files := plan.files) is None:
-        return
+def _discard_snapshots(plan: ResetPlan, log: StoredLogReport, files: SnapshotFiles) -> None:
     for entry in Manifest(files.data_dir).entries() if files.data_dir is not None else ():
         if entry.group == log.group and not same_location(entry.url, plan.redacted_url):
             warn(f"the snapshots of group {log.group[:10]} were kept for the log in {entry.url}")

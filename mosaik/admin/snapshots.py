@@ -19,6 +19,7 @@ from typing import Any, Final, TypeVar
 
 from mosaik.admin.progress import warn
 from mosaik.errors import ConfigError, CorruptEntry, SnapshotUnavailable, StorageError
+from mosaik.primitives.encryption import Keys, keys_in_use
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.ids import short
 from mosaik.storage.backup import SNAPSHOT_ERRORS, no_snapshot_error
@@ -40,11 +41,17 @@ class SnapshotFiles:
     """Blocking access to a stopped node's snapshot store. Only the methods access it.
 
     ``url`` defaults to ``snapshots`` in ``data_dir``, which defaults to the one with the log store.
+    ``keys`` are those of the log store, and default to the keys in use.
     """
 
     def __init__(
-        self, store_url: str, data_dir: Path | None = None, url: str | None = None
+        self,
+        store_url: str,
+        data_dir: Path | None = None,
+        url: str | None = None,
+        keys: Keys | None = None,
     ) -> None:
+        self.keys: Final = keys_in_use().keys if keys is None else keys
         self.data_dir: Final = data_dir.absolute() if data_dir else find_data_dir(store_url)
         self._url = url or "file"
 
@@ -68,7 +75,7 @@ class SnapshotFiles:
                 raise ConfigError(
                     f"the snapshot store {store.url} does not outlive a process; name a durable one"
                 )
-            yield SnapshotArchive(store, group=identity.group, peer=identity.peer)
+            yield SnapshotArchive(store, group=identity.group, peer=identity.peer, keys=self.keys)
         finally:
             await store.close()
 
@@ -225,10 +232,12 @@ class SnapshotFiles:
         return run_blocking(run)
 
 
-def search_snapshots(store_url: str, urls: Sequence[str], log: GroupLog[Any]) -> SnapshotFiles:
+def search_snapshots(
+    store_url: str, urls: Sequence[str], log: GroupLog[Any], keys: Keys
+) -> SnapshotFiles:
     """Return the place of a log's snapshots, looking in its data directory and in the stores at ``urls``."""
-    default = SnapshotFiles(store_url)
-    places = [SnapshotFiles(store_url, url=url) for url in urls]
+    default = SnapshotFiles(store_url, keys=keys)
+    places = [SnapshotFiles(store_url, url=url, keys=keys) for url in urls]
     if not places or (default.data_dir is not None and (default.data_dir / "snapshots").is_dir()):
         places.insert(0, default)
     if len(places) > 1 and log.snapshot is not None:
@@ -294,7 +303,8 @@ def _marker(identity: LogIdentity) -> str:
 
 def _require_owner(archive: SnapshotArchive) -> None:
     """Refuse to write as root into another user's directory. Only its owner can read a snapshot."""
-    if isinstance(archive.store, FileSnapshotStore):
-        directory = archive.store.directory
+    store = getattr(archive.store, "inner", archive.store)
+    if isinstance(store, FileSnapshotStore):
+        directory = store.directory
         existing = next(each for each in (directory, *directory.parents) if each.exists())
         require_file_owner(StorageURL.from_path("file", existing))

@@ -53,10 +53,10 @@ def verify_store(
 ) -> StoreFindings:
     """Check all entries and snapshots of a stopped node's logs. Corruption is reported, not raised."""
     redacted = str(StorageURL.parse(url))
-    files = SnapshotFiles(url, data_dir, snapshots)
     try:
         with open_offline(url, data_dir=data_dir) as opened:
             store = opened.shared
+            files = SnapshotFiles(url, data_dir, snapshots, store.keys)
             logs = [
                 LogFindings(group.hex(), 0, (Finding(0, 0, identity.reason),))
                 if isinstance(identity, CorruptEntry)

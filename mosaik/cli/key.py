@@ -16,6 +16,7 @@ from mosaik.cli.output import format_fields, print_json, print_lines
 from mosaik.errors import ConfigError
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey, read_key_or_credential
+from mosaik.primitives.encryption import FILE_PREFIX, EncryptionKey
 from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import (
     EdDsaSigningKey,
@@ -32,6 +33,7 @@ from mosaik.tickets import (
 from mosaik.transport.identity import write_key_file
 
 _GROUP: Final = "group"
+_ENCRYPTION: Final = "encryption"
 _IDENTITY: Final = "identity"
 #: Generators of ticket signing keys, by the value of ``--kind``.
 _KINDS: Final[Mapping[str, Callable[[], SigningKey]]] = {
@@ -60,10 +62,10 @@ key.add_command(rotate)
 @click.argument("path", type=_file)
 @click.option(
     "--kind",
-    type=click.Choice([_GROUP, _IDENTITY, *_KINDS]),
+    type=click.Choice([_GROUP, _ENCRYPTION, _IDENTITY, *_KINDS]),
     default=_GROUP,
     show_default=True,
-    help="A group key, a client's identity, or the algorithm of a ticket signing key.",
+    help="A group key, an encryption key, a client's identity, or a ticket signing algorithm.",
 )
 @click.option("--public", type=_file, help="Also write the public key to this file.")
 def generate(path: Path, kind: str, public: Path | None) -> None:
@@ -82,11 +84,15 @@ def generate(path: Path, kind: str, public: Path | None) -> None:
         write_key_file(path, secret)
         click.echo(f"{path}: wrote an identity; issue its tickets with --peer {secret.peer.hex()}")
         return
-    if (kind == _GROUP or kind.startswith("hs")) and public is not None:
+    if (kind in {_GROUP, _ENCRYPTION} or kind.startswith("hs")) and public is not None:
         raise click.UsageError(f"a {kind} key has no public key; omit --public")
     if kind == _GROUP:
         GroupKey.generate().write_file(path)
         click.echo(f"{path}: wrote a group key; copy it to every member and keep it secret")
+        return
+    if kind == _ENCRYPTION:
+        EncryptionKey.generate().write_file(path)
+        click.echo(f"{path}: wrote an encryption key; keep a copy, and keep it off the data's disk")
         return
     signing_key = _KINDS[kind]()
     signing_key.write_file(path)
@@ -116,6 +122,9 @@ def show(path: Path, as_json: bool, allow_group_access: bool) -> None:
 
 def _describe_key(path: Path, allow_group_access: bool) -> dict[str, str]:
     content = KeyFile(path, "key", limit=64 * 1024).content.strip()
+    if content.startswith(FILE_PREFIX):
+        encryption_key = EncryptionKey.from_file(path, allow_group_access=allow_group_access)
+        return {"kind": "encryption key", "id": encryption_key.id}
     if not content.startswith((b"{", b"-----BEGIN")):
         group_key = read_key_or_credential(path, allow_group_access)
         if isinstance(group_key, Credential):

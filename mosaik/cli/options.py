@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+from functools import wraps
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
 
 from mosaik.cli.config import DEFAULT_FILE, load_config, load_group
+from mosaik.primitives.encryption import read_keys, using_keys
 
 GROUP_ACCESS_HELP: Final = "Accept key files that their Unix group can access."
 GROUP_HELP: Final = "The name of a configured group, or a group's hex id or a prefix of it."
@@ -53,6 +56,27 @@ def _urls_or_configured(
 ) -> tuple[str, ...]:
     configured = None if urls else _url_or_configured(context, option, None)
     return (configured,) if configured else urls
+
+
+def encryption_option(command: Callable[..., None]) -> Callable[..., None]:
+    """Run an offline command with the encryption keys that are given, or else with the configured ones."""
+
+    @click.option(
+        "--encryption-key-file",
+        "key_files",
+        metavar="PATH",
+        multiple=True,
+        help="An encryption key; repeatable. The first encrypts new stores and backups.  "
+        "[default: as configured]",
+    )
+    @wraps(command)
+    def run(key_files: tuple[str, ...], **options: Any) -> None:
+        config = load_config(options.get("config_file"), {})
+        group_access = options.get("allow_group_access") or config.network.allow_group_access
+        with using_keys(read_keys(key_files or config.storage.key_files(), group_access)):
+            command(**options)
+
+    return run
 
 
 config_option: Final = click.option(

@@ -16,6 +16,7 @@ from mosaik.admin.force_new.plan import RecoveryPlan, make_plan, plan_from_bytes
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.repair import RepairResult, repair_stores
 from mosaik.cli.options import (
+    encryption_option,
     group_option,
     json_option,
     snapshot_search_option,
@@ -74,6 +75,7 @@ def recover() -> None:
     help="The database server was restored to an earlier state, so the nodes refuse their stores.",
 )
 @snapshot_search_option
+@encryption_option
 @json_option
 def plan(
     urls: tuple[str, ...],
@@ -117,6 +119,7 @@ def plan(
 @click.argument("url")
 @snapshots_option
 @yes_option
+@encryption_option
 @json_option
 def apply(file: Path, url: str, snapshots: str | None, yes: bool, as_json: bool) -> None:
     """Apply the plan in FILE to the store at URL.
@@ -146,6 +149,7 @@ def apply(file: Path, url: str, snapshots: str | None, yes: bool, as_json: bool)
 @recover.command()
 @click.argument("urls", nargs=-1, required=True)
 @snapshot_search_option
+@encryption_option
 @json_option
 def repair(urls: tuple[str, ...], snapshots: tuple[str, ...], as_json: bool) -> None:
     """Repair corrupt entries from the other stores.

@@ -181,8 +181,8 @@ class Operator:
     ) -> tuple[str, int]:
         """Fetch a backup from a running member; see `Group.backup` for its content and errors.
 
-        Every entry and the snapshot are verified as they arrive. The backup appears complete and
-        durable, or not at all.
+        Every entry and the snapshot are verified as they arrive, or only by the member if it encrypts
+        the backup. The backup appears complete and durable, or not at all.
 
         Args:
             target: A new file on this host, a directory in which to create one, or the URL of either in

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from mosaik.discovery import BootstrapStatus
+from mosaik.primitives.encryption import Keys
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.badges import Badges
@@ -34,6 +35,9 @@ class HostNode(Protocol):
     def storage_url(self) -> str | None:
         """The store that the node's configuration names, if any."""
         ...
+
+    @property
+    def encryption_keys(self) -> Keys: ...
 
     @property
     def consensus(self) -> Mapping[str, Any]:

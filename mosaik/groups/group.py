@@ -417,7 +417,7 @@ class Group(Generic[C, Q, R]):
 
         The backup holds every command that was acknowledged before the call. If a majority of a
         volatile group has lost the log, the backup holds this node's whole log instead. Restore it
-        with ``mosaik log restore``. The file is not encrypted.
+        with ``mosaik log restore``. If the node has an encryption key, the file is encrypted with it.
 
         Args:
             path: The file to create.

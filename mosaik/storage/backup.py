@@ -18,6 +18,11 @@ corruption along unnoticed. Instead, a backup is a stream of *frames* that no no
 Every entry is verified when it is read from the store, and again when it is read from the backup. A
 truncated backup has no trailer and is refused. The same holds for snapshots.
 
+An encrypted backup is that stream inside another (`mosaik.primitives.encryption`), which is bound to this
+preamble::
+
+    "MSKE", key id (8), random (16), CRC-32 of those (4)
+
 A backup of a running node holds each log up to its commit index. Committed entries never change, so
 reading them in slices between the node's own writes gives a consistent result without blocking the
 node.
@@ -26,12 +31,13 @@ node.
 from __future__ import annotations
 
 import functools
+import os
 import struct
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, BinaryIO, Final, NamedTuple, TypeVar
 from zlib import crc32
 
 import msgspec
@@ -48,6 +54,15 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encryption import (
+    BLOCK_SIZE,
+    OVERHEAD,
+    Keys,
+    block_context,
+    encrypt_stream,
+    keys_in_use,
+    require_key,
+)
 from mosaik.primitives.entry import Corruption, Entry, join_sealed, split_sealed
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.ids import short
@@ -63,6 +78,8 @@ T = TypeVar("T")
 SNAPSHOT_ERRORS: Final = (SnapshotUnavailable, InvalidSnapshot)
 BACKUP_FORMAT: Final = 2
 _MAGIC: Final = b"MSKB"
+_ENCRYPTED_MAGIC: Final = b"MSKE"
+_ENCRYPTED_PREAMBLE: Final = struct.Struct(">4s8s16sI")
 _PREAMBLE: Final = struct.Struct(">4sH")
 _FRAME_HEADER: Final = struct.Struct(">IIB")
 _HEADER, _LOG, _SNAPSHOT, _ENTRIES, _TRAILER = b"HLSEZ"
@@ -261,6 +278,20 @@ async def stream_backup(
     yield _frame(_TRAILER, _trailer_codec.encode(BackupTrailer(count, digest.digest())))
 
 
+async def encrypt_backup(
+    keys: Keys, pieces: AsyncGenerator[bytes, None]
+) -> AsyncGenerator[bytes, None]:
+    """Yield a backup encrypted with the first key, or unchanged if there is none. Closes ``pieces``."""
+    async with aclosing(pieces):
+        if keys:
+            preamble = _ENCRYPTED_MAGIC + bytes.fromhex(keys[0].id) + os.urandom(16)
+            yield preamble + crc32(preamble).to_bytes(4)
+            pieces = encrypt_stream(keys[0], preamble, pieces)
+        async with aclosing(pieces):
+            async for piece in pieces:
+                yield piece
+
+
 def _require_snapshot(header: LogHeader) -> None:
     """Refuse a pruned log whose snapshot does not cover the pruned entries."""
     covered = header.snapshot.last_included.index if header.snapshot is not None else 0
@@ -344,22 +375,56 @@ def read_backup(path: Path) -> Iterator[Piece]:
     """
     try:
         with path.open("rb") as file:
-            yield from _Reader(file.read, str(path)).pieces()
+            read = _decrypting(file, path) if is_encrypted(path) else file.read
+            yield from _Reader(read, str(path)).pieces()
     except InvalidSnapshot as error:
         raise CorruptEntry(0, f"the backup {path} is corrupt: {error}") from error
     except OSError as error:
         raise StorageUnavailable(f"the backup {path} cannot be read: {error.strerror}") from error
 
 
-async def verify_stream(blocks: AsyncIterator[bytes], name: str) -> AsyncGenerator[bytes, None]:
-    """Yield the blocks of a backup, buffering about one frame. Raise instead of ending if it is invalid."""
-    unread = bytearray()
-    start = _PREAMBLE.size
+def is_encrypted(path: Path) -> bool:
+    """Return True if a file begins like an encrypted backup."""
+    with path.open("rb") as file:
+        return file.read(len(_ENCRYPTED_MAGIC)) == _ENCRYPTED_MAGIC
+
+
+def _decrypting(file: BinaryIO, path: Path) -> Callable[[int], bytes]:
+    """Return a function that reads the plaintext of an encrypted backup, with one of the keys in use."""
+    preamble = file.read(_ENCRYPTED_PREAMBLE.size).ljust(_ENCRYPTED_PREAMBLE.size)
+    _, key_id, _, checksum = _ENCRYPTED_PREAMBLE.unpack(preamble)
+    if crc32(preamble[:-4]) != checksum:
+        raise CorruptEntry(0, f"the backup {path} is corrupt: its preamble fails its checksum")
+    key = require_key(keys_in_use().keys, key_id.hex(), f"the backup {path}")
+    unread, number, has_ended = bytearray(), 0, False
 
     def read(size: int) -> bytes:
-        data = bytes(unread[:size])
-        del unread[:size]
-        return data
+        nonlocal number, has_ended
+        while len(unread) < size and not has_ended:
+            message = file.read(BLOCK_SIZE + OVERHEAD)
+            if (block := key.decrypt(message, block_context(preamble[:-4], number))) is None:
+                problem = f"block {number} fails authentication"
+                raise CorruptEntry(0, f"the backup {path} is corrupt or truncated: {problem}")
+            unread.extend(block)
+            number, has_ended = number + 1, len(block) < BLOCK_SIZE
+        return _take(unread, size)
+
+    return read
+
+
+def _take(unread: bytearray, size: int) -> bytes:
+    data = bytes(unread[:size])
+    del unread[:size]
+    return data
+
+
+async def verify_stream(blocks: AsyncIterator[bytes], name: str) -> AsyncGenerator[bytes, None]:
+    """Yield the blocks of a backup, buffering about one frame. Raise instead of ending if it is invalid.
+
+    An encrypted backup is passed on unread. The node that sends it has verified its contents.
+    """
+    unread = bytearray()
+    start = _PREAMBLE.size
 
     def verify_complete_frames() -> None:
         nonlocal start
@@ -371,12 +436,15 @@ async def verify_stream(blocks: AsyncIterator[bytes], name: str) -> AsyncGenerat
             next(pieces)
             start = 0
 
-    pieces = _Reader(read, name).pieces()
+    pieces, magic = _Reader(functools.partial(_take, unread), name).pieces(), b""
     async for block in blocks:
-        unread.extend(block)
-        await run_in_thread(verify_complete_frames)
+        magic += block[: len(_MAGIC) - len(magic)]
+        if magic != _ENCRYPTED_MAGIC:
+            unread.extend(block)
+            await run_in_thread(verify_complete_frames)
         yield block
-    await run_in_thread(lambda: list(pieces))
+    if magic != _ENCRYPTED_MAGIC:
+        await run_in_thread(lambda: list(pieces))
 
 
 class _Reader:

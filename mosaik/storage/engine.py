@@ -209,6 +209,8 @@ class Adapter(Protocol):
 
     #: For each log, the function with which `Batch.commands` decodes. The framework fills it.
     decoders: dict[bytes, Callable[[bytes], Any]]
+    #: Set by the framework. `Batch.commands` then raises.
+    is_encrypted: bool
 
     @property
     def name(self) -> str:

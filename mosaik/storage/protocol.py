@@ -67,10 +67,13 @@ class Batch(msgspec.Struct, Generic[C_co], frozen=True, kw_only=True, dict=True)
         occur twice, and the state machine may reject any. Entries without a command of the application
         are left out, and so are commands that this process cannot decode. Only the batch that mosaik
         passed to `Storage.write` has commands; a copy of it has none.
+
+        Raises:
+            ConfigError: The node has an encryption key.
         """
         # The source is not a field, so that a store can still serialize the batch.
         source: Callable[[], Iterator[tuple[int, C_co]]] = vars(self).get("source", tuple)
-        yield from source()
+        return iter(source())
 
 
 @runtime_checkable

@@ -20,6 +20,7 @@ import msgspec
 
 from mosaik._util.validation import nearest
 from mosaik.errors import ConfigError, StorageError, StorageUnavailable
+from mosaik.primitives.encryption import keys_in_use, using_keys
 from mosaik.primitives.ids import DIGEST_SIZE
 from mosaik.storage.backends.user.plugin import (
     ClassPlugin,
@@ -158,7 +159,8 @@ def open_existing(
     """
     plugin, url, options = _resolve_backend(where)
     owner = plugin.owner(url, options, data_dir=_absolute(data_dir))
-    return open_storage(where, peer=owner, data_dir=data_dir)
+    with using_keys(keys_in_use().keys, as_found=True):
+        return open_storage(where, peer=owner, data_dir=data_dir)
 
 
 def storage_size(where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None) -> int:

@@ -8,8 +8,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from mosaik.admin.snapshots import SnapshotFiles
+from mosaik.config import Config
 from mosaik.errors import ConfigError, InvalidSnapshot
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encryption import read_keys, using_keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.storage import open_storage
@@ -48,6 +50,7 @@ def read_log(
     """Return all entries in the store of a stopped node, with their checksums verified.
 
     The call blocks. It does not modify any entry. If the log has a snapshot, that is verified too.
+    An encrypted store is read with the keys that the environment configures.
 
     Args:
         storage: The backend name or URL that the node was configured with.
@@ -63,9 +66,11 @@ def read_log(
         CorruptEntry: An entry is corrupt or missing.
         InvalidSnapshot: The snapshot is corrupt or missing, or does not cover the pruned entries.
     """
+    keys = read_keys(Config.load().storage.key_files())
     identity = Identity.in_directory(Path(data_dir))
     try:
-        store = open_storage(storage, peer=identity.peer, data_dir=identity.data_dir)
+        with using_keys(keys, as_found=True):
+            store = open_storage(storage, peer=identity.peer, data_dir=identity.data_dir)
         try:
             logs = store.logs()
             if len(logs) != 1:
@@ -75,7 +80,9 @@ def read_log(
             decode = Codec[Any](command_type).decode if command_type is not None else None
             log = store.log(logs[0], decode)
             start, end = log.available()
-            if problem := SnapshotFiles(storage, Path(data_dir), snapshots).check(log):
+            if problem := SnapshotFiles(
+                storage, Path(data_dir), snapshots, store.shared.keys
+            ).check(log):
                 raise InvalidSnapshot(problem, url=store.describe().url)
             entries = StoredLog((), log.last_pruned, log.snapshot)
             for first in range(start + 1, end + 1, _PAGE_SIZE):

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from mosaik.discovery import BootstrapStatus
 from mosaik.errors import DialError
 from mosaik.groups import ConsensusConfig, GroupKey, Groups
+from mosaik.primitives.encryption import Keys
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
@@ -95,6 +96,7 @@ class FakeNode:
         self.crashed = False
         self.data_dir: Path | None = None
         self.storage_url: str | None = None
+        self.encryption_keys: Keys = ()
         self.consensus: dict[str, Any] = {}
         self.snapshots: dict[str, Any] = {}
         self.transport: MemoryTransport = world.hub.bind(self.secret, world.network)

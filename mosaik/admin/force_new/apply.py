@@ -58,9 +58,10 @@ def apply_plan(
     Returns False if the plan had already been applied to it. If the chosen log is now corrupt or has no
     usable snapshot, this raises and changes nothing.
     """
-    group, files = bytes.fromhex(plan.group), SnapshotFiles(url, url=snapshots)
+    group = bytes.fromhex(plan.group)
     with open_offline(url) as store:
         engine = store.shared
+        files = SnapshotFiles(url, url=snapshots, keys=engine.keys)
         recorded, done = _identify(plan, engine)
         if done:
             if plan.is_chosen(recorded) or not _has_stale_watermark(engine, group):

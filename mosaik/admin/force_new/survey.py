@@ -117,7 +117,7 @@ def survey_store(
                 return surveyed
             log = inspect_log(engine, groups[0]).log
             try:
-                find_snapshot(log, search_snapshots(url, snapshots, log))
+                find_snapshot(log, search_snapshots(url, snapshots, log, engine.keys))
             except (*SNAPSHOT_ERRORS, CorruptEntry) as error:
                 return surveyed._replace(snapshot_problem=str(error))
             return surveyed

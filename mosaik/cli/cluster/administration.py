@@ -173,7 +173,7 @@ async def backup(operator: Operator, file: str, member: str | None, as_json: boo
     arrive. FILE must not exist. If it is a directory, a file named after the member and the time is
     created in it. It can also be a URL, such as s3://bucket/app.backup.
 
-    The backup contains every command unencrypted, and only you can read it. Restore it with `mosaik
+    The backup is encrypted only if the member has an encryption key. Restore it with `mosaik
     log restore`.
     """
     with progress_bar("backing up", None, "bytes") as count:

@@ -13,7 +13,7 @@ import msgspec
 
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.verify import PrunedRange, dump_log
-from mosaik.cli.options import data_dir_option, group_option, json_option
+from mosaik.cli.options import data_dir_option, encryption_option, group_option, json_option
 from mosaik.cli.output import printable
 from mosaik.errors import CodecError
 from mosaik.primitives.entry import Entry, EntryKind
@@ -42,6 +42,7 @@ from mosaik.storage.store.verify import Finding
     metavar="CHARS",
     help="Shorten payloads to this length. Ignored with --json.",
 )
+@encryption_option
 @json_option
 def dump(
     url: str,

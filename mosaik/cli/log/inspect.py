@@ -8,7 +8,7 @@ import click
 
 from mosaik.admin.inspect import StoredLogReport, StoreReport, inspect_store
 from mosaik.admin.verify import StoreFindings, verify_store
-from mosaik.cli.options import data_dir_option, json_option, snapshots_option
+from mosaik.cli.options import data_dir_option, encryption_option, json_option, snapshots_option
 from mosaik.cli.output import (
     QUARANTINED,
     format_components,
@@ -26,6 +26,7 @@ _Fields = list[tuple[str, object]]
 @click.command()
 @click.argument("url")
 @data_dir_option
+@encryption_option
 @json_option
 def inspect(url: str, data_dir: Path | None, as_json: bool) -> None:
     """Summarize the logs in the store at URL.
@@ -104,6 +105,7 @@ def _entry_range(log: StoredLogReport) -> str:
 @click.argument("url")
 @data_dir_option
 @snapshots_option
+@encryption_option
 @json_option
 def verify(url: str, data_dir: Path | None, snapshots: str | None, as_json: bool) -> None:
     """Check every entry and the snapshot of every log in the store at URL.

@@ -9,7 +9,13 @@ import click
 
 from mosaik.admin.rebind import RebindResult, rebind_store
 from mosaik.cli.config import load_config, load_group, load_key
-from mosaik.cli.options import GROUP_ACCESS_HELP, GROUP_HELP, config_option, json_option
+from mosaik.cli.options import (
+    GROUP_ACCESS_HELP,
+    GROUP_HELP,
+    config_option,
+    encryption_option,
+    json_option,
+)
 from mosaik.cli.output import print_json
 from mosaik.client.settings import select_group
 from mosaik.errors import ConfigError
@@ -25,6 +31,7 @@ from mosaik.transport.identity import KEY_NAME, Identity
 @click.option("--snapshots", metavar="URL", help="Override the configured snapshot store.")
 @click.option("--allow-group-access", is_flag=True, help=GROUP_ACCESS_HELP)
 @click.option("--group", metavar="NAME|ID", default="", help=GROUP_HELP)
+@encryption_option
 @json_option
 def rebind(
     url: str | None,

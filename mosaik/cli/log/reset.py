@@ -11,6 +11,7 @@ from mosaik.admin.inspect import StoredLogReport
 from mosaik.admin.reset import ResetPlan, apply_reset, plan_reset
 from mosaik.cli.options import (
     data_dir_option,
+    encryption_option,
     group_option,
     json_option,
     snapshots_option,
@@ -25,6 +26,7 @@ from mosaik.cli.output import confirm, print_json
 @snapshots_option
 @group_option
 @yes_option
+@encryption_option
 @json_option
 def reset(
     url: str | None,

@@ -14,6 +14,7 @@ from mosaik.admin.copy import copy_store
 from mosaik.admin.restore import RestoreResult, restore_store, select_new_clusters
 from mosaik.cli.options import (
     data_dir_option,
+    encryption_option,
     group_access_option,
     group_id_of,
     json_option,
@@ -30,8 +31,9 @@ from mosaik.cli.output import (
     progress_bar,
 )
 from mosaik.errors import ConfigError
+from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.ids import short
-from mosaik.storage.backup import check_backup
+from mosaik.storage.backup import check_backup, is_encrypted
 from mosaik.storage.offline import require_file_owner
 from mosaik.transport.identity import KEY_NAME
 
@@ -42,6 +44,8 @@ from mosaik.transport.identity import KEY_NAME
 @data_dir_option
 @snapshots_option
 @click.option("--to-snapshots", metavar="URL", help="Copy the snapshots to this snapshot store.")
+@click.option("--decrypt", is_flag=True, help="Do not encrypt the copy.")
+@encryption_option
 @json_option
 def copy(
     source: str,
@@ -49,12 +53,14 @@ def copy(
     data_dir: Path | None,
     snapshots: str | None,
     to_snapshots: str | None,
+    decrypt: bool,
     as_json: bool,
 ) -> None:
     """Copy the store at SOURCE to a new store at TARGET.
 
     The two may use different backends. After copying, both are read and compared entry by entry.
     Snapshots stay where they are, unless you pass --to-snapshots or TARGET is in another data directory.
+    With an encryption key, the copy is encrypted whether or not SOURCE is.
 
     The copy is the same replica as the source. Run only one of the two, and remove the other.
     """
@@ -64,6 +70,7 @@ def copy(
         data_dir=data_dir,
         snapshots=snapshots,
         target_snapshots=to_snapshots,
+        decrypt=decrypt,
         progress=progress_bar,
     )
     entries = {log.identity.group.hex(): log.count for log in result.logs}
@@ -94,6 +101,7 @@ def copy(
 @click.option(
     "--salvage", is_flag=True, help="Back up a corrupt log up to its first corrupt entry."
 )
+@encryption_option
 @json_option
 def backup(
     url: str, file: str, data_dir: Path | None, snapshots: str | None, salvage: bool, as_json: bool
@@ -102,7 +110,7 @@ def backup(
 
     FILE must not exist. If it is a directory, a file named after the node and the time is created in it.
     It can also be a URL, such as s3://bucket/app.backup, or s3://bucket/backups/ for such a name.
-    The backup contains every command unencrypted, and only you can read it. For a running node, use
+    The backup is encrypted only if there is an encryption key. For a running node, use
     `mosaik backup`.
 
     Use --salvage only if the last copy of a log is corrupt. All entries from the first corrupt one on are
@@ -160,6 +168,7 @@ class _FileOrURL(click.Path):
 )
 @yes_option
 @group_access_option
+@encryption_option
 @json_option
 def restore(
     file: str,
@@ -181,6 +190,8 @@ def restore(
     path = click.get_current_context().with_resource(local_backup(file, progress_bar))
     with progress_bar("checking the backup", None) as advance:
         contents = check_backup(path, advance)
+    if keys_in_use().keys and not is_encrypted(path):
+        print_warning(f"{file} is not encrypted, so the key does not show that it is genuine")
     original_peer = contents.header.peer
     if groups and not new_cluster:
         raise ConfigError("--group requires --new-cluster")

@@ -25,6 +25,7 @@ from mosaik.storage.backup import (
     SNAPSHOT_ERRORS,
     BackupHeader,
     LogHeader,
+    encrypt_backup,
     read_header,
     start_at_snapshot,
     stream_backup,
@@ -82,6 +83,7 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
         pieces = stream_backup(
             head, logs, opened.call, lambda _: nullcontext(manager.require_inventory().archive)
         )
+        pieces = encrypt_backup(opened.store.keys, pieces)
         try:
             async with aclosing(pieces):
                 async for piece in pieces:

@@ -320,6 +320,8 @@ class RunningGroup:
         try:
             if not self._served:
                 await require_stored_record(self.host.applier.code, opened)
+                if opened.store.keys and (archive := self._open_archive(opened)):
+                    await archive.apply_keys(opened.recovered.snapshot)
             applied, metadata = self.host.applier.last_id, self.host.applier.metadata(b"")
             recovered = replace(opened.recovered, applied=applied, applied_metadata=metadata)
             await self._resume_machine(opened)
@@ -399,7 +401,9 @@ class RunningGroup:
             )
             if store is not None:
                 group, peer = self.config.group_id, self.node.peer
-                self._archive = SnapshotArchive(store, group=group, peer=peer)
+                self._archive = SnapshotArchive(
+                    store, group=group, peer=peer, keys=opened.store.keys
+                )
         return self._archive
 
     async def _delete_snapshots(self) -> None:

@@ -12,8 +12,10 @@ import msgspec
 
 from mosaik._util.loops import run_in_thread
 from mosaik.errors import InvalidSnapshot, SnapshotUnavailable
+from mosaik.primitives.encryption import Keys
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.storage.snapshots.contract import SnapshotStore
+from mosaik.storage.snapshots.encrypted import EncryptedSnapshotStore
 from mosaik.storage.snapshots.format import Decoder, Encoder, Header
 
 log = logging.getLogger("mosaik.storage")
@@ -22,20 +24,31 @@ log = logging.getLogger("mosaik.storage")
 class SnapshotArchive:
     """The snapshots of one node's log of one group. It compresses and checks them off the loop.
 
-    Names start with the group and the node, so many logs can share a store. The stored bytes do not
-    depend on the node.
+    Names start with the group and the node, so many logs can share a store. The bytes of `read_raw` do not
+    depend on the node or its encryption key.
 
     Every method raises `SnapshotUnavailable` if the store fails or lacks the snapshot. Writing can
     also raise `StorageFull`. Close a generator that is not read to its end, as with `aclosing`.
     The caller closes the store.
     """
 
-    def __init__(self, store: SnapshotStore, *, group: bytes, peer: bytes) -> None:
-        self.store = store
+    def __init__(self, store: SnapshotStore, *, group: bytes, peer: bytes, keys: Keys = ()) -> None:
+        self.store: SnapshotStore = EncryptedSnapshotStore(store, keys) if keys else store
+        self._has_previous_keys = len(keys) > 1
         self._group = bytes(group)
         self._prefix = f"{group[:8].hex()}-{peer[:8].hex()}-"
         #: The files of other clusters that `retain` has found.
         self._foreign: set[str] = set()
+
+    async def apply_keys(self, needed: SnapshotRef | None) -> None:
+        """Raise `StorageMismatch` if a snapshot's key is missing. Rewrite all that have a previous key."""
+        if not isinstance(self.store, EncryptedSnapshotStore):
+            return
+        if needed is not None:
+            with suppress(SnapshotUnavailable):  # Every read checks the key again.
+                await self.store.key_of(needed.name)
+        if self._has_previous_keys:
+            await self.store.rewrite(self._prefix)
 
     async def write(
         self, last_included: LogId, metadata: SnapshotMetadata, chunks: AsyncIterable[bytes]

@@ -24,6 +24,7 @@ from mosaik.storage.store.crash_recovery import (
     rebuild_term_starts,
     state_from_record,
 )
+from mosaik.storage.store.format.encrypted import EncryptedEngine
 from mosaik.storage.store.format.metadata import (
     STORE_KEY,
     LogRecord,
@@ -256,13 +257,28 @@ def start_new_cluster(
         store.flush_watermark()
 
 
+def change_key(store: EngineStore, engine: EncryptedEngine) -> None:
+    """Rewrite a store with its first key, if it still needs others. No log may be open."""
+
+    def record_keys(*key_ids: str) -> None:
+        store.record = replace(store.record, key_ids=key_ids)
+        store.transact(engine, [Change(log=STORE_KEY, meta=store_record.encode(store.record))])
+
+    new = store.keys[0].id
+    if previous := [each for each in store.record.key_ids if each != new]:
+        record_keys(new, *previous)
+        for change in engine.rewrites():
+            store.transact(engine, [change])
+        record_keys(new)
+
+
 def _successor(store: EngineStore, group: bytes) -> tuple[bytes, StoreRecord]:
     """Return the store id for the record of a replaced log, and the store's own record afterwards.
 
     Both stay as they are if this process has the watermark, because it can update the mark itself.
     """
     if store.header is None and store.fence is not None:
-        return successor_store(store.fence, store.record, group, store.url)
+        return successor_store(store.catalog.engine, store.record, group, store.url)
     return store.record.store, store.record
 
 

@@ -8,7 +8,8 @@ Theory of operation
 2. Open the engine.
 3. Call `Engine.sync`. Pages of a commit whose sync failed may be in the kernel's cache but not on
    the disk, and everything that the store returns must be durable.
-4. Check the store's owner and its watermark (`mosaik.storage.store.ownership`, and
+4. Check the encryption keys, before anything is read that a wrong key would make look corrupt.
+5. Check the store's owner and its watermark (`mosaik.storage.store.ownership`, and
    `mosaik.storage.store.rollback` for a remote store).
 """
 
@@ -26,12 +27,15 @@ from mosaik._util.descriptors import track_files
 from mosaik._util.file_lock import FileLock, LockHeld
 from mosaik._util.fs import make_directory, sync_directory
 from mosaik.errors import MosaikError, StorageFull, StorageLocked, StorageUnavailable
+from mosaik.primitives.encryption import keys_in_use
 from mosaik.storage.engine import INTERRUPTS, Engine, Fenced, Layout, Probe, SavesCopy
 from mosaik.storage.store.crash_recovery import is_complete
 from mosaik.storage.store.fork_safety import close_engine, register_engine
+from mosaik.storage.store.format.encrypted import EncryptedEngine, keys_for
 from mosaik.storage.store.format.metadata import STORE_KEY
 from mosaik.storage.store.format.sync_failure import SyncFailure
 from mosaik.storage.store.format.watermark import Watermark
+from mosaik.storage.store.maintenance import change_key
 from mosaik.storage.store.ownership import claim
 from mosaik.storage.store.rollback import claim_remote_store
 from mosaik.storage.store.store import EngineStore
@@ -222,12 +226,14 @@ def open_engine_store(
         undo.callback(close_engine, engine)
         sync_failure = _sync(engine, mark, url)
         is_new = sync_failure.is_untrusted and engine.meta(STORE_KEY) is None
+        keys = keys_for(engine, url)
+        readable = EncryptedEngine(engine, keys, peer, url) if keys else engine
         watermark: Watermark | None
         if remote_watermark is not None and isinstance(engine, Fenced):
-            record, watermark = claim_remote_store(engine, engine, peer, url, remote_watermark)
+            record, watermark = claim_remote_store(readable, engine, peer, url, remote_watermark)
         else:
             path = sidecars.watermark if sidecars is not None else None
-            record, watermark = claim(engine, peer, url, path)
+            record, watermark = claim(readable, peer, url, path)
         if watermark is not None:
             held.callback(watermark.close)
         if is_new:  # The record is that of an earlier store in this place.
@@ -240,11 +246,16 @@ def open_engine_store(
             watermark=watermark,
             released=held.close,
             sync_failure=sync_failure,
+            keys=keys,
         )
+        if isinstance(readable, EncryptedEngine):
+            store.wrap_engine(readable)
+            if not keys_in_use().as_found:
+                change_key(store, readable)
         if (
             isinstance(engine, SavesCopy)
             and engine.has_saved_copy
-            and is_complete(engine, watermark, url=url)
+            and is_complete(readable, watermark, url=url)
         ):
             engine.discard_saved_copy()
         undo.pop_all()

@@ -17,6 +17,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from mosaik.errors import CorruptEntry, StorageMismatch, StorageUnavailable
+from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.ids import DIGEST_SIZE, short
 from mosaik.primitives.membership import Timeouts, next_store_id
@@ -44,7 +45,8 @@ def claim(
             _check_store(record, peer, watermark, path, url)
         else:
             _require_empty(engine, watermark, path, url)
-            record = StoreRecord.new(os.urandom(STORE_ID_SIZE), peer, url)
+            key_ids = tuple(key.id for key in keys_in_use().keys[:1])
+            record = StoreRecord.new(os.urandom(STORE_ID_SIZE), peer, url, key_ids)
             undo.close()
             # The watermark is created first, because a stamped store without one is refused.
             if path is not None:

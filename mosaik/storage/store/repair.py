@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from mosaik.primitives.encryption import OVERHEAD
 from mosaik.primitives.entry import Corruption, Entry
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.run import runs_of
@@ -122,7 +123,7 @@ def _segments_after(segments: ReadSegments, index: int) -> Iterator[tuple[int, b
         size = sum(len(blob) for _, blob in fetched)
         if not following and size < limit:
             return  # The engine has no more segments.
-        limit = 2 * size + 1
+        limit = 2 * size + OVERHEAD + 1  # The engine counts encrypted bytes.
         index = following[-1][0] if following else index
 
 

@@ -44,6 +44,7 @@ from mosaik.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
+from mosaik.primitives.encryption import Keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
@@ -88,7 +89,10 @@ class EngineStore:
         watermark: Watermark | None,
         released: Callable[[], None],
         sync_failure: SyncFailure | None = None,
+        keys: Keys = (),
     ) -> None:
+        #: The encryption keys, which also apply to the snapshots and backups of the store's logs.
+        self.keys: Final = keys
         self.sync_failure: Final = sync_failure or SyncFailure(engine, None, url)
         self.url: Final = url
         self.record = record
@@ -583,7 +587,7 @@ class EngineStore:
             yield self._require_logs_closed(*groups)
 
     def wrap_engine(self, wrapper: Engine) -> None:
-        """Send all further calls to a wrapper of the engine, which injects faults."""
+        """Send all further calls to a wrapper of the engine, which encrypts or injects faults."""
         self._engine = self.catalog.engine = wrapper
         self._description = wrapper.describe()
 

@@ -16,6 +16,7 @@ from mosaik.groups import ConsensusConfig, Group, GroupConfig, GroupKey, Groups,
 from mosaik.groups.bonds.wire import PROTOCOL as BONDS
 from mosaik.groups.config import Observer
 from mosaik.machines import Map, NoOp, StateMachine
+from mosaik.primitives.encryption import Keys
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
@@ -90,6 +91,7 @@ class _SimHost:
         self.durable: Final = True
         self.data_dir: Final[Path | None] = None
         self.storage_url: Final[str | None] = None
+        self.encryption_keys: Final[Keys] = ()
         self.consensus: Final[dict[str, Any]] = {}
         self.snapshots: Final[dict[str, Any]] = {}
         self._handlers: Final[dict[str, Callable[[Link], Any]]] = {}

@@ -27,6 +27,7 @@ from mosaik.groups.runtime.log.repair_fetch import EntriesCallback
 from mosaik.groups.runtime.log.storage_choice import StorageChoice, require_durable_identity
 from mosaik.machines import StateMachine
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import configuration_codec
@@ -327,9 +328,12 @@ async def _open_writer(choice: StorageChoice, node: HostNode, check: StoreCheck 
         raise ConfigError("no storage was chosen; resolve() the choice first")
     if isinstance(chosen, Store):
         return Writer(chosen)
-    return await Writer.open(
-        partial(check.open, chosen) if check else partial(open_unrecorded, chosen, peer=node.peer)
-    )
+
+    def open_store() -> Store:
+        with using_keys(node.encryption_keys):
+            return check.open(chosen) if check else open_unrecorded(chosen, peer=node.peer)
+
+    return await Writer.open(open_store)
 
 
 async def open_corrupt_log(
@@ -376,6 +380,7 @@ async def open_log(
 
     def work() -> OpenedLog:
         _require_durability(choice, node, writer.store)
+        _require_encryption(node, writer.store.shared)
         if check is not None:
             check.require_log(writer.store)
         writer.store.shared.rebind_unused(identity, check.require_expected if check else None)
@@ -432,6 +437,14 @@ def _mark_faulty(store: Store, identity: LogIdentity, corruption: CorruptEntry) 
     if not corruption.index:
         return False  # Index 0 means corrupt metadata. No peer can restore a lost vote.
     return store.shared.mark_faulty(identity, corruption.index)
+
+
+def _require_encryption(node: HostNode, store: EngineStore) -> None:
+    if node.encryption_keys and store.record.key_ids != (node.encryption_keys[0].id,):
+        raise ConfigError(
+            f"{store.url} was opened without this node's encryption key; close it, and pass its URL "
+            "or its `Storage` to with_log_storage"
+        )
 
 
 def _require_durability(choice: StorageChoice, node: HostNode, store: Store) -> None:

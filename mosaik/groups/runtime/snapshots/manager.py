@@ -41,6 +41,7 @@ from mosaik.errors import (
     MosaikError,
     SnapshotUnavailable,
     StorageError,
+    StorageMismatch,
     StorageUnavailable,
 )
 from mosaik.groups.runtime.machine.apply import Applier
@@ -623,7 +624,7 @@ class SnapshotManager:
             self.report_invalid(snapshot, error)
             return error
         except Exception as error:  # From a third-party store, or from the machine's own files.
-            if isinstance(error, ApplyError) and not is_shortage(error):
+            if isinstance(error, ApplyError | StorageMismatch) and not is_shortage(error):
                 raise
             failure = SnapshotUnavailable(f"cannot read snapshot {snapshot.name}: {error!r}")
             self.report_invalid(snapshot, failure)

@@ -35,13 +35,20 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 from zlib import crc32
 
 import msgspec
 from msgspec.structs import replace
 
-from mosaik.errors import CodecError, CorruptEntry, StorageFull, StorageLocked, StorageUnavailable
+from mosaik.errors import (
+    CodecError,
+    ConfigError,
+    CorruptEntry,
+    StorageFull,
+    StorageLocked,
+    StorageUnavailable,
+)
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Corruption, EntryKind, InternalCommand, unseal
 from mosaik.primitives.session_header import command_of
@@ -120,6 +127,13 @@ def _checksum(record: bytes) -> int:
     return crc32(record) + 1
 
 
+def _no_commands() -> NoReturn:
+    raise ConfigError(
+        "batch.commands() is not available with an encryption key, because a store must not see "
+        "plaintext; store only batch.entries, or use no key"
+    )
+
+
 class StorageEngine:
     """An `Engine` for a `Storage` that is protected by a file lock. The constructor opens the store."""
 
@@ -133,6 +147,7 @@ class StorageEngine:
         )
         self._command_type = command_type_of(store)
         self.decoders: dict[bytes, Callable[[bytes], Any]] = {}
+        self.is_encrypted = False
         self._store = StoreThread(store, url)
         try:
             self._initial_state = self._load()
@@ -198,7 +213,9 @@ class StorageEngine:
         state = builder.finish(self._next_state())
         entries = [*builder.entries.items(), *builder.records.items()]
         batch: Batch = Batch(delete=builder.delete, entries=entries, state=_codec.encode(state))
-        vars(batch)["source"] = partial(self._commands, builder)
+        vars(batch)["source"] = (
+            _no_commands if self.is_encrypted else partial(self._commands, builder)
+        )
         self._write(batch)
         self._state, self._logs = state, builder.logs
 

@@ -35,16 +35,20 @@ _HEAD: Final = struct.Struct(">HI")
 
 
 class StoreRecord(msgspec.Struct, frozen=True, array_like=True):
-    """A store's id, 16 random bytes chosen at its creation, and its URL then, which is only informational."""
+    """A store's id, 16 random bytes chosen at its creation, and its URL then, which is only informational.
+
+    ``key_ids`` names the encryption keys that the store needs, the one for new data first.
+    """
 
     store: bytes
     peer: bytes
     url: str
     format: Annotated[int, msgspec.Meta(ge=1, le=0xFFFF)]
+    key_ids: tuple[str, ...] = ()
 
     @classmethod
-    def new(cls, store: bytes, peer: bytes, url: str) -> StoreRecord:
-        return cls(store, peer, url, FORMAT)
+    def new(cls, store: bytes, peer: bytes, url: str, key_ids: tuple[str, ...] = ()) -> StoreRecord:
+        return cls(store, peer, url, FORMAT, key_ids)
 
 
 class LogRecord(msgspec.Struct, frozen=True, array_like=True):

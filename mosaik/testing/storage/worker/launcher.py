@@ -20,7 +20,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from mosaik._util.fs import sync_directory
+from mosaik.config import Config
 from mosaik.errors import ConfigError, StorageUnavailable
+from mosaik.primitives.encryption import read_keys, using_keys
 from mosaik.storage import Store, open_storage
 
 _PR_SET_PDEATHSIG: Final = 1
@@ -63,10 +65,14 @@ def _is_listening(port: int) -> bool:
 
 
 class Launcher:
-    """Opens stores, and owns the servers that it started for them."""
+    """Opens stores, and owns the servers that it started for them.
+
+    The stores are encrypted if ``MOSAIK_STORAGE__ENCRYPTION_KEY_FILE`` is set.
+    """
 
     def __init__(self) -> None:
         self._servers: dict[Place, subprocess.Popen[bytes]] = {}
+        self._keys = read_keys(Config.load().storage.key_files())
 
     def prepare(self, place: Place) -> str | None:
         """Start the store's server unless it is running. Return the node's data directory, if any.
@@ -85,11 +91,12 @@ class Launcher:
     def open(self, place: Place, peer: bytes) -> Store:
         data_dir = self.prepare(place)
         server, deadline = self._servers.get(place), time.monotonic() + _RECOVERY_TIMEOUT
-        while server and server.poll() is None and time.monotonic() < deadline:
-            with suppress(StorageUnavailable):
-                return open_storage(place.url, peer=peer, data_dir=data_dir)
-            time.sleep(_POLL_INTERVAL)  # Only a retry shows that it has recovered.
-        return open_storage(place.url, peer=peer, data_dir=data_dir)
+        with using_keys(self._keys):
+            while server and server.poll() is None and time.monotonic() < deadline:
+                with suppress(StorageUnavailable):
+                    return open_storage(place.url, peer=peer, data_dir=data_dir)
+                time.sleep(_POLL_INTERVAL)  # Only a retry shows that it has recovered.
+            return open_storage(place.url, peer=peer, data_dir=data_dir)
 
     def _start(self, place: Place) -> None:
         # In a directory of its own, the server does not profit from the node's directory syncs.
