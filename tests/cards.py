@@ -39,6 +39,7 @@ from tests.storage.backends.sql.servers import (
     ServerUnderTest,
     start_private_server,
 )
+from tests.storage.stores import encrypted_stores
 
 __all__ = ["BACKENDS", "SERVERS", "card_of", "main", "table"]
 
@@ -64,10 +65,11 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "--write", action="store_true", help="write the table into the documentation"
     )
+    parser.add_argument("--encrypted", action="store_true", help="encrypt every store")
     options = parser.parse_args(arguments)
     logging.getLogger("mosaik").setLevel(logging.ERROR)  # The rules provoke warnings on purpose.
     cards: dict[str, ReportCard | str] = {}
-    with example_plugin.installed():
+    with example_plugin.installed(), encrypted_stores(options.encrypted):
         for name in options.backend or [*BACKENDS, *SERVERS]:
             sys.stderr.write(f"{name}\n")
             cards[name] = card_of(name)

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
 
 import pytest
 
+from mosaik import EncryptionKey
 from mosaik.storage import list_backends
 
-__all__ = ["ROOT", "Child", "child", "command", "place_of", "require", "url_of"]
+__all__ = ["ROOT", "Child", "child", "command", "encrypted_stores", "place_of", "require", "url_of"]
 
 ROOT = Path(__file__).resolve().parents[2]
 _problems = {backend.scheme: backend.problem for backend in list_backends()}
@@ -22,6 +26,16 @@ def require(backend: str) -> None:
     """Skip the test if the backend is not usable on this machine."""
     if problem := _problems.get(backend, "not registered"):
         pytest.skip(f"{backend}: {problem}")
+
+
+@contextmanager
+def encrypted_stores(enabled: bool = True) -> Generator[None]:
+    """Give an encryption key to every node and conformance worker that starts in the block."""
+    with TemporaryDirectory(prefix="mosaik-key-") as directory, patch.dict(os.environ):
+        if enabled:
+            EncryptionKey.generate().write_file(path := Path(directory, "encryption.key"))
+            os.environ["MOSAIK_STORAGE__ENCRYPTION_KEY_FILE"] = str(path)
+        yield
 
 
 def place_of(name: str, directory: Path) -> Path:

@@ -168,7 +168,7 @@ class LmdbEngine:
             sync=True,
             metasync=True,
             readahead=False,  # the log is read in order, and the map shares the page cache
-            meminit=False,
+            meminit=True,  # or unused parts of pages hold leftovers of the heap, such as plaintext
             lib_version=_ENGINE_0_9,
             mode=0o600,
         )

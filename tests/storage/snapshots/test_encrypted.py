@@ -1,0 +1,85 @@
+"""`EncryptedSnapshotStore`: offsets, tampering and a change of key."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+
+import pytest
+
+from mosaik import EncryptionKey
+from mosaik.errors import InvalidSnapshot, StorageMismatch
+from mosaik.primitives.encryption import BLOCK_SIZE, OVERHEAD
+from mosaik.storage.snapshots import open_snapshot_store
+from mosaik.storage.snapshots.encrypted import EncryptedSnapshotStore
+
+KEY, NEW_KEY = EncryptionKey.generate(), EncryptionKey.generate()
+DATA = random.Random(0).randbytes(2 * BLOCK_SIZE + 100)
+STORED = BLOCK_SIZE + OVERHEAD
+
+
+def store_in(directory: Path, *keys: EncryptionKey) -> EncryptedSnapshotStore:
+    return EncryptedSnapshotStore(open_snapshot_store("file", data_dir=directory), keys)
+
+
+def file_of(directory: Path, name: str) -> Path:
+    return directory / "snapshots" / f"encrypted-{name}.{KEY.id}"
+
+
+async def put(store: EncryptedSnapshotStore, name: str, data: bytes = DATA) -> None:
+    async def pieces() -> AsyncIterator[bytes]:
+        yield data[:7]
+        yield data[7:]
+
+    await store.put(name, pieces())
+
+
+async def get(store: EncryptedSnapshotStore, name: str, offset: int = 0) -> bytes:
+    return b"".join([block async for block in store.get(name, offset)])
+
+
+@pytest.mark.parametrize("size", [0, BLOCK_SIZE, len(DATA)])
+async def test_get_returns_plaintext_from_any_offset(tmp_path: Path, size: int) -> None:
+    store = store_in(tmp_path, KEY)
+    await put(store, "a", DATA[:size])
+    for offset in (0, size // 3, size // 2, min(size, BLOCK_SIZE), size):
+        assert await get(store, "a", offset) == DATA[offset:size]
+
+
+FORGERIES: dict[str, Callable[[bytes, bytes], bytes]] = {
+    "cut at a block": lambda own, _: own[: 2 * STORED],
+    "extended": lambda own, _: own + b"x",
+    "reordered": lambda own, _: own[STORED : 2 * STORED] + own[:STORED] + own[2 * STORED :],
+    "other object": lambda _, other: other,
+    "plaintext": lambda *_: DATA,
+}
+
+
+@pytest.mark.parametrize("forgery", FORGERIES)
+async def test_forged_object_is_invalid(tmp_path: Path, forgery: str) -> None:
+    store = store_in(tmp_path, KEY)
+    await put(store, "a")
+    await put(store, "b")
+    own, other = file_of(tmp_path, "a"), file_of(tmp_path, "b")
+    own.write_bytes(FORGERIES[forgery](own.read_bytes(), other.read_bytes()))
+    with pytest.raises(InvalidSnapshot, match="fails authentication"):
+        await get(store, "a")
+
+
+async def test_object_with_unknown_key_is_refused_and_kept(tmp_path: Path) -> None:
+    await put(store_in(tmp_path, KEY), "a")
+    store = store_in(tmp_path, NEW_KEY)
+    with pytest.raises(StorageMismatch, match=KEY.id):
+        await get(store, "a")
+    await store.delete("a")
+    assert (await store.names(""), file_of(tmp_path, "a").exists()) == ([], True)
+
+
+async def test_rewrite_moves_intact_objects_to_the_first_key(tmp_path: Path) -> None:
+    for name in "ab":
+        await put(store_in(tmp_path, KEY), name)
+    file_of(tmp_path, "a").write_bytes(b"corrupt")
+    await store_in(tmp_path, NEW_KEY, KEY).rewrite("")
+    assert await get(store_in(tmp_path, NEW_KEY), "b") == DATA
+    assert await store_in(tmp_path, KEY).names("") == ["a"]
