@@ -82,6 +82,7 @@ nav:
           - how-to/change-timeouts.md
           - how-to/manage-snapshots.md
           - how-to/back-up-and-move.md
+          - how-to/encrypt-at-rest.md
           - how-to/repair-a-store.md
           - how-to/recover-from-quorum-loss.md
       - Extend:

@@ -17,8 +17,8 @@ from pathlib import Path
 
 import msgspec
 
+from bench import encryption, machines, many_groups, monitoring, snapshots
 from bench import failures as failing
-from bench import machines, many_groups, monitoring, snapshots
 from bench.baseline import compare as baseline
 from bench.chart import draw, draw_disk_usage
 from bench.clients import crowd, failover, locks, startup
@@ -183,6 +183,11 @@ def _flood(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(measured))
 
 
+def _encryption(options: argparse.Namespace) -> Report:
+    measured = encryption.run(options.stores[-1], runs=options.runs, seconds=options.seconds)
+    return Report.of_tables(run_async(measured))
+
+
 PARTS = {
     "storage": _storage,
     "groups": _groups,
@@ -196,6 +201,7 @@ PARTS = {
     "many-groups": _many_groups,
     "monitoring": _monitoring,
     "flood": _flood,
+    "encryption": _encryption,
 }
 
 

@@ -25,6 +25,7 @@ import msgspec
 from tests.admin.million import around
 from tests.docs.follow import follow
 from tests.machines.values.generative import check_example
+from tests.storage.stores import encrypted_stores
 from tests.testing.storage.soak import (
     BACKENDS,
     CORRUPTION_ROUNDS,
@@ -41,6 +42,7 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 STATE: Final = ROOT / ".soak"
 #: The time limit of one invocation, in seconds.
 LIMIT: Final = 45 * 60
+_KILLED_BACKENDS: Final = ("sqlite", "lmdb", "rocksdb", "postgres", "mariadb")
 
 
 class SoakPart(NamedTuple):
@@ -130,6 +132,12 @@ def _kill(backend: str) -> Callable[[int], Mapping[str, int]]:
     return kill
 
 
+def _kill_encrypted(number: int) -> Mapping[str, int]:
+    """Kill nodes that encrypt. The rounds cycle through the backends."""
+    with encrypted_stores():
+        return _kill(_KILLED_BACKENDS[number % len(_KILLED_BACKENDS)])(number)
+
+
 def _clients(check: str) -> Callable[[int], Mapping[str, int]]:
     def run(number: int) -> Mapping[str, int]:
         command = [sys.executable, "-m", "tests.processes.support.clients", check]
@@ -190,8 +198,9 @@ PARTS: Final[Mapping[str, SoakPart]] = {
             40,
             _kill(name),
         )
-        for name in ("sqlite", "lmdb", "rocksdb", "postgres", "mariadb")
+        for name in _KILLED_BACKENDS
     },
+    "kills-encrypted": SoakPart("250 nodes killed, with encryption at rest", 10, _kill_encrypted),
     **{
         f"clients-{check}": SoakPart(summary, 6, _clients(check))
         for check, summary in (

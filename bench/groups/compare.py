@@ -18,7 +18,7 @@ from bench.groups.system import System, Target, Workload
 from bench.load import Sample
 from bench.processes import ClientFailed, NotRun, cpu_seconds, resident_mib, run_client
 
-__all__ = ["Comparison", "Failure", "Result", "compare", "measure"]
+__all__ = ["Comparison", "Failure", "Result", "compare", "measure", "running"]
 
 _CLIENT = "bench.groups.client"
 
@@ -112,7 +112,7 @@ async def compare(
         steps: list[Workload | None] = [*offered] if delay else [*offered, None]
         while steps and system.name not in comparison.not_run:
             try:
-                async with _running(system, delay):
+                async with running(system, delay):
                     while steps:
                         line = f"{system.name}, {await run_step(system, steps[0])}"
                         print(f"run {number}/{runs}: {line}", file=sys.stderr, flush=True)
@@ -133,7 +133,8 @@ async def compare(
 
 
 @asynccontextmanager
-async def _running(system: System, delay: float) -> AsyncGenerator[None]:
+async def running(system: System, delay: float) -> AsyncGenerator[None]:
+    """Run a system in a temporary directory for the block."""
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as directory:
         async with routes(Path(directory), delay) as addresses:
             try:

@@ -13,7 +13,7 @@ from typing import Any, Final
 import mosaik
 from bench.groups.system import Done, Route, Send, Target, Workload
 from bench.load import KEYS, key_names
-from mosaik import Client, GroupKey
+from mosaik import Client, EncryptionKey, GroupKey
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
 from mosaik.testing import Cluster, ClusterNode, free_ports
@@ -29,12 +29,13 @@ class Mosaik:
     runs_all = True
     cluster: Cluster
 
-    def __init__(self, storage: str, *, monitoring: bool = False) -> None:
+    def __init__(self, storage: str, *, monitoring: bool = False, encrypted: bool = False) -> None:
         self.name = f"mosaik {mosaik.__version__}, {storage}"
         self.pids: list[int] = []
         self.addresses: list[str] = []
         self._storage = storage
         self._monitoring = monitoring
+        self._encrypted = encrypted
 
     async def start(self, directory: Path, routes: Sequence[Route]) -> None:
         """Start three nodes, and wait until they are online."""
@@ -46,6 +47,10 @@ class Mosaik:
         )
         if self._monitoring:
             enable_monitoring(self.cluster)
+        if self._encrypted:
+            EncryptionKey.generate().write_file(key := directory.with_name("encryption.key"))
+            for node in self.cluster:
+                node.settings["storage"]["encryption_key_file"] = str(key)
         self.addresses = [each.public for each in routes[:3]]
         for node, route in zip(self.cluster, routes, strict=False):
             node.settings["network"].update(_network_settings(route, self.addresses))

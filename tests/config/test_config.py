@@ -104,7 +104,7 @@ def test_variable_is_converted_to_the_type_of_the_setting() -> None:
             "[storage]\nulr = 'x'",
             r"mosaik\.toml: there is no setting 'ulr' in \[storage\]; did you mean url\?",
         ),
-        ("[storage]\nzzz = 'x'", r"known names: url"),
+        ("[storage]\nzzz = 'x'", r"known names: .*url"),
         (
             "[consensus]\nmax_voters = 'x'",
             r"mosaik\.toml: \[consensus\] max_voters: Expected `int \| null`",

@@ -11,6 +11,7 @@ from mosaik.storage import list_backends
 from mosaik.testing import ClusterNode
 from mosaik.testing.linearizability import NotLinearizable
 from tests.processes.support import kills
+from tests.storage.stores import encrypted_stores
 
 #: Kills per backend, twenty in total.
 KILLS = {"sqlite": 7, "lmdb": 7, "rocksdb": 6}
@@ -33,6 +34,13 @@ async def test_kills_lose_nothing_and_history_is_linearizable(backend: str, tmp_
 async def test_kills_with_frequent_snapshots_keep_history_linearizable(tmp_path: Path) -> None:
     result = await kills.run("lmdb", 5, seed=1, directory=tmp_path, snapshots=True)
     assert result["pruned"] > 0
+
+
+@pytest.mark.slow
+async def test_kills_of_encrypted_nodes_keep_history_linearizable(tmp_path: Path) -> None:
+    with encrypted_stores():
+        await kills.run("lmdb", 3, seed=1, directory=tmp_path, snapshots=True)
+    assert [*tmp_path.rglob("encrypted-*")]
 
 
 @pytest.mark.slow
