@@ -11,7 +11,10 @@ from bench.groups.system import Workload
 
 __all__ = ["run"]
 
-_WORKLOADS: Final = (Workload("put", 256), Workload("put", 256, 4096))
+_WORKLOADS: Final = (
+    Workload("put", 256, is_random=True),
+    Workload("put", 256, 4096, is_random=True),
+)
 
 
 async def run(storage: str, *, runs: int, seconds: float) -> str:

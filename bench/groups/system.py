@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from random import Random
 from typing import Literal, NamedTuple, Protocol
 
 import msgspec
@@ -22,6 +23,7 @@ class Workload(msgspec.Struct, frozen=True):
     operation: Literal["put", "get"]
     outstanding: int
     value_size: int = 112
+    is_random: bool = False
 
     @property
     def is_small_put(self) -> bool:
@@ -31,7 +33,7 @@ class Workload(msgspec.Struct, frozen=True):
     @property
     def value(self) -> bytes:
         """The value that a put stores."""
-        return b"v" * self.value_size
+        return Random(0).randbytes(self.value_size) if self.is_random else b"v" * self.value_size
 
 
 class Route(NamedTuple):
