@@ -87,9 +87,9 @@ def test_public_name_has_one_meaning() -> None:
                 assert meanings.setdefault(name, value) is value, f"{module.__name__}.{name}"
 
 
-def test_at_most_220_names_are_public_outside_testing() -> None:
+def test_at_most_227_names_are_public_outside_testing() -> None:
     modules = [import_module(each) for each in PUBLIC if not each.startswith("mosaik.testing")]
-    assert len({name for module in modules for name in module.__all__}) <= 220
+    assert len({name for module in modules for name in module.__all__}) <= 227
 
 
 @pytest.mark.parametrize(

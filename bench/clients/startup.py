@@ -13,7 +13,7 @@ from bench.snapshot_member import peak_memory
 from bench.snapshots import MIB
 from mosaik.coordination import KV
 from mosaik.machines.key_value import Put
-from mosaik.machines.key_value.requests import MAX_OPERATIONS
+from mosaik.machines.key_value.limits import MAX_OPERATIONS
 from mosaik.testing import Cluster
 
 __all__ = ["run"]

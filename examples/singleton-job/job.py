@@ -25,7 +25,7 @@ def run_job(kv: KV, lease: LockLease, host: str) -> None:
         # This host may have been paused since the check above. The condition keeps it from
         # overwriting the progress of its successor.
         progress = Put("job/step", str(step).encode())
-        if kv.transaction(when=[LeaseIsAlive(lease.id)], then=[progress]) is None:
+        if not kv.transaction(when=[LeaseIsAlive(lease.id)], then=[progress]):
             return
         print(f"step {step} on {host} with token {lease.token}", flush=True)
 

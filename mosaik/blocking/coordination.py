@@ -239,15 +239,22 @@ class KV(Handle[aio.KV]):
         super().__init__(create(), create)
 
     get = waits(aio.KV.get)
+    read = waits(aio.KV.read)
+    count = waits(aio.KV.count)
     page = waits(aio.KV.page)
     revision = waits(aio.KV.revision)
     delete = waits(aio.KV.delete)
     delete_prefix = waits(aio.KV.delete_prefix)
     transaction = waits(aio.KV.transaction)
+    compact = waits(aio.KV.compact)
+    usage = waits(aio.KV.usage)
+    set_quota = waits(aio.KV.set_quota)
+    lease_ids = waits(aio.KV.lease_ids)
+    lease_info = waits(aio.KV.lease_info)
 
-    def items(self, prefix: str = "") -> Generator[aio.Item]:
+    def items(self, prefix: str = "", *, revision: int = 0) -> Generator[aio.Item]:
         """Yield all items with a prefix in the order of their keys, reading one `page` at a time."""
-        return iterate(self, lambda kv: kv.items(prefix))
+        return iterate(self, lambda kv: kv.items(prefix, revision=revision))
 
     def put(
         self, key: str, value: bytes, *, ttl: float | None = None, lease: Lease | None = None
@@ -281,10 +288,13 @@ class KV(Handle[aio.KV]):
         *,
         exact: bool = False,
         since: int | None = None,
+        details: bool = False,
         timeout: float = DEFAULT_TIMEOUT,
     ) -> Watch[bytes | None]:
         """Watch the puts and deletes of the keys with a prefix. A delete has the value None."""
-        return Watch(unwrap(self).watch(key, exact=exact, since=since, timeout=timeout))
+        return Watch(
+            unwrap(self).watch(key, exact=exact, since=since, details=details, timeout=timeout)
+        )
 
 
 class Lock(Handle[aio.Lock]):

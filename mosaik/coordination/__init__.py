@@ -3,6 +3,7 @@
 Each handle takes a `Client` or a `Group`.
 """
 
+from mosaik.coordination.conditions import Key
 from mosaik.coordination.election import Election
 from mosaik.coordination.kv import KV
 from mosaik.coordination.lease import Lease
@@ -14,12 +15,18 @@ from mosaik.machines.key_value import (
     Delete,
     Holder,
     Item,
+    KeyValueRejected,
+    LeaseInfo,
     LeaseIsAlive,
     LockState,
+    Outcome,
     Page,
     Put,
-    RevisionIs,
-    ValueIs,
+    Range,
+    Transaction,
+    Usage,
+    key_from_bytes,
+    key_to_bytes,
 )
 
 __all__ = [
@@ -36,9 +43,16 @@ __all__ = [
     "LockState",
     "Page",
     "Put",
-    "RevisionIs",
     "Target",
-    "ValueIs",
+    "Key",
+    "KeyValueRejected",
+    "LeaseInfo",
+    "Outcome",
+    "Range",
+    "Transaction",
+    "Usage",
+    "key_from_bytes",
+    "key_to_bytes",
     "Watch",
     "watch",
 ]

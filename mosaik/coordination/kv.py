@@ -6,25 +6,38 @@ import asyncio
 from collections.abc import AsyncGenerator, Iterable
 from typing import Final
 
+from msgspec.structs import replace
+
 from mosaik.coordination.lease import Lease
+from mosaik.coordination.ranges import finish_outcome, finish_page
 from mosaik.coordination.target import Target, check_target, execute, query, require_cluster
 from mosaik.coordination.watching import DEFAULT_TIMEOUT, Watch
-from mosaik.errors import LeaseLost
+from mosaik.errors import ConfigError, LeaseLost, OutcomeUnknown, QueryOffline
 from mosaik.machines.key_value import (
+    Compact,
     Condition,
     Delete,
-    DeletePrefix,
     Get,
-    GetPage,
+    GetLease,
+    GetLeases,
     GetRevision,
+    GetUsage,
     Grant,
     Item,
+    KeyValueRejected,
+    LeaseInfo,
+    Operation,
+    Outcome,
     Page,
     Put,
+    Range,
+    SetQuota,
     Transaction,
-    ValueIs,
+    Usage,
+    key_to_bytes,
 )
-from mosaik.machines.key_value.requests import MAX_KEYS_PER_COMMAND, MAX_PAGE_ITEMS, check_prefix
+from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS, check_prefix
+from mosaik.machines.key_value.requests import swap
 
 
 class KV:
@@ -34,6 +47,7 @@ class KV:
     Besides the errors that they list, the methods raise:
 
     * `ConfigError` or `FrameTooLarge`: an argument is invalid or exceeds its limit. Nothing was sent.
+    * `KeyValueRejected`: a revision cannot be read, a lease has ended, or the quota is reached.
     * `Offline`, `OutcomeUnknown` or `QueryOffline`: the group was unavailable for the client's
       timeout, or for 30 seconds through a `Group`. After `OutcomeUnknown`, the write may have been applied.
 
@@ -44,32 +58,52 @@ class KV:
     def __init__(self, target: Target) -> None:
         self._target: Final = check_target(target)
 
-    async def get(self, key: str) -> Item | None:
-        """Return a key's value and revision, or None if the key does not exist."""
-        return await query(self._target, Get(key))
+    async def get(self, key: str, *, revision: int = 0) -> Item | None:
+        """Return a key's item, or None if it does not exist. Pass a ``revision`` to read the past."""
+        if not revision:
+            return await query(self._target, Get(key))
+        return next(iter((await self._step(Range(key, revision=revision))).items), None)
 
-    async def page(self, prefix: str = "", *, after: str = "", limit: int = MAX_PAGE_ITEMS) -> Page:
+    async def _step(self, request: Range) -> Page:
+        return await query(self._target, request)
+
+    async def read(self, request: Range) -> Page:
+        """Read a range of keys at one revision, however large it is. See `Range` for the options."""
+        return await finish_page(self._step, await self._step(request))
+
+    async def count(self, prefix: str = "") -> int:
+        """Return the number of keys with a prefix."""
+        return (await self._step(Range.prefix(prefix, count_only=True))).count
+
+    async def page(
+        self, prefix: str = "", *, after: str = "", limit: int = MAX_PAGE_ITEMS, revision: int = 0
+    ) -> Page:
         """Read the first keys that have a prefix, all at one revision.
 
         Args:
             prefix: The prefix. By default, all keys match.
             after: Return only greater keys. Pass the last key of the previous page.
             limit: The most items to return, from 1 to 1,000. A page also ends after 256 KiB.
+            revision: Read the state as of this revision. By default, read the current state.
         """
-        return await query(self._target, GetPage(prefix, after, limit))
+        if not 1 <= limit <= MAX_PAGE_ITEMS:
+            raise ConfigError(f"limit must be from 1 to {MAX_PAGE_ITEMS:,}, not {limit}")
+        check_prefix(after)
+        request = Range.prefix(prefix, limit=limit, revision=revision)
+        first = max(request.key, after + "\0", key=key_to_bytes)
+        return await self._step(replace(request, key=first))
 
-    async def items(self, prefix: str = "") -> AsyncGenerator[Item]:
+    async def items(self, prefix: str = "", *, revision: int = 0) -> AsyncGenerator[Item]:
         """Yield all items with a prefix in the order of their keys, reading one `page` at a time.
 
-        Later pages include later writes. For a consistent copy, call `revision` first, and
-        afterwards apply the events since that revision.
+        Later pages include later writes, unless a ``revision`` is passed.
 
         Raises:
             Compacted: Another cluster has replaced the one from which the earlier pages came.
         """
         after, cluster = "", b""
         while True:
-            page = await self.page(prefix, after=after)
+            page = await self.page(prefix, after=after, revision=revision)
             cluster = require_cluster(self._target, cluster)
             for item in page.items:
                 yield item
@@ -78,7 +112,7 @@ class KV:
             after = page.items[-1].key
 
     async def revision(self) -> int:
-        """Return the store's current revision. In a new durable group, it starts at 0."""
+        """Return the store's current revision. In a new durable group, it starts at 1."""
         return await query(self._target, GetRevision())
 
     async def put(
@@ -87,34 +121,23 @@ class KV:
         """Set a key. The key's earlier TTL or lease no longer applies.
 
         Args:
-            key: Up to 4,096 bytes in UTF-8, not empty and without NUL.
-            value: Up to 1 MiB.
+            key: Up to 4,096 bytes in UTF-8, and not empty.
+            value: Up to 1.5 MiB.
             ttl: Delete the key after this many seconds. Time without a leader does not count.
             lease: Delete the key when this lease ends. Pass at most one of ``ttl`` and ``lease``.
 
         Returns:
             The revision of the put.
-
-        Raises:
-            Rejected: The lease has ended, or already has 1,000 keys.
         """
         return await execute(self._target, Put(key, value, ttl, lease.id if lease else 0))
 
     async def delete(self, key: str) -> bool:
         """Delete a key, and return whether it existed."""
-        return await execute(self._target, Delete(key))
+        return await execute(self._target, Delete(key)) > 0
 
     async def delete_prefix(self, prefix: str) -> int:
-        """Delete all keys with a prefix, and return how many there were.
-
-        Each batch of 1,000 keys is deleted atomically. Other writes may be applied between batches.
-        """
-        total = 0
-        while True:
-            count = await execute(self._target, DeletePrefix(prefix))
-            total += count
-            if count < MAX_KEYS_PER_COMMAND:
-                return total
+        """Delete all keys with a prefix atomically, and return how many there were."""
+        return await execute(self._target, Delete.prefix(prefix))
 
     async def compare_and_swap(
         self,
@@ -135,26 +158,68 @@ class KV:
             lease: As for `put`.
         """
         change = Delete(key) if value is None else Put(key, value, ttl, lease.id if lease else 0)
-        return await self.transaction(when=[ValueIs(key, expected)], then=[change]) is not None
+        return (await execute(self._target, swap(expected, change))).succeeded
 
     async def transaction(
-        self, *, when: Iterable[Condition] = (), then: Iterable[Put | Delete]
-    ) -> int | None:
-        """Make several changes atomically, if all conditions hold.
+        self,
+        *,
+        when: Iterable[Condition] = (),
+        then: Iterable[Operation] = (),
+        otherwise: Iterable[Operation] = (),
+    ) -> Outcome:
+        """Run several operations atomically. All their changes take one revision.
 
-        A transaction may have 128 conditions and changes, with 4 MiB of keys and values.
+        Each argument may have 128 entries. Together they may have 4 MiB of keys and values.
 
         Args:
-            when: `RevisionIs`, `ValueIs` and `LeaseIsAlive` conditions.
-            then: `Put` and `Delete` changes. They take consecutive revisions, in this order.
+            when: Conditions, such as ``Key("a").value == b"1"`` or ``LeaseIsAlive(lease.id)``.
+            then: What to run if all conditions hold: `Put`, `Delete`, `Range` and `Transaction`.
+            otherwise: What to run if a condition does not hold.
 
         Returns:
-            The store's revision after the changes, or None if a condition did not hold.
+            The outcome, which is true if the conditions held.
 
         Raises:
-            Rejected: As for `put`. Nothing was changed.
+            OutcomeUnknown: Also if the transaction was applied, but the rest of a large result could
+                not be read afterwards.
         """
-        return await execute(self._target, Transaction(tuple(when), tuple(then)))
+        command = Transaction(tuple(when), tuple(then), tuple(otherwise))
+        outcome = await execute(self._target, command)
+        try:
+            return await finish_outcome(self._step, outcome)
+        except (KeyValueRejected, QueryOffline) as error:  # These would mean that nothing changed.
+            message = f"the transaction was applied, but its results cannot be read: {error}"
+            raise OutcomeUnknown(message, [command]) from error
+
+    async def compact(self, revision: int) -> None:
+        """Discard the history before a revision. Without this, the store drops the oldest by itself."""
+        await execute(self._target, Compact(revision))
+
+    async def usage(self) -> Usage:
+        """Return the store's size and quota."""
+        return await query(self._target, GetUsage())
+
+    async def set_quota(self, max_bytes: int) -> None:
+        """Set the size from which the store refuses to grow, on all members. 0 removes the limit."""
+        await execute(self._target, SetQuota(max_bytes))
+
+    async def lease_ids(self) -> list[int]:
+        """Return the ids of all leases in ascending order, with those of locks and of keys with a TTL."""
+        ids: list[int] = []
+        while True:
+            page = await query(self._target, GetLeases(ids[-1] if ids else None))
+            ids += page.ids
+            if not page.more:
+                return ids
+
+    async def lease_info(self, id: int) -> LeaseInfo | None:
+        """Return the remaining time and the keys of any lease, or None if it has ended."""
+        keys: list[str] = []
+        while info := await query(self._target, GetLease(id, keys[-1] if keys else "")):
+            keys += info.keys
+            if not info.more:
+                return replace(info, keys=tuple(keys))
+        return None
 
     async def lease(self, ttl: float = 10.0) -> Lease:
         """Create a lease, which is renewed in the background until it is released.
@@ -179,6 +244,7 @@ class KV:
         *,
         exact: bool = False,
         since: int | None = None,
+        details: bool = False,
         timeout: float = DEFAULT_TIMEOUT,
     ) -> Watch[bytes | None]:
         """Watch the puts and deletes of the keys with a prefix. A delete has the value None.
@@ -187,6 +253,7 @@ class KV:
             key: The prefix. By default, all keys match.
             exact: Match only ``key`` itself.
             since: Start after this revision. By default, start when the iteration does.
+            details: Also deliver `Event.item` and `Event.previous`.
             timeout: Seconds without contact with a quorum after which the iteration raises.
 
         Returns:
@@ -194,5 +261,11 @@ class KV:
         """
         check_prefix(key)
         return Watch(
-            self._target, key, exact=exact, since=since, timeout=timeout, decode=lambda value: value
+            self._target,
+            key,
+            exact=exact,
+            since=since,
+            timeout=timeout,
+            decode=lambda value: value,
+            details=details,
         )

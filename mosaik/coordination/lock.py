@@ -139,22 +139,23 @@ class Lock:
         if not isinstance(reply.exception(), Offline):  # That means that it was not applied.
             await deliver(self._target, Withdraw(request.nonce))
 
-    async def _wait_for_grant(self, lease: Lease, since: int | None) -> int:
-        """Return the fencing token, or 0 if the lease is lost first. None for ``since`` queries."""
+    async def _wait_for_grant(self, lease: Lease, since: int) -> int:
+        """Return the fencing token, or 0 if the lease is lost first."""
         key, wait = grant_key(self.name, lease.id), min(lease.ttl, MAX_WAIT)
+        request = EventRequest(key, False, since, wait=wait)
         while lease.is_held:
             try:
-                if since is None:
+                if request.since is None:
                     claim = await query(self._target, GetClaim(lease.id))
                     if claim is None or claim.token:
                         return claim.token if claim else 0
-                    since = claim.revision
-                page = await self._target.read_events(EventRequest(key, False, since, wait=wait))
+                    request = replace(request, since=claim.revision, skip=0)
+                page = await self._target.read_events(request)
                 if page.events:
                     return page.events[0].revision
-                since = page.revision
+                request = page.next_request(request)
             except Compacted:
-                since = None
+                request = replace(request, since=None)
             except QueryOffline:
                 await asyncio.sleep(RETRY_DELAY)
         return 0

@@ -53,13 +53,16 @@ class Watch(Generic[V]):
         timeout: float,
         decode: Callable[[bytes | None], V],
         cluster: bytes = b"",
+        details: bool = False,
     ) -> None:
         if not timeout > 0:
             raise ConfigError(f"timeout must be a positive number of seconds, not {timeout}")
         self._target: Final = check_target(target)
         self._timeout: Final = timeout
         self._decode: Final = decode
-        self._request = EventRequest(key, not exact, since, wait=min(timeout / 3, MAX_WAIT))
+        self._request = EventRequest(
+            key, not exact, since, wait=min(timeout / 3, MAX_WAIT), details=details
+        )
         #: The cluster that the revisions belong to. By default, the first reply decides.
         self._cluster = cluster
         self._buffer: Final[deque[StoredEvent]] = deque()
@@ -68,8 +71,9 @@ class Watch(Generic[V]):
     def revision(self) -> int | None:
         """The ``since`` with which a new watch would continue this one. None before it has started.
 
-        It also advances while only other keys change, so it is better to save than the revision of
-        the last event.
+        Save this, not the revision of the last event. Until all events of a revision have been yielded,
+        it is the revision before, so a new watch repeats some of them and loses none. It also advances
+        while only other keys change.
         """
         return self._buffer[0].revision - 1 if self._buffer else self._request.since
 
@@ -82,9 +86,11 @@ class Watch(Generic[V]):
             page = await self._read()
             self._cluster = require_cluster(self._target, self._cluster)
             self._buffer.extend(page.events)
-            self._request = replace(self._request, since=page.revision)
+            self._request = page.next_request(self._request)
         event = self._buffer.popleft()
-        return Event(event.revision, event.key, self._decode(event.value))
+        return Event(
+            event.revision, event.key, self._decode(event.value), event.previous, event.lease
+        )
 
     async def _read(self) -> EventPage:
         # Yield even if a page is ready, so that catching up on a member does not stall its loop.

@@ -30,8 +30,10 @@ async def test_handles_work_on_a_client() -> None:
             kv = KV(client)
             revision = await kv.revision() + 1
             assert await kv.put("a", b"1") == revision
-            assert await kv.get("a") == Item("a", b"1", revision)
-            assert [item async for item in kv.items()] == [Item("a", b"1", revision)]
+            assert await kv.get("a") == Item("a", b"1", revision, 0, revision, 1)
+            assert [item async for item in kv.items()] == [
+                Item("a", b"1", revision, 0, revision, 1)
+            ]
             assert await kv.delete("a") is True
             assert await anext(kv.watch(since=revision)) == Event(revision + 1, "a", None)
             with pytest.raises(Rejected, match="lease 99"):
@@ -107,7 +109,7 @@ async def test_watchers_that_resume_at_once_are_served_over_several_turns(
     read, scanned = EventHistory.read, [0]
 
     def count(self: EventHistory, request: EventRequest, since: int) -> EventPage:
-        scanned[-1] += self.revision - since
+        scanned[-1] += self.count_after(since)
         return read(self, request, since)
 
     monkeypatch.setattr(EventHistory, "read", count)
@@ -119,5 +121,5 @@ async def test_watchers_that_resume_at_once_are_served_over_several_turns(
         while not pages.done():
             scanned.append(0)
             await asyncio.sleep(0)
-        assert pages.result() == [EventPage((Event(start + 8, "k7", b""),), start + 100)] * 300
+        assert pages.result() == [EventPage((Event(start + 1, "k7", b""),), start + 1)] * 300
         assert max(scanned) <= 2 * MAX_SCANNED < sum(scanned)

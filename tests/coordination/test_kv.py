@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.coordination import KV, Delete, Item, LeaseIsAlive, Put, RevisionIs
+from mosaik.coordination import KV, Delete, Item, Key, LeaseIsAlive, Put
 from mosaik.errors import Offline, OutcomeUnknown, Rejected
 from mosaik.groups.runtime.machine import session_table
 from mosaik.machines.key_value import Transaction
@@ -16,13 +16,13 @@ from tests.coordination.cluster import simulated
 
 def test_kv_reads_what_it_wrote() -> None:
     async def scenario(kv: KV) -> None:
-        assert await kv.put("a", b"1") == 1
-        assert await kv.get("a") == Item("a", b"1", 1)
+        assert await kv.put("a", b"1") == 2
+        assert await kv.get("a") == Item("a", b"1", 2, 0, 2, 1)
         assert not await kv.compare_and_swap("a", None, b"2")
         assert await kv.compare_and_swap("a", b"1", b"2")
-        assert await kv.transaction(when=[RevisionIs("a", 1)], then=[Delete("a")]) is None
-        assert (
-            await kv.transaction(when=[RevisionIs("a", 2)], then=[Delete("a"), Put("b", b"")]) == 4
+        assert not await kv.transaction(when=[Key("a").revision == 2], then=[Delete("a")])
+        assert await kv.transaction(
+            when=[Key("a").revision == 3], then=[Delete("a"), Put("b", b"")]
         )
         assert await kv.compare_and_swap("b", b"", None)
         assert not await kv.delete("b")
@@ -53,9 +53,9 @@ def test_released_lease_deletes_its_keys_and_fails_later_writes() -> None:
         async with await kv.lease(1) as lease:
             await kv.put("a", b"", lease=lease)
             await asyncio.sleep(3)
-            assert await kv.get("a") == Item("a", b"", 1, lease.id)
+            assert await kv.get("a") == Item("a", b"", 2, lease.id, 2, 1)
         assert await kv.get("a") is None
-        assert await kv.transaction(when=[LeaseIsAlive(lease.id)], then=[Put("a", b"")]) is None
+        assert not await kv.transaction(when=[LeaseIsAlive(lease.id)], then=[Put("a", b"")])
         with pytest.raises(Rejected, match="has ended"):
             await kv.put("a", b"", lease=lease)
 
@@ -82,7 +82,7 @@ def test_puts_are_applied_exactly_once_through_leader_crashes() -> None:
                 cluster.run(node, group.transfer_leadership())
             cluster.restart(cluster.leader)
         assert not writer.done()
-    assert revisions == list(range(1, len(revisions) + 1))
+    assert revisions == list(range(2, len(revisions) + 2))
 
 
 def test_execute_without_quorum_says_whether_the_command_may_be_applied() -> None:
@@ -103,4 +103,4 @@ def test_execute_replaces_an_evicted_session(monkeypatch: pytest.MonkeyPatch) ->
     with simulated() as cluster:
         nodes = cluster.followers * 2
         revisions = [cluster.run(node, KV(cluster.group(node)).put("a", b"")) for node in nodes]
-    assert revisions == [1, 2, 3, 4]
+    assert revisions == [2, 3, 4, 5]

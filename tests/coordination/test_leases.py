@@ -14,7 +14,7 @@ from mosaik.coordination import lease as lease_module
 from mosaik.errors import LeaseLost
 from mosaik.groups.runtime.machine import host as host_module
 from mosaik.groups.runtime.machine.host import LeaderClock, MachineHost
-from mosaik.machines.key_value import DeletePrefix, Get, Grant, Put, Renew, Transaction
+from mosaik.machines.key_value import Delete, Get, Grant, Put, Renew, Transaction
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire
 from mosaik.machines.state_machine import Timers
@@ -298,7 +298,7 @@ def test_checkpoints_thin_out_for_long_ttls_and_stop_with_the_last_lease() -> No
         puts = tuple(Put(f"k{number}", b"", ttl=3600) for number in range(100))
         cluster.execute(leader, Transaction((), puts))
         assert entries_in(4) > entries_in(4) > 0
-        cluster.execute(leader, DeletePrefix("k"))
+        cluster.execute(leader, Delete.prefix("k"))
         assert entries_in(3) == 0
 
 

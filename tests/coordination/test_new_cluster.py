@@ -113,7 +113,7 @@ async def test_lease_is_lost_at_first_contact_with_next_cluster_and_is_not_alive
         await asyncio.wait_for(lost, 20)
         with pytest.raises(LeaseLost, match="another cluster"):
             old.check()
-        assert await kv.transaction(when=[LeaseIsAlive(old.id)], then=[Put("k", b"")]) is None
+        assert not await kv.transaction(when=[LeaseIsAlive(old.id)], then=[Put("k", b"")])
         with pytest.raises(Rejected):
             await kv.put("k", b"", lease=old)
         assert not (await group.execute(Renew(old.id))).result

@@ -30,9 +30,8 @@ def resume_at_every_revision(cluster: Cluster) -> None:
     kv, expected = KV(cluster.group(leader)), list[Event[bytes | None]]()
 
     def write(*changes: Put | Delete) -> None:
-        cluster.run(leader, kv.transaction(then=changes))
-        for change in changes:
-            expected.append(Event(len(expected) + 1, change.key, getattr(change, "value", None)))
+        revision = cluster.run(leader, kv.transaction(then=changes)).revision
+        expected.extend(Event(revision, each.key, getattr(each, "value", None)) for each in changes)
 
     follower.crash()
     for _ in range(3):
@@ -44,15 +43,16 @@ def resume_at_every_revision(cluster: Cluster) -> None:
     cluster.restart(follower)
     for _ in range(KEPT):
         cluster.run(follower, KV(cluster.group(follower)).revision())
-        for since in range(len(expected)):
+        for since in range(expected[-1].revision):
             events = KV(cluster.group(follower)).watch(since=since)
-            if since < len(expected) - KEPT:
+            later = [each for each in expected if each.revision > since]
+            if since < expected[-KEPT].revision - 1:
                 try:
                     first = cluster.run(follower, anext(events))
                 except Compacted:
                     continue
                 raise AssertionError(f"violation: a watch after {since} skipped to {first}")
-            assert cluster.run(follower, take(events, len(expected) - since)) == expected[since:]
+            assert cluster.run(follower, take(events, len(later))) == later
         write(Put("d", b""))
     assert follower.core is not None
     assert follower.core.view.pruned_index > 0  # It took no snapshot itself.
@@ -65,12 +65,12 @@ def test_watch_resumed_at_every_revision_sees_everything_or_compacted() -> None:
 
 @pytest.mark.slow
 def test_planted_gap_at_the_compacted_revision_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    after = EventHistory.after
+    after = EventHistory._revisions_after
 
     def skip_one(self: EventHistory, since: int) -> Any:
         return after(self, since + (since == self.compacted - 1))
 
-    monkeypatch.setattr(EventHistory, "after", skip_one)
+    monkeypatch.setattr(EventHistory, "_revisions_after", skip_one)
     with (
         pytest.raises(AssertionError, match="violation"),
         simulated(partial(KeyValue, history_events=KEPT), snapshot_entries=1000) as cluster,
@@ -92,7 +92,7 @@ def test_waiting_watch_continues_through_an_election_and_a_snapshot_install() ->
             if each is not node:
                 cluster.run(each, cluster.group(each).snapshot())
         heal()
-        assert [event.revision for event in cluster.finish(task)] == list(range(1, 41))
+        assert [event.revision for event in cluster.finish(task)] == list(range(2, 42))
 
 
 def test_idle_watch_is_neither_woken_nor_compacted_by_other_keys() -> None:
@@ -104,9 +104,9 @@ def test_idle_watch_is_neither_woken_nor_compacted_by_other_keys() -> None:
             await kv.put("ab", b"")
         assert not any(poll.done() for poll in polls)
         await kv.put("a", b"")
-        assert (await polls[0]).events == (Event(11, "a", b""),)
+        assert (await polls[0]).events == (Event(12, "a", b""),)
         page = await polls[1]
-        assert (page.events, page.revision) == ((), 11)
+        assert (page.events, page.revision) == ((), 12)
 
     with simulated(partial(KeyValue, history_events=4)) as cluster:
         cluster.run(cluster.leader, scenario(cluster.group(cluster.leader)))
@@ -122,7 +122,10 @@ def test_watch_without_since_starts_now_and_hides_lock_events() -> None:
         async with Lock(group, "job"):
             await kv.transaction(then=[Put("a", b""), Put("b", b"")])
         assert (await anext(events)).key == "a"
-        assert (await anext(kv.watch(since=events.revision))).key == "b"
+        resumed = kv.watch(since=events.revision)
+        assert [each.key for each in await take(resumed, 2)] == ["a", "b"]
+        await kv.put("c", b"")
+        assert (await anext(kv.watch(since=resumed.revision))).key == "c"
 
     with simulated() as cluster:
         cluster.run(cluster.leader, scenario(cluster.group(cluster.leader)))
@@ -139,7 +142,7 @@ def test_watch_without_quorum_raises_and_continues_afterwards(on_leader: bool) -
         assert cluster.now - start < 3.1
         cluster.run(writer, KV(cluster.group(writer)).put("a", b"1"))
         heal()
-        assert cluster.run(node, anext(events)) == Event(1, "a", b"1")
+        assert cluster.run(node, anext(events)) == Event(2, "a", b"1")
 
 
 def test_revision_ahead_of_the_member_waits_but_ahead_of_the_group_is_compacted() -> None:
@@ -149,12 +152,12 @@ def test_revision_ahead_of_the_member_waits_but_ahead_of_the_group_is_compacted(
         for key in "ab":
             cluster.run(leader, KV(cluster.group(leader)).put(key, b""))
         kv = KV(cluster.group(node))
-        task = cluster.start(node, anext(kv.watch(since=1)))
+        task = cluster.start(node, anext(kv.watch(since=2)))
         cluster.run_for(0.1)
         heal()
         assert cluster.finish(task).key == "b"
-        with pytest.raises(Compacted, match="ends at revision 2"):
-            cluster.run(node, anext(kv.watch(since=3)))
+        with pytest.raises(Compacted, match="ends at revision 3"):
+            cluster.run(node, anext(kv.watch(since=4)))
 
 
 def test_waiting_watch_fails_when_the_group_closes() -> None:

@@ -17,20 +17,19 @@ from mosaik.machines import ApplyContext, KeyValue
 from mosaik.machines.events import EventHistory, EventRequest
 from mosaik.machines.key_value import (
     Acquire,
+    Compare,
     Delete,
-    DeletePrefix,
     Get,
-    GetPage,
     Grant,
     Item,
     Put,
+    Range,
     Renew,
     Revoke,
     Transaction,
-    ValueIs,
 )
 from mosaik.machines.key_value.requests import Checkpoint, Withdraw
-from mosaik.machines.key_value.store import SortedItems
+from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.primitives.encoding.codec import Codec
 
 KEYS = st.sampled_from(["a", "a/", "a/1", "a/2", "b", "é"])
@@ -42,11 +41,13 @@ CHANGES = (
     | st.builds(Put, KEYS, VALUES, lease=LEASES)
     | st.builds(Delete, KEYS)
 )
-CONDITIONS = st.lists(st.builds(ValueIs, KEYS, st.none() | VALUES), max_size=1).map(tuple)
+CONDITIONS = st.lists(
+    st.builds(Compare, KEYS, st.just("value"), st.just("=="), VALUES), max_size=1
+).map(tuple)
 COMMANDS = (
     CHANGES
     | st.builds(Transaction, CONDITIONS, st.lists(CHANGES, max_size=3).map(tuple))
-    | st.builds(DeletePrefix, KEYS)
+    | st.builds(Delete.prefix, KEYS)
     | st.just(Grant(5))
     | st.just(Acquire("lock", 5))
     | st.builds(Renew, LEASES)
@@ -71,12 +72,12 @@ class Model:
         self.last_lease = 0
 
     def apply(self, command: Any) -> None:
-        if isinstance(command, Put | Delete):
+        if isinstance(command, Put | Delete) and not getattr(command, "end", ""):
             command = Transaction((), (command,))
         if isinstance(command, Transaction):
             self.transact(command)
-        elif isinstance(command, DeletePrefix):
-            self.items = {k: v for k, v in self.items.items() if not k.startswith(command.prefix)}
+        elif isinstance(command, Delete):
+            self.items = {k: v for k, v in self.items.items() if not k.startswith(command.key)}
         elif isinstance(command, Grant | Acquire):
             self.last_lease += 1
             self.leases.add(self.last_lease)
@@ -85,7 +86,7 @@ class Model:
             self.items = {k: v for k, v in self.items.items() if v[1] != command.lease}
 
     def transact(self, command: Any) -> None:
-        if any(self.items.get(each.key, [None])[0] != each.value for each in command.when):
+        if any(self.items.get(each.key, [None])[0] != each.operand for each in command.when):
             return
         if any(getattr(each, "lease", 0) not in {0, *self.leases} for each in command.then):
             return
@@ -110,7 +111,7 @@ def test_store_matches_a_model_its_events_and_a_restored_replica(commands: list[
                 apply(each, command, index)
         assert list(replica.snapshot()) == list(machine.snapshot())
         replica.restore(machine.snapshot())
-    items = query(machine, GetPage()).items
+    items = query(machine, Range.prefix("")).items
     assert [(item.key, (item.value, item.lease)) for item in items] == sorted(model.items.items())
     newest = {event.key: event for event in machine._store.history.read(EventRequest(), 0).events}
     assert {item.key: (item.value, item.revision) for item in items} == {
@@ -130,17 +131,21 @@ def test_sorted_items_match_a_dict_while_segments_split_and_empty() -> None:
     rng, items, model = random.Random(1), SortedItems(), dict[str, Item]()
     for put_rate in (0.9, 0.0, 0.5):
         snapshot, before = items.snapshot(), sorted(model)
-        for revision in range(6000):
+        for revision in range(3000):
             key = str(rng.randrange(800))
             assert items.get(key) == model.get(key)
-            old = model.pop(key, None)
             if rng.random() < put_rate:
-                model[key] = Item(key, b"", revision)
-                assert items.put(model[key]) == old
+                old = model.get(key)
+                created, version = (old.create_revision, old.version) if old else (revision, 0)
+                model[key] = Item(key, b"", revision, 0, created, version + 1)
+                assert items.put(key, b"", revision, 0) == old
             else:
-                assert items.pop(key) == old
+                end = key + "\0" if revision % 1000 else max(key, str(rng.randrange(800)))
+                gone = [model.pop(each) for each in sorted(model) if key <= each < end]
+                assert items.count(key, end) == len(gone)
+                assert items.remove(key, end) == gone
         assert [item.key for item in snapshot] == before
-        assert list(items.starting_at("3")) == [model[key] for key in sorted(model) if key >= "3"]
+        assert list(items.scan("3", "z")) == [model[key] for key in sorted(model) if key >= "3"]
         assert len(items) == len(model)
 
 
@@ -169,29 +174,29 @@ def test_page_ends_at_the_limit_the_size_or_the_prefix() -> None:
     for key in ("a", "b", "b/1", "b/2", "c"):
         apply(machine, Put(key, bytes(300_000 if key == "b/1" else 1)))
 
-    def read(request: GetPage) -> tuple[list[str], bool]:
+    def read(request: Range) -> tuple[list[str], bool]:
         page = query(machine, request)
         return [item.key for item in page.items], page.more
 
-    assert read(GetPage("b", limit=1)) == (["b"], True)
-    assert read(GetPage("b", after="a")) == (["b", "b/1"], True)
-    assert read(GetPage("b", after="b")) == (["b/1"], True)
-    assert read(GetPage("b", after="b/1", limit=1)) == (["b/2"], False)
+    assert read(Range.prefix("b", limit=1)) == (["b"], True)
+    assert read(Range.prefix("b")) == (["b", "b/1"], True)
+    assert read(Range.prefix("b", keys_only=True)) == (["b", "b/1", "b/2"], False)
+    assert read(Range("b/2", "c", limit=1)) == (["b/2"], False)
 
 
 @pytest.mark.parametrize(
     ("create", "error", "message"),
     [
         (lambda: Put("é" * 2049, b""), FrameTooLarge, "4,098 bytes; the limit is 4,096"),
-        (lambda: Put("a", bytes(2**20 + 1)), FrameTooLarge, "the limit is 1,048,576"),
-        (lambda: Transaction(cast("Any", (Delete("a"),)), ()), ConfigError, "pass Put and Delete"),
+        (lambda: Put("a", bytes(2**21)), FrameTooLarge, "the limit is 1,572,864"),
+        (lambda: Transaction(cast("Any", (Delete("a"),)), ()), ConfigError, "takes conditions"),
         (lambda: Transaction((), (Delete("a"),) * 129), FrameTooLarge, "the limit is 128"),
         (lambda: Transaction((), (Put("a", bytes(2**20)),) * 4), FrameTooLarge, "4,194,304"),
         (lambda: Put("", b""), ConfigError, "empty"),
-        (lambda: Get("a\0"), ConfigError, "NUL"),
+        (lambda: Get("\U0010ff00"), ConfigError, "reserved"),
         (lambda: Put("a", b"", ttl=1, lease=1), ConfigError, "only one"),
         (lambda: Grant(float("nan")), ConfigError, "ttl must be from 0.1"),
-        (lambda: GetPage(limit=1001), ConfigError, "1 to 1,000"),
+        (lambda: Range("a", limit=-1), ConfigError, "0 or more"),
         (lambda: EventRequest(wait=61), ConfigError, "0 to 60"),
     ],
 )
@@ -203,28 +208,21 @@ def test_invalid_request_is_refused_with_its_limit(
 
 
 def test_oversized_command_from_a_peer_is_not_decoded() -> None:
-    encoded = Codec[Any](Any).encode({"type": "Put", "key": "k" * 5000, "value": b""})
+    encoded = Codec[Any](Any).encode(["Put", "k" * 5000, b""])
     with pytest.raises(CodecError, match="the limit is 4,096"):
         Codec[Any](KeyValue().command_type).decode(encoded)
 
 
-def test_transaction_that_overfills_a_lease_changes_nothing() -> None:
-    machine = KeyValue()
-    lease = apply(machine, Grant(5))
-    for number in range(1000):
-        apply(machine, Put(str(number), b"", lease=lease))
-    with pytest.raises(Rejected, match="limit of 1,000 keys"):
-        apply(machine, Transaction((), (Put("a", b""), Put("b", b"", lease=lease))))
-    assert apply(machine, Put("0", b"again", lease=lease)) == 1001
-
-
-def test_history_drops_events_by_size_but_keeps_the_newest() -> None:
+def test_history_drops_a_revision_when_the_later_ones_reach_the_limit() -> None:
     history = EventHistory(max_bytes=10)
     for value in (b"1234", b"1234", b"1234"):
         history.append("k", value)
     assert history.compacted == 1
     history.append("k", bytes(100))
+    history.append("k", b"1234")
     assert history.compacted == 3
+    history.append("k", b"1234")
+    assert history.compacted == 4
 
 
 def test_default_history_follows_the_state_and_is_restored_as_it_is() -> None:
@@ -233,11 +231,11 @@ def test_default_history_follows_the_state_and_is_restored_as_it_is() -> None:
     def kept(each: KeyValue) -> int:
         return each._store.history.revision - each._store.history.compacted
 
-    for keys, events in [(1, 4), (8, 8), (20, 16)]:
+    for keys, events in [(1, 3), (8, 5), (20, 15)]:
         for number in range(20):
             apply(machine, Put(chr(65 + number % keys), value))
         assert kept(machine) == events
-    apply(machine, DeletePrefix(""))
+    apply(machine, Delete.prefix(""))
     apply(machine, Put("H", value[:500_000]))
     for key in "ABCDEFGB":
         apply(machine, Put(key, value))

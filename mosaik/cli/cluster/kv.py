@@ -16,7 +16,8 @@ from mosaik.cli.output import format_table, print_lines, print_result, print_war
 from mosaik.client import Client
 from mosaik.coordination import KV
 from mosaik.errors import QueryOffline
-from mosaik.machines.key_value.requests import MAX_VALUE_BYTES, GetClaimants
+from mosaik.machines.key_value.limits import MAX_VALUE_BYTES
+from mosaik.machines.key_value.requests import GetClaimants
 
 _prefix_option: Final = click.option(
     "--prefix", is_flag=True, help="Match all keys that start with KEY."

@@ -26,6 +26,9 @@ renewed, used or revoked. It keeps its keys and its place in a queue until its t
 holder that has not reached the new cluster still trusts it. That holder may have renewed it after the
 backup, so its TTL starts again.
 
+A client may choose an id, but never one that the store has generated, even if that lease has ended.
+The holder of a generated id can therefore not renew, use or revoke a lease that is not its own.
+
 A lock is a queue of leases, and the first one holds it. Each grant is an event whose revision is
 the fencing token. The event's key names the lease, so a handoff wakes only the next waiter.
 """
@@ -40,21 +43,24 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from mosaik.machines.events import INTERNAL, MAX_PAGE_BYTES, EventHistory
-from mosaik.machines.key_value.requests import (
-    MAX_PAGE_ITEMS,
-    Acquire,
-    Checkpoint,
+from mosaik.machines.events import INTERNAL, MAX_PAGE_BYTES, Event, EventHistory
+from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
+from mosaik.machines.key_value.requests import Acquire, Checkpoint, Expire
+from mosaik.machines.key_value.results import (
     Claim,
     Claimants,
-    Expire,
     Holder,
+    KeyValueRejected,
+    LeaseIds,
     LeaseRecord,
     LockState,
 )
-from mosaik.machines.state_machine import Timers
+from mosaik.machines.state_machine import ApplyContext, Timers
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
+
+#: About the bytes of memory that a lease takes besides its strings.
+_LEASE_OVERHEAD: Final = 400
 
 
 def lock_prefix(name: str) -> str:
@@ -67,25 +73,29 @@ def grant_key(name: str, lease: int) -> str:
     return f"{lock_prefix(name)}{lease}"
 
 
+def _size_of(record: LeaseRecord) -> int:
+    return _LEASE_OVERHEAD + len(record.lock) + len(record.value) + len(record.owner)
+
+
 class LeaseTable:
     """The leases of a store, and the queues of its locks. Each change of a holder goes to `history`.
 
-    `records` is in the order of the ids, and `timers` has one timer per lease, with its id. `last_id` is the
-    newest id ever granted. Ids up to `inherited` belong to earlier clusters.
+    `records` is in the order of the grants, and `timers` has one timer per lease, with its id. All generated
+    ids are from `first_id` to `last_id`. `size` is the bytes that count towards the quota.
     """
 
     def __init__(self, history: EventHistory) -> None:
         self._history: Final = history
         self.records: Final[dict[int, LeaseRecord]] = {}
         self.by_nonce: Final[dict[int, int]] = {}
-        self.last_id = self.inherited = 0
+        self.first_id = self.last_id = self.size = 0
         self.timers: Final = Timers(self._expiry, Checkpoint, self._elapsed)
         #: The leases whose `since` is None.
         self._uncounted: set[int] = set()
         self._queues: Final[dict[str, OrderedDict[int, None]]] = {}
 
     def clear(self) -> None:
-        self.last_id = self.inherited = 0
+        self.first_id = self.last_id = self.size = 0
         self.records.clear()
         self.by_nonce.clear()
         self.timers.clear()
@@ -96,9 +106,8 @@ class LeaseTable:
         """Inherit all leases. The arguments are those of the cluster's first entry."""
         # With 48 bits, ids stay exact as JSON numbers.
         self.last_id += int.from_bytes(Digest(f"{time_ms}/{checksum}")[:6])
-        self.inherited = self.last_id
         for record in self.records.values():
-            self._start(replace(record, since=None))
+            self._start(replace(record, since=None, renewed_ms=time_ms, is_inherited=True))
 
     def _start(self, record: LeaseRecord) -> None:
         self.records[record.id] = record
@@ -107,30 +116,43 @@ class LeaseTable:
         self.timers.start(record.id, record.ttl)
 
     def add(self, record: LeaseRecord) -> None:
-        """Add a lease with a higher id than all others, and start its timer."""
+        """Add a lease and start its timer."""
+        self.size += _size_of(record)
         self._start(record)
         if record.nonce:
             self.by_nonce[record.nonce] = record.id
         if record.lock:
             self._queues.setdefault(record.lock, OrderedDict())[record.id] = None
 
-    def grant(self, ttl: float, at: Cursor, **fields: Any) -> int:
+    def grant(self, ttl: float, at: ApplyContext, id: int = 0, **fields: Any) -> int:
         """Create a lease in the entry ``at``, with further fields of its record. Return its id."""
-        self.last_id += 1
-        self.add(LeaseRecord(self.last_id, float(ttl), int(at.index), **fields))
-        return self.last_id
+        if not id:
+            self.last_id += 1
+            while self.last_id in self.records:
+                self.last_id += 1
+            id, self.first_id = self.last_id, self.first_id or self.last_id
+        elif id in self.records or 0 < self.first_id <= id <= self.last_id:
+            raise KeyValueRejected("lease_exists", f"the lease id {id} is taken; choose another")
+        self.add(LeaseRecord(id, float(ttl), int(at.cursor.index), at.time_ms, **fields))
+        return id
 
     def is_alive(self, id: int) -> bool:
         """Return True if a lease that this cluster granted to a client has not ended."""
         record = self.records.get(id)
-        return record is not None and not record.is_private and id > self.inherited
+        return record is not None and not record.is_private and not record.is_inherited
 
-    def renew(self, id: int, at: Cursor) -> bool:
-        """Restart a lease's TTL in the entry ``at``. Return False if the lease has ended."""
+    def renew(self, id: int, at: ApplyContext) -> float:
+        """Restart a lease's TTL in the entry ``at``, and return it. Return 0 if the lease has ended."""
         if not self.is_alive(id):
-            return False
-        self._start(replace(self.records[id], renewed=int(at.index), since=None))
-        return True
+            return 0.0
+        record, index = self.records[id], int(at.cursor.index)
+        self._start(replace(record, renewed=index, renewed_ms=at.time_ms, since=None))
+        return record.ttl
+
+    def ids(self, after: int | None) -> LeaseIds:
+        later = self.records if after is None else (id for id in self.records if id > after)
+        ids = nsmallest(MAX_PAGE_ITEMS + 1, later)
+        return LeaseIds(tuple(ids[:MAX_PAGE_ITEMS]), len(ids) > MAX_PAGE_ITEMS)
 
     def checkpoint(self, checkpoint: Checkpoint, at: Cursor) -> bool:
         """Apply a checkpoint in the entry ``at``. Return False if it is void."""
@@ -158,6 +180,7 @@ class LeaseTable:
     def remove(self, id: int) -> None:
         """End a lease. If it holds a lock, grant that to the next waiter."""
         record = self.records.pop(id)
+        self.size -= _size_of(record)
         self.timers.cancel(id)
         self._uncounted.discard(id)
         self.by_nonce.pop(record.nonce, None)
@@ -167,32 +190,41 @@ class LeaseTable:
         del queue[id]
         if not queue:
             del self._queues[record.lock]
-            self._history.append(lock_prefix(record.lock), None)
+            self._announce(lock_prefix(record.lock), None)
         elif record.token:
             self._grant_lock(next(iter(queue)))
 
-    def acquire(self, request: Acquire, at: Cursor) -> Claim | None:
+    def acquire(self, request: Acquire, at: ApplyContext) -> Claim | None:
         if request.nonce in self.by_nonce:
             return self.claim(self.by_nonce[request.nonce])
         is_free = request.name not in self._queues
         if not is_free and not request.wait:
             return None
-        fields = {"value": request.value, "owner": request.owner, "nonce": request.nonce}
+        fields: dict[str, Any] = {
+            "value": request.value,
+            "owner": request.owner,
+            "nonce": request.nonce,
+        }
         id = self.grant(request.ttl, at, lock=request.name, **fields)
         if is_free:
             self._grant_lock(id)
         return self.claim(id)
 
+    def _announce(self, key: str, value: bytes | None) -> int:
+        revision = self._history.revision + 1
+        self._history.pending.append(Event(revision, key, value))
+        return revision
+
     def _grant_lock(self, id: int) -> None:
         record = self.records[id]
-        token = self._history.append(grant_key(record.lock, id), record.value)
+        token = self._announce(grant_key(record.lock, id), record.value)
         self.records[id] = replace(record, token=token)
 
     def claim(self, id: int) -> Claim | None:
         """Return a lease's claim, or None unless the lease is alive."""
         if not self.is_alive(id):
             return None
-        return Claim(id, self.records[id].token, self._history.revision)
+        return Claim(id, self.records[id].token, self._history.revision_so_far)
 
     def lock_state(self, name: str) -> LockState:
         queue = self._queues.get(name)

@@ -3,42 +3,46 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any, Final, assert_never
 
-from mosaik.errors import Rejected
-from mosaik.machines.events import MIN_HISTORY_BYTES, EventHistory
+from mosaik.machines.events import MIN_HISTORY_BYTES, EventHistory, Item
+from mosaik.machines.key_value.ranges import Page, Range
 from mosaik.machines.key_value.requests import (
-    MAX_KEYS_PER_COMMAND,
     Acquire,
     Checkpoint,
-    Claim,
-    Claimants,
-    Condition,
+    Compact,
     Delete,
-    DeletePrefix,
     Expire,
     Get,
     GetClaim,
     GetClaimants,
+    GetLease,
+    GetLeases,
     GetLock,
-    GetPage,
     GetRevision,
+    GetUsage,
     Grant,
-    Item,
     KeyValueCommand,
     KeyValueQuery,
-    LeaseIsAlive,
-    LockState,
-    Page,
     Put,
     Renew,
-    RevisionIs,
     Revoke,
+    SetQuota,
     Transaction,
     Withdraw,
 )
+from mosaik.machines.key_value.results import (
+    Claim,
+    Claimants,
+    LeaseIds,
+    LeaseInfo,
+    LockState,
+    Outcome,
+    Usage,
+)
 from mosaik.machines.key_value.store import Store
+from mosaik.machines.key_value.transactions import apply_put, apply_transaction, check_put
 from mosaik.machines.state_machine import (
     ApplyContext,
     Hasher,
@@ -47,22 +51,38 @@ from mosaik.machines.state_machine import (
     has_complete_snapshots,
 )
 from mosaik.primitives.ids import Digest
-from mosaik.primitives.position import Cursor
 
-KeyValueResult = int | bool | Item | Page | Claim | Claimants | LockState | None
+_LeaseResult = LeaseInfo | LeaseIds | Claim | Claimants | LockState
+KeyValueResult = int | float | bool | Item | Page | Outcome | Usage | _LeaseResult | None
 
 _HISTORY_BYTES: Final = (MIN_HISTORY_BYTES, 16 << 20)
+
+
+class _Clock:
+    """The source of the log time for queries. It is no part of the replicated state."""
+
+    _context: Callable[[], ApplyContext] | None = None
+
+    def connect(self, context: Callable[[], ApplyContext]) -> None:
+        self._context = context
+
+    def time_ms(self) -> int:
+        return 0 if self._context is None else self._context().time_ms
+
+    def __getstate__(self) -> None:
+        return None
 
 
 class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
     """A store of ``str`` keys and ``bytes`` values, with revisions, transactions, leases and locks.
 
-    Use it through the handles in `mosaik.coordination`. Every put, every delete and every change of
-    a lock's holder takes the next revision, and is an event that can be watched.
+    Use it through the handles in `mosaik.coordination`. It has etcd's data model: an empty store is at
+    revision 1, and each command that changes keys takes the next revision. So does each change of a
+    lock's holder.
 
     Args:
-        history_events: The most events to keep for watchers.
-        history_bytes: The most bytes of their keys and values to keep. By default, as many as the
+        history_events: The events to keep for watchers and for reads at an old revision.
+        history_bytes: The bytes of their keys and values to keep. By default, as many as the
             store holds, but between 4 and 16 MiB. Both limits are part of the signature, so all
             members and clients must pass the same values.
     """
@@ -72,6 +92,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         self._store: Final = Store(
             EventHistory(history_events, most, min_bytes=least, has_internal_keys=True)
         )
+        self._clock: Final = _Clock()
 
     @property
     def command_type(self) -> Any:
@@ -87,12 +108,21 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
 
     def _mosaik_internals(self) -> Internals:
         inherited, store = super()._mosaik_internals(), self._store
-        return inherited._replace(event_history=store.history, leader_timers=store.leases.timers)
+        return inherited._replace(
+            event_history=store.history,
+            leader_timers=store.leases.timers,
+            set_query_context=self._clock.connect,
+        )
 
     @property
     def lease_count(self) -> int:
         """The number of leases, for monitoring."""
         return len(self._store.leases.records)
+
+    @property
+    def usage(self) -> Usage:
+        """The size and the quota of this replica, for monitoring."""
+        return self._store.usage()
 
     def signature(self) -> Digest:
         history = self._store.history
@@ -100,27 +130,45 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         return Digest(f"mosaik.machines.KeyValue/{limits}")
 
     def apply(self, command: KeyValueCommand, context: ApplyContext) -> KeyValueResult:
-        if isinstance(command, Put) and command.ttl is None and not command.lease:
-            return self._store.put(command.key, command.value, 0)  # The usual case needs no check.
+        store = self._store
+        if (  # The usual case needs no check.
+            type(command) is Put
+            and not (command.ttl or command.lease or command.keep_value or command.keep_lease)
+            and not (store.quota and store.is_full)
+        ):
+            store.put(command.key, command.value, 0, is_alone=True)
+            return store.history.revision
+        result = self._apply(command, context)
+        store.history.commit()
+        return result
+
+    def _apply(self, command: KeyValueCommand, context: ApplyContext) -> KeyValueResult:
         store, at = self._store, context.cursor
         match command:
             case Put():
-                return self._change([command], at)
+                check_put(store, command)
+                apply_put(store, command, context)
+                return store.history.revision_so_far
             case Delete():
-                return store.delete(command.key)
-            case DeletePrefix():
-                return store.delete_prefix(command.prefix, MAX_KEYS_PER_COMMAND)
+                return store.delete(command.key, command.end)
             case Transaction():
-                holds = all(map(self._holds, command.when))
-                return self._change(command.then, at) if holds else None
+                return apply_transaction(store, command, context)
+            case Compact():
+                return store.compact(command.revision)
+            case SetQuota():
+                store.quota = command.max_bytes
+                return None
             case Grant():
-                return store.leases.grant(command.ttl, at)
+                store.require_room()
+                return store.leases.grant(command.ttl, context, command.id)
             case Renew():
-                return store.leases.renew(command.lease, at)
+                return store.leases.renew(command.lease, context)
             case Checkpoint():
                 return store.leases.checkpoint(command, at)
             case Acquire():
-                return store.leases.acquire(command, at)
+                if command.nonce not in store.leases.by_nonce:
+                    store.require_room()
+                return store.leases.acquire(command, context)
             case Withdraw():
                 return store.revoke(store.leases.by_nonce.get(command.nonce, 0))
             case Revoke():
@@ -135,50 +183,19 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         super().on_new_cluster(context, origin)
         self._store.leases.start_cluster(context.time_ms, context.checksum)
 
-    def _holds(self, condition: Condition) -> bool:
-        if isinstance(condition, LeaseIsAlive):
-            return self._store.leases.is_alive(condition.lease)
-        item = self._store.items.get(condition.key)
-        if isinstance(condition, RevisionIs):
-            return condition.revision == (0 if item is None else item.revision)
-        return condition.value == (None if item is None else item.value)
-
-    def _change(self, changes: Sequence[Put | Delete], at: Cursor) -> int:
-        """Make all the changes or none, and return the store's revision."""
-        store = self._store
-        self._check_leases(changes)
-        for change in changes:
-            if isinstance(change, Delete):
-                store.delete(change.key)
-            elif change.ttl is None:
-                store.put(change.key, change.value, change.lease)
-            else:
-                lease = store.leases.grant(change.ttl, at, is_private=True)
-                store.put(change.key, change.value, lease)
-        return store.history.revision
-
-    def _check_leases(self, changes: Sequence[Put | Delete]) -> None:
-        """Raise `Rejected` unless every lease is alive and has room for its new keys."""
-        added: dict[int, list[str]] = {}
-        for change in changes:
-            if isinstance(change, Put) and change.lease:
-                added.setdefault(change.lease, []).append(change.key)
-        for lease, keys in added.items():
-            if not self._store.leases.is_alive(lease):
-                raise Rejected(f"lease {lease} has ended, so {keys[0]!r} cannot be attached to it")
-            if len({*self._store.keys_of(lease), *keys}) > MAX_KEYS_PER_COMMAND:
-                raise Rejected(
-                    f"lease {lease} would exceed the limit of {MAX_KEYS_PER_COMMAND:,} keys; "
-                    "use several leases"
-                )
-
     def query(self, query: KeyValueQuery) -> KeyValueResult:
         store = self._store
         match query:
             case Get():
                 return store.items.get(query.key)
-            case GetPage():
-                return store.page(query.prefix, query.after, query.limit)
+            case Range():
+                return store.read(query)
+            case GetUsage():
+                return store.usage()
+            case GetLease():
+                return store.lease_info(query.lease, query.after, self._clock.time_ms())
+            case GetLeases():
+                return store.leases.ids(query.after)
             case GetRevision():
                 return store.history.revision
             case GetClaim():
@@ -203,4 +220,4 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
 
     @property
     def supports_snapshots(self) -> bool:
-        return has_complete_snapshots(self, KeyValue, ("_store",))
+        return has_complete_snapshots(self, KeyValue, ("_store", "_clock"))

@@ -1,181 +1,211 @@
-"""The keys of a `KeyValue` machine, and their attachment to leases.
+"""The keys of a `KeyValue` machine: their changes, their leases and their past.
 
-`SortedItems` is an ordered map of which a snapshot takes under a millisecond per million keys. The key space
-is divided into ranges, each with a small dict that is sorted only for a scan. A snapshot shares these dicts,
-and a later write copies the one that it changes. With a million keys, a single dict or a `sortedcontainers`
-list stalls the event loop for over 50 ms when it is copied.
+Only the current item of each key is stored. Every event holds the item that it replaced, so a read at an
+old revision undoes the later events. That keeps a put cheap, and the history's limits also bound the past.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Iterator
-from itertools import chain, islice, takewhile
+from heapq import merge, nsmallest
+from itertools import chain
 from typing import Final
 
-from mosaik.machines.events import MAX_PAGE_BYTES, EventHistory
+from msgspec.structs import replace
+
+from mosaik.machines.events import INTERNAL, MAX_PAGE_BYTES, Event, EventHistory, Item
+from mosaik.machines.key_value.keys import bounds_of, sort_key
 from mosaik.machines.key_value.leases import LeaseTable
-from mosaik.machines.key_value.requests import Item, LeaseRecord, Page
+from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
+from mosaik.machines.key_value.ranges import Page, Range, without_values
+from mosaik.machines.key_value.results import KeyValueRejected, LeaseInfo, LeaseRecord, Usage
+from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records, require_end
 from mosaik.primitives.encoding.codec import Codec
 
-#: A snapshot starts with the last lease id, the last inherited one, the clock of the leases, and the
-#: numbers of leases and items.
-_Header = tuple[int, int, float, int, int]
+#: A snapshot starts with the first and last lease id, the clock of the leases, the quota, the last
+#: compaction, and the numbers of leases and items.
+_Header = tuple[int, int, float, int, int, int, int]
 _header_codec: Final[Codec[_Header]] = Codec(_Header)
 
-#: A larger segment is split in half.
-_MAX_SEGMENT: Final = 256
-
-
-class SortedItems:
-    """Items in the order of their keys."""
-
-    def __init__(self) -> None:
-        self._segments: Final[list[dict[str, Item]]] = [{}]
-        #: The lowest key that belongs in each segment. Only the first segment may be empty.
-        self._bounds: Final = [""]
-        #: The bounds of the segments that no snapshot shares.
-        self._private: Final[set[str]] = set()
-        self._count = 0
-
-    def __len__(self) -> int:
-        return self._count
-
-    def _writable(self, number: int) -> dict[str, Item]:
-        if self._bounds[number] not in self._private:
-            self._private.add(self._bounds[number])
-            self._segments[number] = self._segments[number].copy()
-        return self._segments[number]
-
-    def get(self, key: str) -> Item | None:
-        return self._segments[bisect_right(self._bounds, key) - 1].get(key)
-
-    def put(self, item: Item) -> Item | None:
-        """Store an item, and return the one that it replaces."""
-        key = item.key
-        number = bisect_right(self._bounds, key) - 1
-        is_private = self._bounds[number] in self._private
-        segment = self._segments[number] if is_private else self._writable(number)
-        old = segment.get(key)
-        segment[key] = item
-        if old is not None:
-            return old
-        self._count += 1
-        if len(segment) > _MAX_SEGMENT:
-            upper = sorted(segment)[_MAX_SEGMENT // 2 :]
-            self._segments.insert(
-                number + 1, dict(zip(upper, map(segment.pop, upper), strict=True))
-            )
-            self._bounds.insert(number + 1, upper[0])
-        return None
-
-    def pop(self, key: str) -> Item | None:
-        """Remove a key, and return its item if it existed."""
-        number = bisect_right(self._bounds, key) - 1
-        segment = self._writable(number)
-        old = segment.pop(key, None)
-        self._count -= old is not None
-        if number and not segment:
-            del self._segments[number]
-            self._private.remove(self._bounds.pop(number))
-        return old
-
-    def starting_at(self, lowest: str) -> Iterator[Item]:
-        """Yield the items whose keys are not lower than ``lowest``. Do not write meanwhile."""
-        for number in range(bisect_right(self._bounds, lowest) - 1, len(self._segments)):
-            segment = self._segments[number]
-            yield from (segment[key] for key in sorted(segment) if key >= lowest)
-
-    def snapshot(self) -> Iterator[Item]:
-        """Return an iterator over the current items, which later writes do not affect."""
-        self._private.clear()
-        return (segment[key] for segment in drain(self._segments.copy()) for key in sorted(segment))
-
-    def clear(self) -> None:
-        """Remove all items, in small steps so that other threads can run meanwhile."""
-        while len(self._segments) > 1:
-            del self._segments[-1], self._bounds[-1]
-        self._segments[0], self._count = {}, 0
-        self._private.clear()
+#: About the bytes of memory that an item takes besides its key and value.
+_ITEM_OVERHEAD: Final = 200
 
 
 class Store:
-    """Items in the order of their keys. Every change is an event, and the history has the revision."""
+    """Items in the order of their keys. Every change is an event, and the history has the revision.
+
+    `quota` and `compacted` are those of `Usage`.
+    """
 
     def __init__(self, history: EventHistory) -> None:
         self.history: Final = history
         self.leases: Final = LeaseTable(history)
         self.items: Final = SortedItems()
-        #: The keys of each lease that has any. A tuple takes a fifth of the memory of a set.
-        self._attached: Final[dict[int, tuple[str, ...]]] = {}
+        #: The keys of each lease that has any.
+        self._attached: Final[dict[int, set[str]]] = {}
+        self.clear()
 
     def clear(self) -> None:
         self.items.clear()
         self._attached.clear()
         self.leases.clear()
-        self.history.clear()
+        self.history.clear(revision=1)
         self.history.state_bytes = 0
+        self.quota, self.compacted = 0, -1
 
-    def _scan(self, prefix: str, after: str = "") -> Iterator[Item]:
-        items = self.items.starting_at(max(prefix, after + "\0"))  # The lowest greater string.
-        return takewhile(lambda item: item.key.startswith(prefix), items)
+    # -- size ---------------------------------------------------------------------------------------
 
-    def page(self, prefix: str, after: str, limit: int) -> Page:
-        """Return the first items with a prefix whose keys are greater than ``after``."""
+    @property
+    def size(self) -> int:
+        return self.history.state_bytes + _ITEM_OVERHEAD * len(self.items) + self.leases.size
+
+    @property
+    def is_full(self) -> bool:
+        return 0 < self.quota <= self.size
+
+    def require_room(self) -> None:
+        """Raise `KeyValueRejected` if the store must not grow."""
+        if self.is_full:
+            raise KeyValueRejected(
+                "quota",
+                f"the store has {self.size:,} bytes and its quota is {self.quota:,}, so it cannot "
+                "grow. Delete keys, or raise the quota with `mosaik kv quota`",
+            )
+
+    def usage(self) -> Usage:
+        revision, oldest = self.history.revision, self.history.compacted + 1
+        return Usage(revision, len(self.items), self.size, self.quota, self.compacted, oldest)
+
+    # -- reads --------------------------------------------------------------------------------------
+
+    def check_revision(self, revision: int, lowest: int = 0) -> None:
+        """Raise `KeyValueRejected` unless a revision is from ``lowest``, or the oldest readable, on."""
+        newest = self.history.revision
+        if revision > newest:
+            message = f"revision {revision} is in the future; the store is at revision {newest}"
+            raise KeyValueRejected("future_revision", message)
+        if revision < (lowest := lowest or max(self.compacted, self.history.compacted)):
+            message = f"revision {revision} has been compacted; use revision {lowest} or later"
+            raise KeyValueRejected("compacted", message)
+
+    def compact(self, revision: int) -> int:
+        """Keep the state at a revision and the events from it on. Return the store's revision."""
+        if revision != 0 or self.compacted >= 0:
+            self.check_revision(revision, max(self.compacted, 0) + 1)
+        self.compacted = revision
+        self.history.drop_before(revision)
+        return self.history.revision
+
+    def pin(self, request: Range) -> Range:
+        """Return a request that reads later what this one reads now."""
+        if request.revision:
+            return request
+        return replace(request, revision=self.history.revision, skip=len(self.history.pending))
+
+    def _scan(self, request: Range) -> tuple[Iterator[Item], int]:
+        """Return the items of a range in order, at least one more than a page, and their number."""
+        low, high = bounds_of(request.key, request.end)
+        items, count = self.items.scan(low, high), self.items.count(low, high)
+        if not request.revision:
+            return items, count
+        self.check_revision(request.revision)
+        self.check_revision(request.revision + bool(request.skip))
+        #: The item that each key had before its first later change.
+        past: dict[str, Item | None] = {}
+        for event in self.history.after(request.revision, request.skip):
+            place = key if (key := event.key).isascii() else sort_key(key)
+            if low <= place < high and key[0] != INTERNAL:
+                past.setdefault(place, event.previous)
+                count += (event.value is None) - (event.previous is None)
+        first = nsmallest(MAX_PAGE_ITEMS + 1, filter(past.get, past))
+        restored = filter(None, map(past.get, first))
+        unchanged = (item for item in items if sort_key(item.key) not in past)
+        return merge(restored, unchanged, key=lambda item: sort_key(item.key)), count
+
+    def read(self, request: Range) -> Page:
+        """Return one step of a read; see `mosaik.machines.key_value.ranges`."""
+        items, count = self._scan(request)
+        revision, limit = self.history.revision_so_far, request.limit
+        if request.count_only:
+            return Page((), revision, count=count)
+        needs_values = not request.keys_only or request.sort_by == "value"
+        stops_early = request.is_in_key_order and limit > 0
         found: list[Item] = []
-        size = 0
-        for item in self._scan(prefix, after):
-            if len(found) == limit or size >= MAX_PAGE_BYTES:
-                return Page(tuple(found), self.history.revision, more=True)
+        size, most = 0, min(limit, MAX_PAGE_ITEMS) if stops_early else MAX_PAGE_ITEMS
+        for item in items:
             found.append(item)
-            size += len(item.key) + len(item.value)
-        return Page(tuple(found), self.history.revision, more=False)
+            size += len(item.key) + needs_values * len(item.value)
+            if len(found) == most or size >= MAX_PAGE_BYTES:
+                break
+        more, rest = len(found) < count, None
+        if more and not (stops_early and len(found) == limit):
+            left = limit - len(found) if stops_early else limit
+            rest = replace(self.pin(request), key=found[-1].key + "\0", limit=left)
+        if not request.is_in_key_order:
+            found = request.sort(filter(request.selects, found))
+            more, found = 0 < limit < len(found), found[: limit or None]
+        # To sort by value, the caller needs the values of all steps.
+        is_only_step = rest is None and not request.revision
+        if request.keys_only and (is_only_step or not needs_values):
+            found = without_values(found)
+        return Page(tuple(found), revision, more, count, rest)
 
-    def keys_of(self, lease: int) -> tuple[str, ...]:
-        return self._attached.get(lease, ())
+    def lease_info(self, lease: int, after: str | None, time_ms: int) -> LeaseInfo | None:
+        record = self.leases.records.get(lease)
+        if record is None:
+            return None
+        attached = self._attached.get(lease, ())
+        later = () if after is None else (key for key in attached if key > after)
+        keys = nsmallest(MAX_PAGE_ITEMS + 1, later)
+        remaining = max(record.ttl - max(time_ms - record.renewed_ms, 0) / 1000, 0.0)
+        more = len(keys) > MAX_PAGE_ITEMS
+        return LeaseInfo(lease, record.ttl, remaining, tuple(keys[:MAX_PAGE_ITEMS]), more)
 
-    def add(self, item: Item) -> None:
-        """Store an item without an event."""
-        old = self.items.put(item)
+    # -- writes -------------------------------------------------------------------------------------
+
+    def put(self, key: str, value: bytes, lease: int, *, is_alone: bool = False) -> Item | None:
+        """Set a key and return its previous item. The lease must exist, or be 0.
+
+        If the put is the command's only change, its event is published at once, which is faster.
+        """
+        history = self.history
+        revision = history.revision + 1
+        old = self.items.put(key, value, revision, lease)
+        size = len(key) + len(value)
         if old is None:
-            self.history.state_bytes += len(item.key) + len(item.value)
+            history.state_bytes += size
         else:
-            self.history.state_bytes += len(item.value) - len(old.value)
-            if old.lease:
+            history.state_bytes += len(value) - len(old.value)
+            size += len(old.value)
+            if old.lease and old.lease != lease:
                 self._detach(old)
-        if item.lease:
-            self._attached[item.lease] = (*self.keys_of(item.lease), item.key)
+        if lease:
+            self._attached.setdefault(lease, set()).add(key)
+        if is_alone:
+            history.publish((Event(revision, key, value, old, lease),), size)
+        else:
+            history.pending.append(Event(revision, key, value, old, lease))
+        return old
 
     def _detach(self, item: Item) -> None:
-        if not item.lease:
-            return
-        keys = self._attached.pop(item.lease)
-        if len(keys) > 1:
-            position = keys.index(item.key)
-            self._attached[item.lease] = keys[:position] + keys[position + 1 :]
-        elif self.leases.records[item.lease].is_private:
-            self.leases.remove(item.lease)
+        keys = self._attached[item.lease]
+        keys.remove(item.key)
+        if not keys:
+            del self._attached[item.lease]
+            if self.leases.records[item.lease].is_private:
+                self.leases.remove(item.lease)
 
-    def put(self, key: str, value: bytes, lease: int) -> int:
-        """Set a key and return the new revision. The lease must exist, or be 0."""
-        revision = self.history.append(key, value)
-        self.add(Item(key, value, revision, lease))
-        return revision
-
-    def delete(self, key: str) -> bool:
-        """Delete a key, and return whether it existed."""
-        item = self.items.pop(key)
-        if item is not None:
-            self.history.state_bytes -= len(key) + len(item.value)
-            self._detach(item)
-            self.history.append(key, None)
-        return item is not None
-
-    def delete_prefix(self, prefix: str, limit: int) -> int:
-        """Delete up to ``limit`` keys with a prefix, and return how many were deleted."""
-        items = list(islice(self._scan(prefix), limit))
-        return sum(self.delete(item.key) for item in items)
+    def delete(self, key: str, end: str = "") -> int:
+        """Delete a range of keys, and return how many there were."""
+        history, items = self.history, self.items.remove(*bounds_of(key, end))
+        revision = history.revision + 1
+        history.pending.extend([Event(revision, item.key, None, item) for item in items])
+        for item in items:
+            history.state_bytes -= len(item.key) + len(item.value)
+            if item.lease:
+                self._detach(item)
+        return len(items)
 
     def revoke(self, lease: int) -> bool:
         """End a lease if it is alive, and return whether it was."""
@@ -185,43 +215,50 @@ class Store:
 
     def end_lease(self, lease: int) -> None:
         """Delete a lease's keys, and then the lease."""
-        # A restored replica has attached the keys in another order.
-        for key in sorted(self.keys_of(lease)):
+        for key in sorted(self._attached.get(lease, ()), key=sort_key):
             self.delete(key)
         if lease in self.leases.records:  # A private lease has ended with its key.
             self.leases.remove(lease)
 
+    # -- snapshots ----------------------------------------------------------------------------------
+
+    def _header(self) -> _Header:
+        table = self.leases
+        counts = len(table.records), len(self.items)
+        return (
+            table.first_id,
+            table.last_id,
+            table.timers.clock,
+            self.quota,
+            self.compacted,
+            *counts,
+        )
+
     def snapshot(self) -> Iterator[bytes]:
         """Copy the state now, and return an iterator that encodes the copy."""
-        table, leases = self.leases, list(self.leases.records.values())
-        header = (table.last_id, table.inherited, table.timers.clock, len(leases), len(self.items))
         return chain(
-            [_header_codec.encode(header)],
-            encode_records(drain(leases)),
+            [_header_codec.encode(self._header())],
+            encode_records(drain(list(self.leases.records.values()))),
             encode_records(self.items.snapshot()),
             self.history.snapshot(),
         )
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Replace the state. Raise `CodecError` if a chunk is invalid, missing or surplus."""
-        last_id, inherited, clock, leases, items = _header_codec.decode(next(chunks, b""))
+        header, table = _header_codec.decode(next(chunks, b"")), self.leases
         self.clear()
-        self.leases.last_id, self.leases.inherited = last_id, inherited
-        self.leases.timers.clock = clock
+        table.first_id, table.last_id, table.timers.clock = header[:3]
+        self.quota, self.compacted, leases, items = header[3:]
         for lease in chain.from_iterable(decode_records(chunks, LeaseRecord, leases)):
-            self.leases.add(lease)
+            table.add(lease)
         for item in chain.from_iterable(decode_records(chunks, Item, items)):
-            self.add(item)
+            self.items.add(item)
+            self.history.state_bytes += len(item.key) + len(item.value)
+            if item.lease:
+                self._attached.setdefault(item.lease, set()).add(item.key)
         self.history.restore(chunks)
         require_end(chunks)
 
-    def __getstate__(self) -> dict[str, object]:
+    def __getstate__(self) -> tuple[object, ...]:
         """Limit comparisons of replicas to the replicated state, without its layout in memory."""
-        return {
-            "items": list(self.items.snapshot()),
-            "leases": self.leases.records,
-            "last_lease": self.leases.last_id,
-            "inherited": self.leases.inherited,
-            "clock": self.leases.timers.clock,
-            "history": self.history,
-        }
+        return self._header(), list(self.items.snapshot()), self.leases.records, self.history

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar, cast
 
 from mosaik.machines import Map
-from mosaik.machines.key_value import Delete, Get, Item, Put, Transaction, ValueIs
+from mosaik.machines.key_value import Compare, Delete, Get, Item, Put, Transaction
+from mosaik.machines.key_value.requests import swap
 from mosaik.testing.linearizability.history import UNKNOWN
 
 S = TypeVar("S", bound=Hashable)
@@ -96,12 +97,16 @@ class KeyValueModel:
     def compare_and_swap(key: str, expected: bytes | None, value: bytes | None) -> Transaction:
         """Return the input that stands for `KV.compare_and_swap` with these arguments."""
         change = Delete(key) if value is None else Put(key, value)
-        return Transaction((ValueIs(key, expected),), (change,))
+        return swap(expected, change)
 
     @staticmethod
     def key_of(input: Get | Put | Delete | Transaction) -> str:
         """Return the key of an input. Pass this function to a `Recorder`."""
-        return input.then[0].key if isinstance(input, Transaction) else input.key
+        return (
+            KeyValueModel.key_of(cast("Put", input.then[0]))
+            if isinstance(input, Transaction)
+            else input.key
+        )
 
     def initial(self, key: Hashable) -> Any:
         """Return None, because every key starts absent."""
@@ -113,17 +118,15 @@ class KeyValueModel:
             case Get():
                 after = state
                 is_legal = state == (output.value if isinstance(output, Item) else output)
-            case Put(ttl=None, lease=0):
+            case Put(ttl=None, lease=0, keep_value=False, keep_lease=False):
                 after, is_legal = input.value, True
-            case Delete():
-                after, is_legal = None, output is (state is not None)
-            case Transaction(when=[ValueIs() as condition], then=[change]) if (
-                change.key == condition.key
-            ):
-                matches = state == condition.value
-                after = self.step(state, change, UNKNOWN) if matches else state
-                # A revision of 0 also means success, and it equals False.
-                is_legal = matches == (output is not None and output is not False)
+            case Delete(end=""):
+                after, is_legal = None, output == (state is not None)
+            case Transaction(
+                when=[Compare(operand=operand)], then=[Put() | Delete() as change]
+            ) if input == swap(expected := operand if isinstance(operand, bytes) else None, change):
+                after = self.step(state, change, UNKNOWN) if state == expected else state
+                is_legal = (state == expected) == bool(output)
             case _:
                 raise TypeError(f"{input!r} is not an operation on one key without a TTL or lease")
         return after if is_legal or output is UNKNOWN else ILLEGAL

@@ -42,11 +42,11 @@ def _report(event: str, lease: LockLease, **fields: object) -> None:
 async def _write(store: KV, lease: LockLease) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(TTL / 4):
-            revision = await store.transaction(when=[LeaseIsAlive(lease.id)], then=[Put("k", b"")])
-        if revision is None:
+            outcome = await store.transaction(when=[LeaseIsAlive(lease.id)], then=[Put("k", b"")])
+        if not outcome:
             _report("refused", lease, is_held=lease.is_held)
         else:
-            _report("wrote", lease, revision=revision)
+            _report("wrote", lease, revision=outcome.revision)
 
 
 async def _hold(store: KV, lease: LockLease, release: asyncio.Event) -> None:

@@ -51,7 +51,7 @@ class KeyValueRecord:
         max_clock_rate: The speed of the fastest clock. It shortens each TTL accordingly.
 
     Attributes:
-        events: All events, starting at revision 1.
+        events: All events, starting at revision 2. The workload's commands cause at most one each.
         on_new_command: Called with the position of each command when it is first applied.
     """
 
@@ -171,7 +171,8 @@ class KeyValueRecord:
         """Return the first event after a revision whose key has a prefix, or None."""
         request = EventRequest(prefix)
         matches = EventHistory(has_internal_keys=True).matches
-        return next((each for each in self.events[since:] if matches(request, each.key)), None)
+        later = (each for each in self.events[max(since - 1, 0) :] if matches(request, each.key))
+        return next((Event(each.revision, each.key, each.value) for each in later), None)
 
     def on_event(self, client: str, prefix: str, since: int, event: _Event) -> None:
         """Check the event that a watcher received after the one at revision `since`."""
@@ -185,8 +186,8 @@ class KeyValueRecord:
     def on_compacted(self, client: str, since: int) -> None:
         """Check that the members may have dropped the events after revision `since`."""
         self._require(
-            since < len(self.events) - HISTORY_EVENTS,
+            max(since, 1) <= len(self.events) - HISTORY_EVENTS,
             Property.WATCH,
             f"{client} got Compacted after revision {since}, although the newest is "
-            f"{len(self.events)} and members keep {HISTORY_EVENTS} events",
+            f"{len(self.events) + 1} and members keep {HISTORY_EVENTS} events",
         )

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.machines.key_value import Delete, Get, Item, Put
+from mosaik.machines.key_value import Delete, Get, Item, Outcome, Put
 from mosaik.testing.linearizability import ILLEGAL, UNKNOWN, KeyValueModel
 
 swap = KeyValueModel.compare_and_swap
@@ -15,14 +15,26 @@ swap = KeyValueModel.compare_and_swap
 @pytest.mark.parametrize(
     ("state", "request_", "legal", "illegal", "after"),
     [
-        (b"a", Get("k"), [b"a", Item("k", b"a", 1)], [None, Item("k", b"b", 1)], b"a"),
+        (
+            b"a",
+            Get("k"),
+            [b"a", Item("k", b"a", 1, 0, 1, 1)],
+            [None, Item("k", b"b", 1, 0, 1, 1)],
+            b"a",
+        ),
         (None, Get("k"), [None], [b""], None),
         (b"a", Put("k", b"b"), [7], [], b"b"),
         (b"", Delete("k"), [True], [False], None),
         (None, Delete("k"), [False], [True], None),
-        (b"a", swap("k", b"a", b"b"), [True, 7], [False, None], b"b"),
-        (b"c", swap("k", b"a", b"b"), [False, None], [True, 7], b"c"),
-        (None, swap("k", None, None), [True, 0], [False, None], None),
+        (b"a", swap("k", b"a", b"b"), [True], [False, None], b"b"),
+        (b"c", swap("k", b"a", b"b"), [False, None], [True], b"c"),
+        (
+            None,
+            swap("k", None, None),
+            [True, Outcome(True, 1, ())],
+            [False, Outcome(False, 1, ())],
+            None,
+        ),
     ],
 )
 def test_key_value_model_accepts_only_the_outputs_of_the_state(

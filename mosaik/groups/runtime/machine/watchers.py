@@ -91,11 +91,12 @@ class Watchers:
         if since is None:
             return EventPage((), (await self._history(confirm=True)).revision)
         history = await self._history_to_scan(since)
-        if since > history.revision:
+        needed = since + bool(request.skip)
+        if needed > history.revision:
             history = await self._history_to_scan(since, confirm=True)
-            if since > history.revision:
+            if needed > history.revision:
                 raise Compacted(
-                    f"revision {since} is not in this group's history, which ends at revision "
+                    f"revision {needed} is not in this group's history, which ends at revision "
                     f"{history.revision}. Get the current revision, read the state again, and "
                     "watch from that revision"
                 )
@@ -113,7 +114,7 @@ class Watchers:
         """Like `_history`, but also wait until the events after ``since`` may be scanned."""
         history = await self._history(confirm=confirm)
         if history.revision > since:
-            await self._budget.spend(history.revision - max(since, history.compacted))
+            await self._budget.spend(history.count_after(since))
         return await self._history()
 
     async def _history(self, *, confirm: bool = False) -> EventHistory:
@@ -174,6 +175,7 @@ class Watchers:
             self._seen = history.revision
         woken: set[tuple[int | None, str]] = set()
         for event in history.after(self._seen):
+            self._seen = event.revision - 1  # The earlier events of its revision are read again.
             for length, by_key in self._index.items():
                 key = event.key[:length]
                 waiters = by_key.get(key)
@@ -183,7 +185,7 @@ class Watchers:
                     woken.add((length, key))
                     for waiter in waiters:
                         self._wake(waiter)
-            self._seen = event.revision
+        self._seen = history.revision
 
     def on_state_replaced(self, *, is_suspended: bool) -> None:
         """Wake all requests, because the machine is being reset or restored, or has been."""

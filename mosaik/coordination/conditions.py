@@ -1,0 +1,70 @@
+"""`Key`, with which the conditions of a transaction are written as comparisons."""
+
+from __future__ import annotations
+
+from typing import Final, Generic, TypeVar
+
+from mosaik.machines.key_value import Compare, Range
+from mosaik.machines.key_value.ranges import Field
+from mosaik.machines.key_value.requests import Operator
+
+T = TypeVar("T", int, bytes)
+
+
+class _Attribute(Generic[T]):  # noqa: PLW1641 - it is not a value
+    """An attribute of the items in a range. Comparing it returns a condition."""
+
+    def __init__(self, keys: Range, field: Field) -> None:
+        self._keys: Final = keys
+        self._field: Final[Field] = field
+
+    def _compare(self, operator: Operator, operand: T) -> Compare:
+        return Compare(self._keys.key, self._field, operator, operand, self._keys.end)
+
+    def __eq__(self, operand: T) -> Compare:  # type: ignore[override]
+        return self._compare("==", operand)
+
+    def __ne__(self, operand: T) -> Compare:  # type: ignore[override]
+        return self._compare("!=", operand)
+
+    def __lt__(self, operand: T) -> Compare:
+        return self._compare("<", operand)
+
+    def __gt__(self, operand: T) -> Compare:
+        return self._compare(">", operand)
+
+    def __le__(self, operand: T) -> Compare:
+        return self._compare("<=", operand)
+
+    def __ge__(self, operand: T) -> Compare:
+        return self._compare(">=", operand)
+
+
+class Key:
+    """A key in the conditions of a transaction, as in ``Key("mode").value == b"fast"``.
+
+    If the key does not exist, every comparison of its value is false, and its other attributes are 0.
+
+    Args:
+        key: The key.
+        prefix: The condition must hold for all keys that start with ``key``.
+
+    Attributes:
+        value: Its value. This and the next four are compared with ``==``, ``!=``, ``<`` and so on.
+        revision: The revision of its last put.
+        create_revision: The revision of the put that created it.
+        version: The number of its puts.
+        lease: The id of its lease.
+        exists: The condition that it exists.
+        is_absent: The condition that it does not exist.
+    """
+
+    def __init__(self, key: str, *, prefix: bool = False) -> None:
+        keys = Range.prefix(key) if prefix else Range(key)
+        self.value: Final = _Attribute[bytes](keys, "value")
+        self.revision: Final = _Attribute[int](keys, "revision")
+        self.create_revision: Final = _Attribute[int](keys, "create_revision")
+        self.version: Final = _Attribute[int](keys, "version")
+        self.lease: Final = _Attribute[int](keys, "lease")
+        self.exists: Final = self.version > 0
+        self.is_absent: Final = self.version == 0

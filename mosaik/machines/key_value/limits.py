@@ -1,0 +1,80 @@
+"""The limits of `KeyValue`. A request checks them when it is created, and again when it is decoded."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from mosaik.errors import ConfigError, FrameTooLarge
+from mosaik.machines.key_value.keys import key_from_bytes, key_to_bytes
+
+#: The longest key or lock name.
+MAX_KEY_BYTES: Final = 4096
+MAX_VALUE_BYTES: Final = 3 << 19
+#: The most conditions of a transaction, and the most operations in each of its branches.
+MAX_OPERATIONS: Final = 128
+#: The most of both with all nested transactions, and the most bytes of their keys and values.
+MAX_NESTED_OPERATIONS: Final = 1024
+MAX_TRANSACTION_BYTES: Final = 4 << 20
+MAX_PAGE_ITEMS: Final = 1000
+#: The range of a time to live, in seconds.
+MIN_TTL: Final = 0.1
+MAX_TTL: Final = 9_000_000_000
+
+
+class Request(msgspec.Struct, frozen=True, tag=True, array_like=True, forbid_unknown_fields=True):
+    """The encoding that all requests share."""
+
+
+def check_size(what: str, size: int, limit: int, unit: str, remedy: str) -> None:
+    """Raise `FrameTooLarge` if ``size`` exceeds ``limit``."""
+    if size > limit:
+        raise FrameTooLarge(f"{what} has {size:,} {unit}; the limit is {limit:,}. {remedy}")
+
+
+def check_prefix(prefix: object, limit: int = MAX_KEY_BYTES) -> None:
+    """Raise `ConfigError` or `FrameTooLarge` unless the argument is a valid key or empty."""
+    if not isinstance(prefix, str):
+        remedy = "; convert it with key_from_bytes()" if isinstance(prefix, bytes) else ""
+        raise ConfigError(f"a key must be a str, not {type(prefix).__name__}{remedy}")
+    with suppress(UnicodeEncodeError):
+        raw = key_to_bytes(prefix)
+        check_size("the key", len(raw), limit, "bytes", "Use a shorter key")
+        if key_from_bytes(raw) == prefix:
+            return
+    raise ConfigError(
+        f"the key {prefix!r} has a surrogate or a reserved character; use key_from_bytes()"
+    )
+
+
+def check_key(key: object, limit: int = MAX_KEY_BYTES) -> None:
+    """Raise `ConfigError` or `FrameTooLarge` unless the argument is a valid key or lock name."""
+    if type(key) is str and 0 < len(key) <= limit and key.isascii():
+        return
+    check_prefix(key, limit)
+    if not key:
+        raise ConfigError("a key must not be empty")
+
+
+def check_range(key: object, end: object) -> None:
+    """Like `check_key`, for a range. Its bounds may be the successor of the longest key."""
+    check_key(key, MAX_KEY_BYTES + bool(end))
+    if end != "":
+        check_key(end, MAX_KEY_BYTES + 1)
+
+
+def check_value(value: object) -> None:
+    """Raise `ConfigError` or `FrameTooLarge` unless the argument is a valid value."""
+    if not isinstance(value, bytes):
+        raise ConfigError(f"a value must be bytes, not {type(value).__name__}; encode it first")
+    if len(value) > MAX_VALUE_BYTES:
+        remedy = "Store large values elsewhere and replicate a reference"
+        check_size("the value", len(value), MAX_VALUE_BYTES, "bytes", remedy)
+
+
+def check_ttl(ttl: object) -> None:
+    """Raise `ConfigError` unless the argument is a valid time to live."""
+    if not isinstance(ttl, int | float) or not MIN_TTL <= ttl <= MAX_TTL:
+        raise ConfigError(f"ttl must be from {MIN_TTL} to {MAX_TTL:,} seconds, not {ttl!r}")

@@ -1,0 +1,178 @@
+"""The results and the rejection of `KeyValue`."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from mosaik.errors import Rejected
+from mosaik.machines.events import Item
+from mosaik.machines.key_value.ranges import Page
+
+Reason = Literal[
+    "compacted", "future_revision", "lease_not_found", "lease_exists", "key_not_found", "quota"
+]
+
+
+class KeyValueRejected(Rejected):
+    """A `KeyValue` store refused a request. Nothing was changed.
+
+    Attributes:
+        reason: ``"compacted"`` or ``"future_revision"`` for a revision that cannot be read,
+            ``"lease_not_found"``, ``"lease_exists"``, ``"key_not_found"``, or ``"quota"``.
+    """
+
+    def __init__(self, reason: Reason, message: str) -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
+class Outcome(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The result of a transaction. It is true if the conditions held.
+
+    Attributes:
+        succeeded: Whether all conditions held.
+        revision: The store's revision afterwards.
+        results: A `Page` for each operation of the branch that ran, or an `Outcome` if it is nested.
+    """
+
+    succeeded: bool
+    revision: int
+    results: tuple[Page | Outcome, ...]
+
+    def __bool__(self) -> bool:
+        return self.succeeded
+
+    def get(self, key: str) -> Item | None:
+        """Return the first item with this key in the results, or None."""
+        for result in self.results:
+            items = [result.get(key)] if isinstance(result, Outcome) else result.items
+            if found := next((item for item in items if item and item.key == key), None):
+                return found
+        return None
+
+
+class Usage(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The size of a store, and the extent of its history.
+
+    Attributes:
+        revision: The store's revision.
+        keys: The number of keys.
+        size: The bytes of its keys, values and leases, with an estimate of the overhead of each.
+        quota: The size from which it refuses to grow, or 0 for no limit.
+        compacted: The revision of the last compaction, or -1.
+        oldest: The lowest revision from which on all events are kept.
+    """
+
+    revision: int
+    keys: int
+    size: int
+    quota: int
+    compacted: int
+    oldest: int
+
+    @property
+    def is_full(self) -> bool:
+        """True if the store refuses to grow."""
+        return 0 < self.quota <= self.size
+
+
+class LeaseInfo(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The state of a lease.
+
+    Attributes:
+        id: Its id.
+        ttl: Its time to live in seconds.
+        remaining: The TTL less the log time since the last renewal, or 0. It is an estimate: the lease
+            lasts longer if the group had no leader meanwhile.
+        keys: The keys that its end deletes, if they were asked for.
+        more: Whether it has further keys.
+    """
+
+    id: int
+    ttl: float
+    remaining: float
+    keys: tuple[str, ...]
+    more: bool
+
+
+class LeaseIds(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """One page of the ids of the leases in ascending order, and whether there are more."""
+
+    ids: tuple[int, ...]
+    more: bool
+
+
+class Claim(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """A lease's place in the queue of a lock.
+
+    `token` is the fencing token, or 0 while the lease waits. An event after `revision` announces the grant.
+    """
+
+    lease: int
+    token: int
+    revision: int
+
+
+class Holder(msgspec.Struct, frozen=True, array_like=True):
+    """The holder of a lock, or the winner of an election.
+
+    Attributes:
+        value: The value that it passed when it asked for the lock.
+        token: Its fencing token.
+    """
+
+    value: bytes
+    token: int
+
+
+class LockState(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The state of a lock.
+
+    Attributes:
+        holder: The holder, or None if the lock is free.
+        waiters: The number of leases that wait for the lock.
+        revision: The store's revision at the time of the read.
+    """
+
+    holder: Holder | None
+    waiters: int
+    revision: int
+
+
+class LeaseRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A lease.
+
+    Attributes:
+        id: Its id. Generated ids increase and are never reused.
+        ttl: Its time to live in seconds.
+        renewed: The log index of its grant or last renewal.
+        renewed_ms: The log time of that entry.
+        is_private: True if it implements the TTL of one key, and ends when that key changes.
+        lock: The name of the lock that it holds or waits for, if any.
+        value: What the lock's observers see while it holds the lock.
+        token: Its fencing token, or 0 unless it holds the lock.
+        since: The clock of the first checkpoint that named `renewed`, or None.
+        owner, nonce: Those of its `Acquire`.
+        is_inherited: True if an earlier cluster granted it.
+    """
+
+    id: int
+    ttl: float
+    renewed: int
+    renewed_ms: int
+    is_private: bool = False
+    lock: str = ""
+    value: bytes = b""
+    token: int = 0
+    since: float | None = None
+    owner: str = ""
+    nonce: int = 0
+    is_inherited: bool = False
+
+
+class Claimants(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """One page of holders and waiters, by lock and then in the order of its queue. Empty after the last."""
+
+    items: tuple[LeaseRecord, ...]

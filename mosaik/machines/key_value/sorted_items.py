@@ -1,0 +1,128 @@
+"""`SortedItems`, an ordered map of which a snapshot takes under a millisecond per million keys.
+
+The key space is divided into ranges, each with a small dict that is sorted only for a scan. A snapshot
+shares these dicts, and a later write copies the one that it changes. With a million keys, a single dict or
+a `sortedcontainers` list stalls the event loop for over 50 ms when it is copied.
+
+The dicts and all bounds use each key's `sort_key`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterator
+from itertools import chain
+from typing import Final
+
+from mosaik.machines.events import Item
+from mosaik.machines.key_value.keys import sort_key
+from mosaik.primitives.encoding.chunks import drain
+
+#: A larger segment is split in half.
+_MAX_SEGMENT: Final = 256
+
+
+class SortedItems:
+    """Items in the order of their keys."""
+
+    def __init__(self) -> None:
+        self._segments: Final[list[dict[str, Item]]] = [{}]
+        #: The lowest key that belongs in each segment. Only the first segment may be empty.
+        self._bounds: Final = [""]
+        #: The bounds of the segments that no snapshot shares.
+        self._private: Final[set[str]] = set()
+        self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    def _writable(self, number: int) -> dict[str, Item]:
+        if self._bounds[number] not in self._private:
+            self._private.add(self._bounds[number])
+            self._segments[number] = self._segments[number].copy()
+        return self._segments[number]
+
+    def _number_of(self, key: str) -> int:
+        return bisect_right(self._bounds, key) - 1
+
+    def get(self, key: str) -> Item | None:
+        key = sort_key(key)
+        return self._segments[self._number_of(key)].get(key)
+
+    def put(self, key: str, value: bytes, revision: int, lease: int) -> Item | None:
+        """Store the next version of a key, and return the item that it replaces."""
+        place = key if key.isascii() else sort_key(key)
+        number = bisect_right(self._bounds, place) - 1
+        is_private = self._bounds[number] in self._private
+        segment = self._segments[number] if is_private else self._writable(number)
+        old = segment.get(place)
+        if old is None:
+            self._insert(number, place, Item(key, value, revision, lease, revision, 1))
+        else:
+            version = old.version + 1
+            segment[place] = Item(old.key, value, revision, lease, old.create_revision, version)
+        return old
+
+    def add(self, item: Item) -> None:
+        """Store an item whose key does not exist."""
+        place = sort_key(item.key)
+        self._writable(number := self._number_of(place))
+        self._insert(number, place, item)
+
+    def _insert(self, number: int, place: str, item: Item) -> None:
+        segment = self._segments[number]
+        segment[place] = item
+        self._count += 1
+        if len(segment) > _MAX_SEGMENT:
+            upper = sorted(segment)[_MAX_SEGMENT // 2 :]
+            self._segments.insert(
+                number + 1, dict(zip(upper, map(segment.pop, upper), strict=True))
+            )
+            self._bounds.insert(number + 1, upper[0])
+
+    def _part(self, number: int, low: str, high: str) -> list[Item]:
+        """Return the items of one segment that are within bounds, in order."""
+        segment = self._segments[number]
+        if high == low + "\0":
+            return [segment[low]] if low in segment else []
+        return [segment[key] for key in sorted(segment) if low <= key < high]
+
+    def scan(self, low: str, high: str) -> Iterator[Item]:
+        """Return the items within bounds, in order. Do not write meanwhile."""
+        numbers = range(self._number_of(low), self._number_of(high) + 1)
+        return chain.from_iterable(self._part(number, low, high) for number in numbers)
+
+    def count(self, low: str, high: str) -> int:
+        """Return the number of items within bounds. Only two segments are searched."""
+        first, last = self._number_of(low), self._number_of(high)
+        inner = sum(map(len, self._segments[first + 1 : last]))
+        return inner + sum(len(self._part(number, low, high)) for number in {first, last})
+
+    def remove(self, low: str, high: str) -> list[Item]:
+        """Remove the items within bounds, and return them in order."""
+        removed = list(self.scan(low, high))
+        self._count -= len(removed)
+        first, last = self._number_of(low), self._number_of(high)
+        self._drop(first + 1, last)
+        for number in (first + 1, first) if last > first else (first,):
+            for item in self._part(number, low, high):
+                del self._writable(number)[sort_key(item.key)]
+            if number and not self._segments[number]:
+                self._drop(number, number + 1)
+        return removed
+
+    def _drop(self, start: int, stop: int) -> None:
+        self._private.difference_update(self._bounds[start:stop])
+        del self._segments[start:stop], self._bounds[start:stop]
+
+    def snapshot(self) -> Iterator[Item]:
+        """Return an iterator over the current items, which later writes do not affect."""
+        self._private.clear()
+        return (segment[key] for segment in drain(self._segments.copy()) for key in sorted(segment))
+
+    def clear(self) -> None:
+        """Remove all items, in small steps so that other threads can run meanwhile."""
+        while len(self._segments) > 1:
+            del self._segments[-1], self._bounds[-1]
+        self._segments[0], self._count = {}, 0
+        self._private.clear()
