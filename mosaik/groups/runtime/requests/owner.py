@@ -52,11 +52,16 @@ class Requests:
         self._queue = CommandQueue(port.activity.counters)
         self._in_flight = InFlight(self._queue, port.settings.forward_timeout)
         self._batcher = Batcher(self._queue, self._in_flight, self._dispatch)
-        self._session = OwnSession(host.applier.sessions, self._enqueue, port.on_request)
+        self._new_session = partial(
+            OwnSession, host.applier.sessions, self._enqueue, port.on_request
+        )
+        #: This node's session under the empty name, and one for each caller that it executes for.
+        self._sessions = {"": self._new_session()}
         #: The paused requests for which no barrier has been started.
         self._too_new: deque[Request] = deque()
-        #: The timeout of the last execution, which the calls that join it must share.
+        #: The timeout and the caller of the last execution, which the calls that join it must share.
         self._join_timeout: float | None = None
+        self._join_caller = ""
         self._reads = ReadQueue(host.gate.query, port.settings.query_timeout, self._loop.call_soon)
         self._forwarded = ForwardQueue(self.codec.check_all, host.activation.check_forwarded)
         self._changes: set[Pending[Done | Refused]] = set()
@@ -68,7 +73,8 @@ class Requests:
 
     def unfinished(self) -> list[Pending[Any]]:
         """Return the futures of this node's unfinished commands and strong queries."""
-        requests = [each.request for each in self._session.executions] + self._in_flight.requests()
+        executions = (each for session in self._sessions.values() for each in session.executions)
+        requests = [each.request for each in executions] + self._in_flight.requests()
         commands = (each for request in requests for each in request.futures)
         return [each for each in (*commands, *self._reads.pending_results()) if not each.done()]
 
@@ -95,12 +101,15 @@ class Requests:
         return self.execute(change, wrap(header))
 
     def execute_in_session(
-        self, command: Any, key: str | None, timeout: float | None
+        self, command: Any, key: str | None, timeout: float | None, caller: str = ""
     ) -> Pending[Any]:
-        """Submit one command that is applied exactly once, with an optional idempotency key."""
+        """Submit one command that is applied exactly once, with an optional idempotency key.
+
+        The rights of a ``caller`` must have been checked.
+        """
         payload = self.codec.encode_checked(command)
         pending: Pending[Any] = Pending(loop=self._loop)
-        may_join = key is None and timeout == self._join_timeout
+        may_join = key is None and timeout == self._join_timeout and caller == self._join_caller
         if may_join and self._queue.join_last(command, payload, pending):
             self._port.on_request()
         else:
@@ -108,7 +117,7 @@ class Requests:
             request.is_open = key is None and self._gate.is_open
             hashes = b"" if key is None else self.codec.encode_key(key, payload)
             if self._admit(request):
-                self._start_execution(request, hashes, timeout)
+                self._start_execution(request, hashes, timeout, caller)
         return pending
 
     def submit_whole(
@@ -125,15 +134,19 @@ class Requests:
         )
         if feed:
             self._submit(request)
-            self._session.on_feed()
+            self._sessions[""].on_feed()
         elif self._admit(request):
             self._start_execution(request, b"", timeout)
         return pending
 
-    def _start_execution(self, request: Request, key: bytes, timeout: float | None) -> None:
+    def _start_execution(
+        self, request: Request, key: bytes, timeout: float | None, caller: str = ""
+    ) -> None:
         default = _EXECUTE_TIMEOUTS * self._in_flight.timeout
-        self._session.submit(request, key, default if timeout is None else timeout)
-        self._join_timeout = timeout
+        if caller not in self._sessions:
+            self._sessions[caller] = self._new_session(caller)
+        self._sessions[caller].submit(request, key, default if timeout is None else timeout)
+        self._join_timeout, self._join_caller = timeout, caller
 
     def submit_each(
         self, payloads: list[bytes], report: Callable[[Outcomes], None], *, is_urgent: bool = False
@@ -173,8 +186,9 @@ class Requests:
             self._enqueue(request)
 
     def _admit(self, request: Request) -> bool:
-        if self._session.has_failed:
-            self._session.retry()
+        for session in self._sessions.values():
+            if session.has_failed:
+                session.retry()
         return self._queue.admit(request)
 
     def _enqueue(self, request: Request) -> None:
@@ -259,17 +273,18 @@ class Requests:
 
     def _advance_commands(self, now: float, write_error: str) -> bool:
         """Check the timeouts and send at most one batch. Return True if another turn could send more."""
-        session, leadership = self._session, self._port.leadership
-        if session.has_failed:
-            session.retry()
-        if session.executions:
-            session.advance(now, self._queue.hold_reason)
-            self._queue.drop_withdrawn()
-            if not self._applier.sessions.epoch and not self._in_flight.count:
-                leadership = (
-                    None  # No session can begin before the cluster's first entry is applied.
-                )
-        if now < session.paused_until or not self.commands_pending:
+        leadership, is_paused = self._port.leadership, False
+        for session in self._sessions.values():
+            if session.has_failed:
+                session.retry()
+            if session.executions:
+                session.advance(now, self._queue.hold_reason)
+                self._queue.drop_withdrawn()
+                # No session can begin before the cluster's first entry is applied.
+                if not self._applier.sessions.epoch and not self._in_flight.count:
+                    leadership = None
+            is_paused |= now < session.paused_until
+        if is_paused or not self.commands_pending:
             return False
         while self._too_new:  # Not before the pause has ended, because a barrier may fail at once.
             self.catch_up().add_done_callback(partial(self._judge_paused, self._too_new.popleft()))
@@ -282,14 +297,15 @@ class Requests:
         port, has_commands = self._port, self.commands_pending > 0
         has_reads, has_forwarded = not self._reads.is_idle, self._forwarded.has_queued
         port.has_requests = has_commands or has_reads or has_forwarded
-        session = self._session
-        if has_commands and now < session.paused_until:
-            port.turns.request_by(session.paused_until)
-        elif has_commands:
-            port.turns.request_by(self._batcher.deadline)
-        if session.executions:
-            port.has_requests = True
-            port.turns.request_by(session.due)
+        resume_at = now
+        for session in self._sessions.values():
+            if session.paused_until > resume_at:
+                resume_at = session.paused_until
+            if session.executions:
+                port.has_requests = True
+                port.turns.request_by(session.due)
+        if has_commands:
+            port.turns.request_by(resume_at if now < resume_at else self._batcher.deadline)
         if has_forwarded and can_admit(port):
             port.turns.request()
         read_at = self._reads.due(port.leadership) if has_reads else inf
@@ -395,7 +411,8 @@ class Requests:
         self._reads.reject_all("the cluster ended")  # The next cluster reuses the indices.
         if is_lost:
             error = partial(ClusterLost, "the cluster was lost while the command was in flight")
-            self._session.fail_all(error)
+            for session in self._sessions.values():
+                session.fail_all(error)
             self._in_flight.fail_all(error)
         else:
             # The cluster was abandoned, which happens only to a cluster that never held a command.
@@ -405,6 +422,7 @@ class Requests:
             )
 
     def stop(self, error: Callable[[], GroupTerminated]) -> None:
-        self._session.fail_all(error)
+        for session in self._sessions.values():
+            session.fail_all(error)
         self._in_flight.fail_all(error)
         self._reads.fail_all(error)

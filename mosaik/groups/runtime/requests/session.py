@@ -31,7 +31,7 @@ from mosaik.groups.runtime.machine.idempotency import KeysFull
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable, Skipped
 from mosaik.groups.runtime.requests.request import Outcomes, Request
 from mosaik.machines.values.result_codec import UnavailableResult
-from mosaik.primitives.session_header import SessionId
+from mosaik.primitives.session_header import SessionId, stamp
 
 #: Seconds between a failure and the next attempt, and the precision of deadlines.
 _TICK: Final = 0.02
@@ -57,11 +57,17 @@ class OwnSession:
     """The unfinished executions of this node, in order.
 
     ``enqueue`` puts an attempt into the queue, and ``wake`` schedules a turn that calls `advance`.
+    The commands are those of ``caller``, or with the empty name, of this node.
     """
 
     def __init__(
-        self, table: SessionTable, enqueue: Callable[[Request], None], wake: Callable[[], None]
+        self,
+        table: SessionTable,
+        enqueue: Callable[[Request], None],
+        wake: Callable[[], None],
+        caller: str = "",
     ) -> None:
+        self._stamp = stamp(caller)
         self._table = table
         self._enqueue = enqueue
         self._wake = wake
@@ -142,8 +148,10 @@ class OwnSession:
         sequence, first = execution.sequence + offset + start, self.executions[0]
         unanswered = first.sequence + first.request.settled
         if len(commands) == 1:
-            return [self._id.header(unanswered, sequence, execution.key) + commands[0]]
-        return self._id.wrap(unanswered, sequence, commands)
+            payloads = [self._id.header(unanswered, sequence, execution.key) + commands[0]]
+        else:
+            payloads = self._id.wrap(unanswered, sequence, commands)
+        return [self._stamp + each for each in payloads] if self._stamp else payloads
 
     def _on_applied(self, sequence: int, index: int, results: Sequence[Any]) -> None:
         self._reason = ""
