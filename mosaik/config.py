@@ -57,6 +57,7 @@ _PATHS: Final = {
     ("groups", "key_file"),
     ("storage", "encryption_key_file"),
     ("storage", "previous_encryption_key_files"),
+    *(("etcd", name) for name in ("cert_file", "key_file", "client_ca_file")),
     *(("group", name) for name in ("key_file", "issuer_keys", "ticket_file")),
 }
 #: Settings that are lists, comma-separated in text form. Address lists may be empty.
@@ -202,6 +203,28 @@ class MonitoringSection(msgspec.Struct, frozen=True, kw_only=True):
     allowed_hosts: tuple[str, ...] = ()
 
 
+class EtcdClient(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The rights of a client certificate, as those of a credential. Without `prefixes`, all keys."""
+
+    role: Literal["read", "write", "operator"]
+    prefixes: tuple[str, ...] = ()
+
+
+class EtcdSection(msgspec.Struct, frozen=True, kw_only=True):
+    """The `[etcd]` section: etcd's protocol for a `KeyValue` group. Without `listen`, it is off.
+
+    An address other than loopback needs the three files. `clients` is by a certificate's common name.
+    """
+
+    listen: str | None = None
+    advertise: tuple[str, ...] = ()
+    group: str | None = None
+    cert_file: str | None = None
+    key_file: str | None = None
+    client_ca_file: str | None = None
+    clients: dict[str, EtcdClient] = {}
+
+
 class Config(msgspec.Struct, frozen=True, kw_only=True):
     """All settings of a node.
 
@@ -215,6 +238,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         consensus: The `[consensus]` section.
         clients: The `[clients]` section.
         monitoring: The `[monitoring]` section.
+        etcd: The `[etcd]` section.
     """
 
     network: NetworkSection = NetworkSection()
@@ -226,6 +250,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     consensus: ConsensusSection = ConsensusSection()
     clients: ClientsSection = ClientsSection()
     monitoring: MonitoringSection = MonitoringSection()
+    etcd: EtcdSection = EtcdSection()
 
     @classmethod
     def load(

@@ -29,6 +29,7 @@ from mosaik.transport.address import HostPort
 
 if TYPE_CHECKING:
     from mosaik.discovery.node_tickets import NodeTickets
+    from mosaik.etcd.server import EtcdServer
     from mosaik.groups import Group, Groups
     from mosaik.groups.status.roster import Roster
     from mosaik.machines import StateMachine
@@ -85,6 +86,8 @@ class Network:
             `encryption_key` before it starts, and then no longer needs them.
         monitoring: The `host:port` of a read-only HTTP endpoint with metrics, health probes and a
             dashboard. It has no authentication. It is off by default, and needs the extra `monitoring`.
+        etcd: The `host:port` on which etcd's clients can use this node's `KeyValue` group. Any address
+            but loopback needs the TLS settings of `[etcd]`. It is off by default, and needs the extra `etcd`.
         transport: Creates the transport. Defaults to TLS over TCP.
         discovery: The limits and intervals of peer discovery.
         config: Settings that are already loaded. The environment and file are then not read.
@@ -108,6 +111,7 @@ class Network:
         encryption_key: EncryptionKey | None = None,
         previous_encryption_keys: Sequence[EncryptionKey] = (),
         monitoring: str | None = None,
+        etcd: str | None = None,
         transport: TransportFactory | None = None,
         discovery: DiscoveryConfig | None = None,
         config: Config | None = None,
@@ -145,6 +149,8 @@ class Network:
         monitoring = monitoring or self.config.monitoring.listen
         self._monitoring = HostPort.parse(monitoring) if monitoring else None
         self._monitoring_app: MonitoringApp | None = None
+        etcd = etcd or self.config.etcd.listen
+        self._etcd = HostPort.parse(etcd) if etcd else None
         self._make_transport = transport or self._tls
         self._discovery_config = discovery
         self._handlers = _Handlers()
@@ -208,6 +214,12 @@ class Network:
     def monitoring_address(self) -> str | None:
         """The `host:port` on which the monitoring endpoint listens, or None if it is off."""
         return self._started().monitoring_address
+
+    @property
+    def etcd_address(self) -> str | None:
+        """The `host:port` on which the etcd front listens, or None if it is off."""
+        server = self._started().etcd
+        return None if server is None else str(server.address)
 
     def monitoring_app(self) -> MonitoringApp:
         """Return the monitoring endpoint as an ASGI application, to mount in your own web server.
@@ -278,7 +290,10 @@ class Network:
             raise ConfigError("set [group] key_file, or join with network.groups().with_key()")
         key = GroupKey.from_file(section.key_file, allow_group_access=self._allow_group_access)
         machine = create_machine(section.machine) if machine is None else machine
-        return self.groups().with_key(key).with_state_machine(machine).join()
+        handle = self.groups().with_key(key).with_state_machine(machine).join()
+        if group == self.config.etcd.group and (etcd := self._started().etcd) is not None:
+            etcd.front.group_id = handle.id
+        return handle
 
     def monitor(self) -> Monitor:
         """Return the source of this node's status and metrics, which any thread may then use.
@@ -328,8 +343,9 @@ class Network:
 
         Raises:
             ConfigError: The key or the data directory cannot be used. Or the keys of a ticket
-                issuer cannot be used, or `monitoring` is set and its extra is not installed.
-            NetworkError: The listen or monitoring address is unavailable. Or the node was already
+                issuer cannot be used, or `monitoring` or `etcd` is set and its extra is not installed.
+                Or the settings of `[etcd]` are invalid.
+            NetworkError: The listen, monitoring or etcd address is unavailable. Or the node was already
                 started or closed.
         """
         if self._running is not None or self._closed:
@@ -348,6 +364,7 @@ class Network:
             if identity is not self._identity_argument:
                 undo.callback(identity.close)
             monitoring_address = await self._start_monitoring(undo)
+            etcd = await self._start_etcd(undo)
             transport = self._make_transport(identity.secret, self.network_id)
             undo.push_async_callback(transport.close)
             await transport.start(self._handlers.dispatch)
@@ -365,11 +382,15 @@ class Network:
             self.register(DISCOVERY_PROTOCOL, discovery.accept)
             if tickets is not None:
                 tickets.publish(discovery)
+            if etcd is not None:
+                discovery.add_ticket(etcd.client_urls(transport.addresses))
             await discovery.start()
             self._running = _Running(
                 identity, transport, discovery, tickets, monitoring_address, undo.pop_all()
             )
-            self._running.claims = claims
+            self._running.claims, self._running.etcd = claims, etcd
+        if etcd is not None:
+            etcd.front.roster = self._running.roster
         if self._monitoring_app is not None:
             self._monitoring_app.attach(self.monitor())
 
@@ -389,6 +410,16 @@ class Network:
         server = await MonitoringServer.start(self.monitoring_app(), self._monitoring, hosts)
         undo.push_async_callback(server.close)
         return server.address
+
+    async def _start_etcd(self, undo: AsyncExitStack) -> EtcdServer | None:
+        if self._etcd is None:
+            return None
+        await asyncio.to_thread(_import_extra, "etcd", "the etcd front", "server")
+        from mosaik.etcd.server import EtcdServer
+
+        server = await EtcdServer.start(self._etcd, self.config)
+        undo.push_async_callback(server.close)
+        return server
 
     async def close(self) -> None:
         """Close the groups, notify peers and release all resources. A second call does nothing.
@@ -467,14 +498,18 @@ def _load_tickets(group: GroupSection, allow_group_access: bool) -> NodeTickets 
 
 
 def _import_monitoring_extra() -> None:
-    """Import the libraries of the monitoring endpoint, which takes too long for an event loop."""
+    _import_extra("monitoring", "the monitoring endpoint", "app", "server")
+
+
+def _import_extra(extra: str, feature: str, *modules: str) -> None:
+    """Import the modules of an extra's package, which takes too long for an event loop."""
     try:
-        import_module("mosaik.monitoring.app")
-        import_module("mosaik.monitoring.server")
+        for module in modules:
+            import_module(f"mosaik.{extra}.{module}")
     except ModuleNotFoundError as error:
-        missing = (error.name or "").partition(".")[0]
+        missing = (error.name or "").partition(".")[0].replace("google", "protobuf")
         raise ConfigError(
-            f"the monitoring endpoint needs {missing}; to add it: pip install 'mosaik-raft[monitoring]'"
+            f"{feature} needs {missing}; to add it: pip install 'mosaik-raft[{extra}]'"
         ) from error
 
 
@@ -595,6 +630,7 @@ class _Running:
         self.monitoring_address = monitoring_address
         self.groups: Groups | None = None
         self.monitor: Monitor | None = None
+        self.etcd: EtcdServer | None = None
         self.resources = resources
         self.claims: set[tuple[Digest, object]] = set()
         self._closing = asyncio.Lock()

@@ -74,6 +74,7 @@ class Network(Closing[aio.Network]):
     monitor = reads(aio.Network.monitor)
     monitoring_address = Attribute[str | None]()
     monitoring_app = reads(aio.Network.monitoring_app)
+    etcd_address = Attribute[str | None]()
     renew_tickets = reads(aio.Network.renew_tickets)
 
     def start(self) -> None:

@@ -17,6 +17,9 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 #: An instance of a class in `pb`. Type checkers cannot know its fields.
 Message = Any
 
+#: The version that the front reports. Clients choose features by it. The tests compare with this version.
+ETCD_VERSION: Final = "3.4.23"
+
 _HEADER: Final = "ResponseHeader header"
 _ALARM: Final = "uint64 memberID, NONE|NOSPACE|CORRUPT alarm"
 _FIELDS: Final = {
@@ -77,6 +80,8 @@ _FIELDS: Final = {
     "AlarmMember": _ALARM,
     "AlarmRequest": f"GET|ACTIVATE|DEACTIVATE action, {_ALARM}",
     "AlarmResponse": f"{_HEADER}, [AlarmMember] alarms",
+    "HealthRequest": "",
+    "HealthResponse": "string health",
 }
 
 _Field = descriptor_pb2.FieldDescriptorProto
@@ -136,6 +141,8 @@ def _method(name: str, *routes: str, messages: str = "", is_stream: bool = False
     return Method(f"/{package}.{name}", request, response, routes, is_stream)
 
 
+#: ``GET /health``, which only the gateway has.
+HEALTH: Final = _method("Gateway/Health")
 #: The methods that the front serves, by their names, such as "Put".
 METHODS: Final = {
     method.path.rpartition("/")[2]: method

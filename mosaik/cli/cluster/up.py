@@ -7,6 +7,7 @@ import json
 import os
 import shlex
 import signal
+import socket
 import sys
 import tempfile
 from contextlib import ExitStack, suppress
@@ -32,6 +33,9 @@ _POLL_INTERVAL: Final = 0.25
 _RESTART_DELAY: Final = 10.0
 #: Seconds that a node has to stop before it is killed.
 _STOP_TIMEOUT: Final = 5.0
+
+#: The port at which etcd's clients look by default.
+_ETCD_PORT: Final = 2379
 
 _CONFIG: Final = """\
 [network]
@@ -64,7 +68,10 @@ def cluster() -> None:
     type=click.Path(file_okay=False, path_type=Path),
     help="Keep the nodes' files in this empty directory.  [default: a temporary one]",
 )
-def up(nodes: int, directory: Path | None) -> None:
+@click.option(
+    "--etcd", is_flag=True, help="Also serve etcd's protocol, on port 2379 if it is free."
+)
+def up(nodes: int, directory: Path | None, etcd: bool) -> None:
     """Run a KeyValue cluster with dashboards on this machine until Ctrl-C.
 
     Each node is a process that listens on 127.0.0.1. A node that you kill is started again after ten
@@ -76,22 +83,26 @@ def up(nodes: int, directory: Path | None) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         if any(directory.iterdir()):
             raise ConfigError(f"{directory} is not empty; the cluster needs a directory of its own")
-        asyncio.run(_run(directory.absolute(), nodes))
+        asyncio.run(_run(directory.absolute(), nodes, etcd=etcd))
 
 
 class _Node:
-    """One ``mosaik node`` process. ``monitoring`` is its dashboard's address, if it has one."""
+    """One ``mosaik node`` process. ``monitoring`` and ``etcd`` are the addresses of those ports, if any."""
 
-    def __init__(self, config: Path, number: int, address: str, monitoring: str | None) -> None:
+    def __init__(
+        self, config: Path, number: int, address: str, monitoring: str | None, etcd: str | None
+    ) -> None:
         self.name = f"node{number}"
         self.address = address
         self.monitoring = monitoring
+        self.etcd = etcd
         self.log = config.with_name(f"{self.name}.log")
         self.process: asyncio.subprocess.Process | None = None
         self._arguments = [
             *("--config", str(config), "--data-dir", str(config.with_name(self.name))),
             *("--listen", address, "--parent", str(os.getpid())),
             *(("--monitoring", monitoring) if monitoring else ()),
+            *(("--etcd", etcd) if etcd else ()),
         ]
 
     async def start(self) -> asyncio.subprocess.Process:
@@ -128,8 +139,13 @@ class _Node:
             await self.process.wait()
 
 
-async def _run(directory: Path, count: int) -> None:
-    addresses = [f"127.0.0.1:{port}" for port in free_ports(2 * count)]
+async def _run(directory: Path, count: int, *, etcd: bool) -> None:
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(3 * count)]
+    fronts: list[str | None] = [None] * count
+    if etcd:
+        fronts[:] = addresses[2 * count :]
+        with suppress(OSError), socket.create_server(("127.0.0.1", _ETCD_PORT)):
+            fronts[0] = f"127.0.0.1:{_ETCD_PORT}"
     config = directory / "mosaik.toml"
     GroupKey.generate().write_file(directory / "group.key")
     config.write_text(
@@ -139,7 +155,9 @@ async def _run(directory: Path, count: int) -> None:
     )
     has_dashboard = all(map(find_spec, ("starlette", "uvicorn", "prometheus_client")))
     nodes = [
-        _Node(config, n + 1, addresses[n], addresses[count + n] if has_dashboard else None)
+        _Node(
+            config, n + 1, addresses[n], addresses[count + n] if has_dashboard else None, fronts[n]
+        )
         for n in range(count)
     ]
     serving = asyncio.create_task(_serve(config, nodes))
@@ -194,6 +212,12 @@ def _instructions(config: Path, nodes: list[_Node], report: GroupReport) -> list
     dashboard = (
         f"http://{monitoring}/" if monitoring else "off; pip install 'mosaik-raft[monitoring]'"
     )
+    endpoints = ",".join(node.etcd for node in nodes if node.etcd)
+    etcd = [
+        f"  export ETCDCTL_ENDPOINTS={endpoints}",
+        "  etcdctl put greeting hi",
+        "  etcdctl member list",
+    ]
     return [
         "",
         *format_table(rows),
@@ -209,6 +233,7 @@ def _instructions(config: Path, nodes: list[_Node], report: GroupReport) -> list
         "  mosaik kv get greeting",
         "  mosaik lock backup -- printenv MOSAIK_LOCK_TOKEN",
         *(["  mosaik leader transfer"] if len(nodes) > 1 else []),
+        *(etcd if endpoints else []),
         "",
         "Kill a node's process to see a failure. Press Ctrl-C to stop the cluster.",
     ]

@@ -20,6 +20,7 @@ from mosaik.cli.options import GROUP_ACCESS_HELP, config_option
 @click.option(
     "--monitoring", metavar="HOST:PORT", help="Serve metrics, probes and the dashboard over HTTP."
 )
+@click.option("--etcd", metavar="HOST:PORT", help="Serve the KeyValue group over etcd's protocol.")
 @click.option("--storage", metavar="URL", help="Backend name or storage URL.")
 @click.option("--key-file", metavar="FILE", help="Group key file.")
 @click.option(
@@ -49,6 +50,7 @@ def node(
     listen: str | None,
     bootstrap: tuple[str, ...],
     monitoring: str | None,
+    etcd: str | None,
     storage: str | None,
     key_file: str | None,
     machine: str | None,
@@ -79,6 +81,7 @@ def node(
         "network.bootstrap": list(bootstrap) or None,
         "network.allow_group_access": allow_group_access or None,
         "monitoring.listen": monitoring,
+        "etcd.listen": etcd,
         "storage.url": storage,
         "group.key_file": key_file,
         "group.machine": machine,

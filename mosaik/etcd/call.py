@@ -1,0 +1,204 @@
+"""`Call`, one remote procedure call in either protocol, and the limits that all calls share.
+
+Theory of operation
+-------------------
+A connection feeds the bytes of the requests to a call, and a task runs the method's handler. The handler's
+`Call.send` waits while the client does not read, so a call holds at most one reply.
+
+What a call holds is charged to one `CallBudget`: a fixed amount, unread requests, the reply and its
+watches. When the budget is exceeded, the call that holds the most is ended. A client that sends without
+reading therefore harms only itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterator
+from time import perf_counter
+from typing import Final
+
+from mosaik.etcd.encoding import Fields, Output
+from mosaik.etcd.messages import Message, Method
+from mosaik.etcd.status import Code, Status, status_of
+
+log = logging.getLogger("mosaik.etcd")
+
+#: The largest encoded request in bytes, as in etcd.
+MAX_REQUEST_BYTES: Final = 2 << 20
+#: The most bytes that all calls hold together. It is also the limit of one reply.
+MAX_HELD_BYTES: Final = 256 << 20
+#: The bytes that are charged for a call as such.
+CALL_BYTES: Final = 8 << 10
+#: Seconds in which a client must complete a request that it has begun.
+REQUEST_TIMEOUT: Final = 30.0
+#: Seconds of work in steps after which the event loop gets a turn.
+_SLICE: Final = 0.002
+#: The bytes of a reply that are encoded without a pause.
+_STEP_BYTES: Final = 4 << 10
+
+
+class CallBudget:
+    """The memory and the event loop's time that the calls of one front share."""
+
+    def __init__(self) -> None:
+        self.calls: Final[set[Call]] = set()
+        self.held = 0
+        self._turns: Final = asyncio.Lock()
+        self._slice_ends = 0.0
+
+    async def pause(self) -> None:
+        """Call between two steps of long work. All such work together gets one slice per turn."""
+        if perf_counter() > self._slice_ends:
+            async with self._turns:
+                if perf_counter() > self._slice_ends:
+                    await asyncio.sleep(0)
+                    self._slice_ends = perf_counter() + _SLICE
+
+    def enforce(self) -> None:
+        """End the largest calls until the rest fit."""
+        while self.held > MAX_HELD_BYTES:
+            text = (
+                f"mosaik: the open calls hold more than {MAX_HELD_BYTES >> 20} MiB, and this one holds "
+                "the most; read a large range in pages, with a limit"
+            )
+            max(self.calls, key=lambda call: call.held).abort(Status(Code.RESOURCE_EXHAUSTED, text))
+
+
+class Call(ABC):
+    """One call of a method. ``client`` is the name in the client's certificate, or None without TLS.
+
+    Attributes:
+        requires_leader: The client has asked that the call fail while there is no leader.
+        is_input_complete: The client will send no more requests.
+    """
+
+    _task: asyncio.Task[None]
+
+    def __init__(
+        self, method: Method, budget: CallBudget, client: str | None, *, requires_leader: bool
+    ) -> None:
+        self.method: Final = method
+        self.budget: Final = budget
+        self.client: Final = client
+        self.requires_leader: Final = requires_leader
+        self.is_input_complete = False
+        self.held = 0
+        self._input = bytearray()
+        self._waiter: asyncio.Future[None] | None = None
+        self._is_woken = False
+        self._has_ended = False
+
+    @abstractmethod
+    def take(self) -> Message | None:
+        """Return the next request if it has arrived. Raise `Status` if it is invalid."""
+
+    @abstractmethod
+    def _encode(self, fields: Fields, output: Output) -> Iterator[None]: ...
+
+    @abstractmethod
+    async def _write(self, output: Output) -> None:
+        """Send a reply, as fast as the client reads it."""
+
+    @abstractmethod
+    def _finish(self, status: Status | None) -> None:
+        """Tell the client that the call has ended; with None, that it has succeeded."""
+
+    def start(self, serve: Serve) -> None:
+        """Run ``serve`` for this call in a task."""
+        self._task = asyncio.create_task(self._run(serve))
+        self.budget.calls.add(self)
+        self.hold(CALL_BYTES)
+
+    async def _run(self, serve: Serve) -> None:
+        try:
+            await serve(self)
+        except Exception as error:
+            status = status_of(error)
+            if status.code is Code.INTERNAL:
+                log.exception("%s failed", self.method.path)
+            self._end(status)
+        else:
+            self._end(None)
+
+    def abort(self, status: Status) -> None:
+        """End the call now. A write that it has submitted may still be applied."""
+        if not self._has_ended:
+            self._end(status)
+            self._task.cancel()
+
+    def _end(self, status: Status | None) -> None:
+        if not self._has_ended:
+            self.hold(-self.held)
+            self._has_ended = True
+            self._input.clear()
+            self.budget.calls.remove(self)
+            self._finish(status)
+
+    def hold(self, size: int) -> None:
+        """Charge bytes to the budget until the call ends. A negative size returns them."""
+        if not self._has_ended:
+            self.held += size
+            self.budget.held += size
+            if self.budget.held > MAX_HELD_BYTES and size > 0:
+                self.budget.enforce()
+
+    def feed(self, data: bytes, *, is_last: bool = False) -> None:
+        """Add bytes that the client has sent."""
+        if not self._has_ended:
+            self._input += data
+            self.hold(len(data))
+        self.is_input_complete = is_last
+        self.wake()
+
+    def _consume(self, size: int) -> None:
+        del self._input[:size]
+        if self.method.is_stream:  # A unary call holds its request until it ends.
+            self.hold(-size)
+
+    def wake(self) -> None:
+        """End the current or next `wait`."""
+        self._is_woken = True
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    async def wait(self) -> None:
+        """Wait for input or for `wake`."""
+        if not self._is_woken:
+            self._waiter = asyncio.get_running_loop().create_future()
+            await self._waiter
+        self._is_woken = False
+
+    async def receive(self) -> Message:
+        """Return the request of a unary call."""
+        request = self.take()
+        if request is not None:
+            return request
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT):
+                while (request := self.take()) is None and not self.is_input_complete:
+                    await self.wait()
+        except TimeoutError:
+            raise Status(Code.DEADLINE_EXCEEDED, "mosaik: the request was not completed") from None
+        if request is None:
+            raise Status(Code.INVALID_ARGUMENT, "mosaik: the call has no complete request")
+        return request
+
+    async def send(self, fields: Fields) -> None:
+        """Encode and send a reply."""
+        output, charged = Output(), 0
+        for _ in self._encode(fields, output):
+            if output.size - charged > _STEP_BYTES:
+                self.hold(output.size - charged)
+                charged = output.size
+                await self.budget.pause()
+        self.hold(output.size - charged)
+        charged = output.size
+        if self._has_ended:  # The budget has ended this call, and its task has yet to notice.
+            raise asyncio.CancelledError
+        await self._write(output)
+        self.hold(-charged)
+
+
+Serve = Callable[[Call], Awaitable[None]]

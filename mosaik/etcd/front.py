@@ -1,0 +1,144 @@
+"""`Front`, which finds the node's `KeyValue` group and hands each call to its service."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from mosaik._util.loops import run_together
+from mosaik.config import EtcdSection
+from mosaik.errors import GroupTerminated
+from mosaik.etcd import cluster, kv, leases
+from mosaik.etcd.call import Call, CallBudget
+from mosaik.etcd.encoding import Fields
+from mosaik.etcd.messages import HEALTH, METHODS, Message
+from mosaik.etcd.status import Code, Status, no_leader, stopped
+from mosaik.etcd.store import Store
+from mosaik.etcd.watch import Hub, WatchStream
+from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.status.roster import Roster
+from mosaik.machines.key_value import KeyValue
+from mosaik.primitives.access import Caller
+from mosaik.primitives.ids import Digest
+
+#: Seconds for which a call waits for the group to start.
+START_TIMEOUT: Final = 5.0
+#: Seconds between the checks for a group, while there is none.
+_POLL_INTERVAL: Final = 0.05
+
+_Unary = Callable[[Store, Call, Message], Awaitable[Fields]]
+_UNARY: Final[dict[str, _Unary]] = {
+    METHODS["Range"].path: kv.serve_range,
+    METHODS["Put"].path: kv.serve_put,
+    METHODS["DeleteRange"].path: kv.serve_delete,
+    METHODS["Txn"].path: kv.serve_txn,
+    METHODS["Compact"].path: kv.serve_compact,
+    METHODS["LeaseGrant"].path: leases.serve_grant,
+    METHODS["LeaseRevoke"].path: leases.serve_revoke,
+    METHODS["LeaseTimeToLive"].path: leases.serve_time_to_live,
+    METHODS["LeaseLeases"].path: leases.serve_leases,
+    METHODS["Unlock"].path: leases.serve_unlock,
+    METHODS["MemberList"].path: cluster.serve_member_list,
+    METHODS["Status"].path: cluster.serve_status,
+    METHODS["Alarm"].path: cluster.serve_alarm,
+    HEALTH.path: cluster.serve_health,
+}
+
+
+class Front:
+    """The services of one node. They follow its group through restarts, and do not keep it running.
+
+    Attributes:
+        group_id: The group that is served. Unless ``[etcd] group`` names it, it is the node's only
+            `KeyValue` group. A guess among several could differ between the members.
+        roster: The node's groups. The node sets it once it has started.
+    """
+
+    def __init__(self, settings: EtcdSection) -> None:
+        self.budget: Final = CallBudget()
+        self.group_id: Digest | None = None
+        self._is_named = settings.group is not None
+        self.roster = Roster()
+        self.callers: Final = {
+            name: Caller(name, each.role, tuple(prefix.encode() for prefix in each.prefixes))
+            for name, each in settings.clients.items()
+        }
+        self._served: tuple[Store, Hub] | None = None
+        self._is_serving = asyncio.Event()
+        #: Why there is nothing to serve.
+        self._reason = ""
+
+    async def run(self) -> None:
+        """Serve each run of the group until cancelled."""
+        while True:
+            if (running := self._find_group()) is not None:
+                with suppress(GroupTerminated):
+                    await self._serve_group(running)
+                running = None
+            await asyncio.sleep(_POLL_INTERVAL)
+
+    def _find_group(self) -> RunningGroup | None:
+        found = [
+            each
+            for each in self.roster.groups()
+            if isinstance(each.machine, KeyValue) and not each.has_ended
+            if each.config.group_id == self.group_id or not (self.group_id or self._is_named)
+        ]
+        if len(found) != 1:
+            several = "runs several KeyValue groups; name one with [etcd] group"
+            self._reason = several if found else "has not joined the KeyValue group to serve"
+            return None
+        self.group_id, self._reason = (
+            found[0].config.group_id,
+            "has not caught up with a leader yet",
+        )
+        return found[0]
+
+    async def _serve_group(self, running: RunningGroup) -> None:
+        # Before that, the node may be replaying its log, and would show revisions that are long past.
+        await running.state.online.until(bool)
+        store = Store(running, self.callers)
+        hub = Hub(store)
+        self._served = store, hub
+        self._is_serving.set()
+        try:
+            await run_together([hub.run(), self._follow_leader(running)], until="FIRST_COMPLETED")
+        finally:
+            self._served = None
+            self._is_serving.clear()
+            for call in list(self.budget.calls):
+                call.abort(stopped())
+
+    async def _follow_leader(self, running: RunningGroup) -> None:
+        """End the streams that require a leader when an election has not produced one."""
+        leader = running.state.leader
+        while True:
+            await leader.until(lambda peer: peer is None)
+            try:
+                async with asyncio.timeout(running.settings.election_timeout):
+                    await leader.until(lambda peer: peer is not None)
+            except TimeoutError:
+                for call in list(self.budget.calls):
+                    if call.requires_leader and call.method.is_stream:
+                        call.abort(no_leader())
+
+    async def serve(self, call: Call) -> None:
+        """Serve one call."""
+        if self._served is None:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._is_serving.wait(), START_TIMEOUT)
+        if self._served is None:
+            raise Status(Code.UNAVAILABLE, f"mosaik: this node {self._reason}")
+        (store, hub), method = self._served, call.method
+        if call.requires_leader and store.running.state.leader.value is None:
+            raise no_leader()
+        if not method.is_stream:
+            serve = _UNARY.get(method.path) or partial(leases.serve_lock, hub)
+            await call.send(await serve(store, call, await call.receive()))
+        elif method is METHODS["Watch"]:
+            await WatchStream(store, hub, call).run()
+        else:
+            await leases.serve_keep_alive(store, call)

@@ -1,0 +1,285 @@
+"""The KV service: translates etcd's requests into those of `KeyValue`, and the results back."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from mosaik.coordination.ranges import finish_outcome, finish_page
+from mosaik.etcd.call import Call
+from mosaik.etcd.encoding import Fields, Nested, Steps
+from mosaik.etcd.messages import Message
+from mosaik.etcd.status import invalid, too_large
+from mosaik.etcd.store import Store
+from mosaik.machines.key_value import (
+    Compact,
+    Compare,
+    Delete,
+    Item,
+    Outcome,
+    Page,
+    Put,
+    Range,
+    Transaction,
+)
+from mosaik.machines.key_value.keys import key_from_bytes, key_to_bytes
+
+T = TypeVar("T")
+
+#: etcd's default limits: the bytes of a transaction, and the length of its lists with those around them.
+_MAX_TXN_BYTES: Final = 3 << 19
+_MAX_TXN_OPERATIONS: Final = 128
+#: The most comparisons and operations in a transaction, at all depths.
+_MAX_TXN_PARTS: Final = 1024
+#: The elements of one step of encoding, and the bytes of values at which a step ends early.
+_STEP_ELEMENTS: Final = 200
+_STEP_BYTES: Final = 128 << 10
+
+#: What etcd's enums mean, in the order of their numbers.
+_SORT_TARGETS: Final = ("key", "version", "create_revision", "revision", "value")
+_DESCENDING: Final = (False, False, True)
+_OPERATORS: Final = ("==", ">", "<", "!=")
+#: The field of an `Item`, and the field of etcd's comparison that holds the operand.
+_COMPARE_TARGETS: Final = (
+    ("version", "version"),
+    ("create_revision", "create_revision"),
+    ("revision", "mod_revision"),
+    ("value", "value"),
+    ("lease", "lease"),
+)
+
+
+async def serve_range(store: Store, call: Call, request: Message) -> Fields:
+    """Serve Range."""
+    page = await read_range(store, call, _range(request), is_strong=not request.serializable)
+    return {"header": store.header(page.revision), **_range_reply(page)}
+
+
+async def serve_put(store: Store, call: Call, request: Message) -> Fields:
+    """Serve Put."""
+    if request.prev_kv:
+        return await _execute_one(store, call, _put(request))
+    return {"header": store.header((await store.execute(call, _put(request))).result)}
+
+
+async def serve_delete(store: Store, call: Call, request: Message) -> Fields:
+    """Serve DeleteRange."""
+    return await _execute_one(store, call, _delete(request))
+
+
+async def serve_txn(store: Store, call: Call, request: Message) -> Fields:
+    """Serve Txn."""
+    if request.ByteSize() > _MAX_TXN_BYTES:
+        raise too_large()
+    transaction = _transaction(request, _MAX_TXN_OPERATIONS, iter(range(_MAX_TXN_PARTS)))
+    _written_by(request.success)
+    _written_by(request.failure)
+    outcome = await _transact(store, call, transaction)
+    return {"header": store.header(outcome.revision), **_txn_reply(transaction, outcome)}
+
+
+async def serve_compact(store: Store, call: Call, request: Message) -> Fields:
+    """Serve Compact."""
+    return {"header": store.header((await store.execute(call, Compact(request.revision))).result)}
+
+
+async def read_range(store: Store, call: Call, query: Range, *, is_strong: bool = True) -> Page:
+    """Return the whole result of a range, as of one revision."""
+    page = await store.query(call, query, is_strong=is_strong)
+    return await finish_page(partial(_read_rest, store, call), page)
+
+
+async def _transact(store: Store, call: Call, transaction: Transaction) -> Outcome:
+    outcome = (await store.execute(call, transaction)).result
+    return await finish_outcome(partial(_read_rest, store, call), outcome)
+
+
+async def _execute_one(store: Store, call: Call, operation: Put | Delete) -> Fields:
+    outcome = await _transact(store, call, Transaction(then=(operation,)))
+    return {**_reply(operation, outcome.results[0])[1], "header": store.header(outcome.revision)}
+
+
+async def _read_rest(store: Store, call: Call, rest: Range) -> Page:
+    """Read a further step. It names a revision that this member has applied, so it needs no quorum."""
+    await call.budget.pause()
+    page: Page = await store.read_local(rest)
+    return page
+
+
+# -- requests ---------------------------------------------------------------------------------------
+
+
+def key_of(request: Message) -> str:
+    """Return the key of a request, which must have one."""
+    key = request.key
+    if not key:
+        raise invalid("key is not provided")
+    return key_from_bytes(key)
+
+
+def _choose(meanings: Sequence[T], number: int) -> T:
+    if not 0 <= number < len(meanings):
+        raise invalid("invalid sort option or comparison")
+    return meanings[number]
+
+
+def _range(request: Message) -> Range:
+    return Range(
+        key_of(request),
+        key_from_bytes(request.range_end),
+        revision=max(request.revision, 0),
+        limit=max(request.limit, 0),
+        keys_only=request.keys_only,
+        count_only=request.count_only,
+        sort_by=_choose(_SORT_TARGETS, request.sort_target),
+        descending=_choose(_DESCENDING, request.sort_order),
+        min_revision=request.min_mod_revision,
+        max_revision=request.max_mod_revision,
+        min_create_revision=request.min_create_revision,
+        max_create_revision=request.max_create_revision,
+    )
+
+
+def _put(request: Message) -> Put:
+    key, value, lease = key_of(request), request.value, request.lease
+    keep_value, keep_lease = request.ignore_value, request.ignore_lease
+    if keep_value and value:
+        raise invalid("value is provided")
+    if keep_lease and lease:
+        raise invalid("lease is provided")
+    return Put(
+        key,
+        value,
+        lease=lease,
+        keep_value=keep_value,
+        keep_lease=keep_lease,
+        with_previous=request.prev_kv,
+    )
+
+
+def _delete(request: Message) -> Delete:
+    return Delete(key_of(request), key_from_bytes(request.range_end), with_previous=request.prev_kv)
+
+
+def _compare(request: Message) -> Compare:
+    field, operand = _choose(_COMPARE_TARGETS, request.target)
+    operator, end = _choose(_OPERATORS, request.result), key_from_bytes(request.range_end)
+    return Compare(key_of(request), field, operator, getattr(request, operand), end=end)
+
+
+def _transaction(request: Message, room: int, parts: Iterator[int]) -> Transaction:
+    """Translate a transaction. ``room`` limits its lists, and each element uses one of ``parts``."""
+    lists = request.compare, request.success, request.failure
+    room -= max(map(len, lists))
+    if room < 0 or any(next(parts, None) is None for each in lists for _ in each):
+        raise invalid("too many operations in txn request")
+    return Transaction(
+        when=tuple(map(_compare, request.compare)),
+        then=tuple(_operation(each, room, parts) for each in request.success),
+        otherwise=tuple(_operation(each, room, parts) for each in request.failure),
+    )
+
+
+def _operation(
+    request: Message, room: int, parts: Iterator[int]
+) -> Put | Delete | Range | Transaction:
+    match request.WhichOneof("choice"):
+        case "request_range":
+            return _range(request.request_range)
+        case "request_put":
+            return _put(request.request_put)
+        case "request_delete_range":
+            return _delete(request.request_delete_range)
+        case "request_txn":
+            return _transaction(request.request_txn, room, parts)
+        case _:
+            raise invalid("key not found")
+
+
+def _written_by(branch: Sequence[Message]) -> tuple[set[bytes], list[tuple[bytes, bytes]]]:
+    """Return the keys that a branch may put and the ranges that it may delete. They must not overlap."""
+    puts: set[bytes] = set()
+    requests = [
+        each.request_delete_range for each in branch if each.HasField("request_delete_range")
+    ]
+    deletes = [(each.key, each.range_end or each.key + b"\0") for each in requests]
+
+    def add(keys: set[bytes]) -> None:
+        if keys & puts or any(start <= key < end for key in keys for start, end in deletes):
+            raise invalid("duplicate key given in txn request")
+        puts.update(keys)
+
+    for nested in (each.request_txn for each in branch if each.HasField("request_txn")):
+        then, otherwise = _written_by(nested.success), _written_by(nested.failure)
+        add(then[0] | otherwise[0])  # Only one of the two branches runs.
+        deletes += then[1] + otherwise[1]
+    for each in branch:
+        if each.HasField("request_put"):
+            add({each.request_put.key})
+    return puts, deletes
+
+
+# -- replies ----------------------------------------------------------------------------------------
+
+
+def item_fields(item: Item) -> Fields:
+    """Return an item as etcd's KeyValue."""
+    return {
+        "key": key_to_bytes(item.key),
+        "create_revision": item.create_revision,
+        "mod_revision": item.revision,
+        "version": item.version,
+        "value": item.value,
+        "lease": item.lease,
+    }
+
+
+def in_steps(
+    elements: Sequence[T], convert: Callable[[T], Any], size_of: Callable[[T], int]
+) -> Steps:
+    """Return a repeated field that is converted step by step."""
+
+    def lists() -> Iterator[list[Any]]:
+        step: list[Any] = []
+        size = 0
+        for element in elements:
+            step.append(convert(element))
+            size += size_of(element)
+            if len(step) == _STEP_ELEMENTS or size > _STEP_BYTES:
+                yield step
+                step, size = [], 0
+        if step:
+            yield step
+
+    return Steps(lists())
+
+
+def _items(page: Page) -> Steps:
+    return in_steps(page.items, item_fields, lambda item: len(item.key) + len(item.value))
+
+
+def _range_reply(page: Page) -> Fields:
+    return {"kvs": _items(page), "more": page.more, "count": page.count}
+
+
+def _txn_reply(transaction: Transaction, outcome: Outcome) -> Fields:
+    branch = transaction.then if outcome.succeeded else transaction.otherwise
+    replies = map(_reply, branch, outcome.results)
+    responses = Nested([{name: Nested([fields])} for name, fields in replies])
+    return {"succeeded": outcome.succeeded, "responses": responses}
+
+
+def _reply(operation: object, result: Page | Outcome) -> tuple[str, Fields]:
+    """Return the field of a ResponseOp for the result of an operation, and its value."""
+    if isinstance(result, Outcome):
+        assert isinstance(operation, Transaction)
+        return "response_txn", {"header": {}, **_txn_reply(operation, result)}
+    header = {"revision": result.revision}
+    if isinstance(operation, Range):
+        return "response_range", {"header": header, **_range_reply(result)}
+    if isinstance(operation, Delete):
+        fields = {"header": header, "deleted": result.count, "prev_kvs": _items(result)}
+        return "response_delete_range", fields
+    previous = item_fields(result.items[0]) if result.items else None
+    return "response_put", {"header": header, "prev_kv": previous}

@@ -1,0 +1,148 @@
+"""The Lease service, and the Lock service that is built on leases.
+
+A lock uses the keys that `etcdctl lock` and the client libraries use, so it excludes them too. Each
+contender puts ``NAME/LEASE`` with its lease, and the key with the lowest create revision holds the lock. A
+contender waits for the key just before its own. These locks are unrelated to `mosaik.coordination.Lock`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from math import ceil
+from typing import Final
+
+from mosaik.errors import MosaikError
+from mosaik.etcd.call import Call
+from mosaik.etcd.encoding import Fields
+from mosaik.etcd.kv import in_steps, key_of, read_range
+from mosaik.etcd.messages import Message
+from mosaik.etcd.status import Code, Status, rejection
+from mosaik.etcd.store import Store
+from mosaik.etcd.watch import Hub, Subscription
+from mosaik.machines.key_value import (
+    Compare,
+    Delete,
+    Get,
+    GetLease,
+    GetLeases,
+    Grant,
+    Put,
+    Range,
+    Revoke,
+    Transaction,
+)
+from mosaik.machines.key_value.keys import key_from_bytes, key_to_bytes, prefix_range
+
+#: The range of a lease's time to live in seconds, as in etcd.
+_MIN_TTL: Final = 2
+_MAX_TTL: Final = 9_000_000_000
+#: The time to live of the lease that Lock grants if the request names none.
+_LOCK_TTL: Final = 60
+
+
+async def serve_grant(store: Store, call: Call, request: Message) -> Fields:
+    """Serve LeaseGrant."""
+    ttl = max(request.TTL, _MIN_TTL)
+    if ttl > _MAX_TTL:
+        raise Status(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
+    id = (await store.execute(call, Grant(float(ttl), id=request.ID))).result
+    return {"header": store.header(), "ID": id, "TTL": ttl}
+
+
+async def serve_revoke(store: Store, call: Call, request: Message) -> Fields:
+    """Serve LeaseRevoke."""
+    if not (await store.execute(call, Revoke(request.ID))).result:
+        raise rejection("lease_not_found")
+    return {"header": store.header()}
+
+
+async def serve_keep_alive(store: Store, call: Call) -> None:
+    """Serve the stream LeaseKeepAlive. The requests that have arrived together share a batch."""
+    while True:
+        ids: list[int] = []
+        while len(ids) < 256 and (request := call.take()) is not None:
+            ids.append(request.ID)
+        if not ids:
+            if call.is_input_complete:
+                return
+            await call.wait()
+        header = store.header()  # Taken first: at this revision, a renewed lease had not expired.
+        ttls = await asyncio.gather(*(store.renew(call, id) for id in ids))
+        for id, ttl in zip(ids, ttls, strict=True):
+            await call.send({"header": header, "ID": id, "TTL": ceil(ttl)})
+
+
+async def serve_time_to_live(store: Store, call: Call, request: Message) -> Fields:
+    """Serve LeaseTimeToLive."""
+    id, keys = request.ID, list[str]()
+    lease = await store.query(call, GetLease(id, after="" if request.keys else None))
+    while lease is not None and lease.more:
+        keys += lease.keys
+        await call.budget.pause()
+        lease = await store.read_local(GetLease(id, after=keys[-1]))
+    if lease is None:
+        return {"header": store.header(), "ID": id, "TTL": -1}
+    steps = in_steps([*keys, *lease.keys], key_to_bytes, len)
+    times = {"TTL": int(lease.remaining), "grantedTTL": ceil(lease.ttl)}
+    return {"header": store.header(), "ID": id, **times, "keys": steps}
+
+
+async def serve_leases(store: Store, call: Call, request: Message) -> Fields:
+    """Serve LeaseLeases."""
+    page = await store.query(call, GetLeases())
+    ids: list[int] = [*page.ids]
+    while page.more:
+        await call.budget.pause()
+        page = await store.read_local(GetLeases(after=ids[-1]))
+        ids += page.ids
+    return {"header": store.header(), "leases": in_steps(ids, lambda id: {"ID": id}, lambda _: 8)}
+
+
+async def serve_lock(hub: Hub, store: Store, call: Call, request: Message) -> Fields:
+    """Serve Lock."""
+    lease = request.lease or (await store.execute(call, Grant(float(_LOCK_TTL)))).result
+    prefix = key_from_bytes(request.name + b"/")
+    key = f"{prefix}{lease:x}"
+    # A repeated call keeps its place, because a put does not change the create revision.
+    enter = Transaction(then=(Put(key, b"", lease=lease), Range(key)))
+    own = (await store.execute(call, enter)).result.results[1].items[0]
+    before = Range(
+        *prefix_range(prefix),
+        limit=1,
+        keys_only=True,
+        sort_by="create_revision",
+        descending=True,
+        max_create_revision=own.create_revision - 1,
+    )
+    try:
+        while (page := await read_range(store, call, before)).items:
+            await _wait_for_change(hub, call, page.items[0].key, page.revision)
+        current = await store.query(call, Get(key))
+    except BaseException:
+        # Give up the place, unless the client has repeated the call and may hold the lock by now.
+        unchanged = Compare(key, "revision", "==", own.revision)
+        with suppress(MosaikError):
+            leaving = store.execute(call, Transaction(when=(unchanged,), then=(Delete(key),)))
+            leaving.cancel()  # The command continues.
+        raise
+    if current is None or current.create_revision != own.create_revision:
+        raise Status(Code.UNKNOWN, "mutex: session is expired")
+    return {"header": store.header(), "key": key_to_bytes(key)}
+
+
+async def _wait_for_change(hub: Hub, call: Call, key: str, revision: int) -> None:
+    """Return when a key may have changed after a revision."""
+    subscription = Subscription(key_to_bytes(key), b"", revision, call.wake)
+    hub.park(subscription)
+    try:
+        while subscription in hub.idle:
+            await call.wait()
+    finally:
+        hub.idle.discard(subscription)
+
+
+async def serve_unlock(store: Store, call: Call, request: Message) -> Fields:
+    """Serve Unlock."""
+    outcome = (await store.execute(call, Transaction(then=(Delete(key_of(request)),)))).result
+    return {"header": store.header(outcome.revision)}

@@ -1,0 +1,219 @@
+"""The front's port: TLS, the limits on connections, and the choice between gRPC and JSON.
+
+Without TLS, the port listens on loopback only, and every local process has all rights to the keys. With TLS,
+a client must present a certificate, and has the rights that ``[etcd.clients]`` gives to its common name.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Sequence
+from functools import partial
+from ipaddress import ip_address
+from typing import Any, Final, Self
+
+from mosaik._util.logging import RateLimitedLog
+from mosaik._util.pacing import Budget
+from mosaik.config import Config, EtcdSection
+from mosaik.errors import ConfigError
+from mosaik.etcd.call import REQUEST_TIMEOUT, log
+from mosaik.etcd.cluster import CLIENT_URLS
+from mosaik.etcd.front import Front
+from mosaik.etcd.gateway import GatewayConnection
+from mosaik.etcd.grpc import READ_BYTES, GrpcConnection
+from mosaik.monitoring.hosts import is_allowed_host
+from mosaik.primitives.session_header import MAX_NAME
+from mosaik.primitives.ticket import Ticket
+from mosaik.transport.address import HostPort
+from mosaik.transport.listener import Listener, listening_socket
+
+#: The most connections that are served. A further one is closed.
+MAX_CONNECTIONS: Final = 1024
+#: The most connections that have yet to complete TLS and send a request. A further one replaces the oldest.
+MAX_OPENING: Final = 128
+#: The start of HTTP/2's preface. No request of HTTP/1.1 starts so.
+_HTTP2: Final = b"PRI "
+_TLS_SETTINGS: Final = "[etcd] cert_file, key_file and client_ca_file"
+
+
+class EtcdServer:
+    """Listens at ``address`` and serves ``front``. Create it with `start`."""
+
+    def __init__(
+        self, host: str, settings: EtcdSection, listening: socket.socket, tls: ssl.SSLContext | None
+    ) -> None:
+        self.address: Final = HostPort(host, listening.getsockname()[1])
+        self.front: Final = Front(settings)
+        self._advertise = settings.advertise
+        self._is_wildcard = ip_address(listening.getsockname()[0]).is_unspecified
+        self._hosts = [host, *(HostPort.parse(each).host for each in self._advertise)]
+        self._tls = tls
+        #: TLS handshakes are work for clients that are not authenticated yet.
+        self._handshakes = Budget(burst=0.5)
+        if tls is not None:
+            tls.sslobject_class = _metered_tls(self._handshakes)
+        self._log = RateLimitedLog(log, interval=10.0)
+        self._opening: dict[socket.socket, asyncio.Task[None]] = {}
+        self._tasks = {asyncio.create_task(self.front.run(), name="mosaik etcd")}
+        self._listener = Listener(listening, self._on_accept, self._on_accept_error)
+
+    @classmethod
+    async def start(cls, address: HostPort, config: Config) -> Self:
+        """Listen on an address, with the other settings of ``[etcd]``.
+
+        Raises:
+            ConfigError: The settings are incomplete or unsafe, or a file cannot be loaded.
+            NetworkError: The address is in use or does not belong to this machine.
+        """
+        settings = config.etcd
+        for each in settings.advertise:
+            HostPort.parse(each)
+        if settings.group is not None:
+            config.for_group(settings.group)
+        tls = await asyncio.to_thread(_load_tls, settings)
+        listening = await listening_socket(address, "--etcd, etcd= or [etcd] listen")
+        if tls is None and not ip_address(listening.getsockname()[0]).is_loopback:
+            listening.close()
+            raise ConfigError(
+                f"the etcd front on {address} would let any host change the keys; "
+                f"listen on 127.0.0.1, or set {_TLS_SETTINGS}"
+            )
+        server = cls(address.host, settings, listening, tls)
+        log.info("the etcd front is at %s", server.address)
+        return server
+
+    def client_urls(self, node_addresses: Sequence[str]) -> Ticket:
+        """Return the URLs at which clients reach this front, for the node's peer entry."""
+        hosts = [self.address.host]
+        if self._is_wildcard:
+            hosts = [each.rpartition(":")[0].strip("[]") for each in node_addresses]
+        addresses = self._advertise or [HostPort(host, self.address.port) for host in hosts]
+        scheme = "http" if self._tls is None else "https"
+        return Ticket(CLIENT_URLS, " ".join(f"{scheme}://{each}" for each in addresses).encode())
+
+    async def close(self) -> None:
+        """End all calls and connections, and free the port."""
+        self._listener.close()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _on_accept(self, accepted: socket.socket) -> None:
+        if len(self._opening) >= MAX_OPENING:
+            self._opening.pop(next(iter(self._opening))).cancel()
+        task = asyncio.create_task(self._serve(accepted), name="mosaik etcd connection")
+        self._opening[accepted] = task
+        self._tasks.add(task)
+        task.add_done_callback(partial(self._on_closed, accepted))
+
+    def _on_closed(self, accepted: socket.socket, task: asyncio.Task[None]) -> None:
+        self._opening.pop(accepted, None)
+        self._tasks.remove(task)
+        accepted.close()  # Only a socket that no transport has taken over is still open.
+
+    def _on_accept_error(self, error: OSError) -> None:
+        self._log.warning("the etcd front cannot accept a connection: %s", error)
+
+    async def _serve(self, accepted: socket.socket) -> None:
+        writer = None
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT):
+                reader, writer = await self._open(accepted)
+                data = await reader.readexactly(len(_HTTP2))
+            self._opening.pop(accepted, None)
+            if len(self._tasks) - len(self._opening) > MAX_CONNECTIONS + 1:
+                self._log.warning("the etcd front refuses a connection beyond %d", MAX_CONNECTIONS)
+            else:
+                await self._connection(writer, data).run(reader, data)
+        except ssl.SSLError as error:
+            self._log.warning("the etcd front has dropped a TLS connection: %s", error)
+        except (OSError, EOFError):
+            pass  # The client has gone, or has sent nothing in time.
+        finally:
+            if writer is not None:
+                writer.transport.abort()
+
+    async def _open(
+        self, accepted: socket.socket
+    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        loop = asyncio.get_running_loop()
+        accepted.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        while delay := self._handshakes.delay():  # noqa: ASYNC110 - only time repays the budget
+            await asyncio.sleep(delay)
+        reader = asyncio.StreamReader(READ_BYTES)
+        # The transport gets an object of its own, so that `_on_closed` cannot close its descriptor.
+        transport, protocol = await loop.connect_accepted_socket(
+            lambda: asyncio.StreamReaderProtocol(reader), _take_over(accepted), ssl=self._tls
+        )
+        return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
+
+    def _connection(
+        self, writer: asyncio.StreamWriter, start: bytes
+    ) -> GrpcConnection | GatewayConnection:
+        client = None if self._tls is None else _common_name(writer.get_extra_info("peercert"))
+        if client is not None and client not in self.front.callers:
+            self._log.warning(
+                "the etcd front gives no rights to %r; add it to [etcd.clients]", client
+            )
+        if start == _HTTP2:
+            return GrpcConnection(writer, self.front.budget, client, self.front.serve)
+        return GatewayConnection(
+            writer, self.front.budget, client, self.front.serve, self._is_own_host
+        )
+
+    def _is_own_host(self, host: str) -> bool:
+        # With TLS, a browser has already matched the name with the server's certificate.
+        return self._tls is not None or is_allowed_host(host, self._hosts)
+
+
+def _take_over(accepted: socket.socket) -> socket.socket:
+    taken = socket.socket(accepted.family, accepted.type, socket.IPPROTO_TCP, accepted.detach())
+    taken.setblocking(False)
+    return taken
+
+
+def _common_name(certificate: dict[str, Any]) -> str:
+    """Return the common name of a verified certificate. With none or several, the name is empty."""
+    names = [
+        value for part in certificate["subject"] for kind, value in part if kind == "commonName"
+    ]
+    return names[0] if len(names) == 1 else ""
+
+
+def _metered_tls(budget: Budget) -> type[ssl.SSLObject]:
+    class Metered(ssl.SSLObject):
+        def do_handshake(self) -> None:
+            with budget.spending():
+                super().do_handshake()
+
+    return Metered
+
+
+def _load_tls(settings: EtcdSection) -> ssl.SSLContext | None:
+    certificate, key, authority = settings.cert_file, settings.key_file, settings.client_ca_file
+    if not (certificate or key or authority or settings.clients):
+        return None
+    if not (certificate and key and authority and settings.clients):
+        raise ConfigError(
+            f"TLS for the etcd front needs {_TLS_SETTINGS}, and in [etcd.clients] a line such as "
+            'NAME = { role = "write" } for the common name of each client\'s certificate'
+        )
+    for name in settings.clients:
+        if not 0 < len(name.encode()) <= MAX_NAME:
+            raise ConfigError(f"[etcd.clients] {name!r}: use a name of 1 to {MAX_NAME} bytes")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    # gRPC clients offer only h2. Others, such as curl, offer both and must stay on HTTP/1.1.
+    context.set_alpn_protocols(["http/1.1", "h2"])
+    files = f"cert_file {certificate} with key_file {key}"
+    try:
+        context.load_cert_chain(certificate, key, password="")
+        files = f"client_ca_file {authority}"
+        context.load_verify_locations(authority)
+    except OSError as error:
+        message = f"[etcd] {files} cannot be loaded: {error}; use PEM files without a passphrase"
+        raise ConfigError(message) from error
+    return context

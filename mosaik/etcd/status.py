@@ -1,0 +1,117 @@
+"""The errors of calls. Clients recognize etcd's errors by their texts, so those must match exactly."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from http import HTTPStatus
+from typing import Final
+
+from mosaik import errors
+from mosaik.machines.key_value import KeyValueRejected
+
+
+class Code(IntEnum):
+    """A gRPC status code, with the HTTP status that the gateway gives it."""
+
+    http: HTTPStatus
+
+    def __new__(cls, code: int, http: int = 500) -> Code:
+        member = int.__new__(cls, code)
+        member._value_, member.http = code, HTTPStatus(http)
+        return member
+
+    UNKNOWN = 2, 500
+    INVALID_ARGUMENT = 3, 400
+    DEADLINE_EXCEEDED = 4, 504
+    NOT_FOUND = 5, 404
+    PERMISSION_DENIED = 7, 403
+    RESOURCE_EXHAUSTED = 8, 429
+    FAILED_PRECONDITION = 9, 412
+    OUT_OF_RANGE = 11, 400
+    UNIMPLEMENTED = 12, 501
+    INTERNAL = 13, 500
+    UNAVAILABLE = 14, 503
+
+
+class Status(Exception):
+    """The failure of a call."""
+
+    def __init__(self, code: Code, text: str) -> None:
+        super().__init__(code, text)
+        self.code: Final = code
+        self.text: Final = text
+
+
+def invalid(text: str) -> Status:
+    """Return etcd's error for an invalid request."""
+    return Status(Code.INVALID_ARGUMENT, f"etcdserver: {text}")
+
+
+def too_large() -> Status:
+    """Return etcd's error for a request that exceeds a limit in bytes."""
+    return invalid("request is too large")
+
+
+def no_leader() -> Status:
+    """Return etcd's error for a call that requires a leader."""
+    return Status(Code.UNAVAILABLE, "etcdserver: no leader")
+
+
+def stopped() -> Status:
+    """Return the error for a call whose connection, front or group has ended."""
+    return Status(Code.UNAVAILABLE, "etcdserver: server stopped")
+
+
+def from_browser() -> Status:
+    """Return the error for a request with an Origin header."""
+    return Status(Code.PERMISSION_DENIED, "mosaik: requests from web pages are refused")
+
+
+def unimplemented(path: bytes) -> Status:
+    """Return the error for a method that the front does not serve."""
+    if path.endswith((b"/Authenticate", b"/auth/authenticate")):
+        # Clients that have a password continue without it after this error.
+        return Status(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
+    return Status(
+        Code.UNIMPLEMENTED,
+        f"mosaik does not serve {path[:100].decode(errors='replace')}. It serves KV, Watch, Lease, Lock, "
+        "Status, MemberList and Alarm; use the `mosaik` command for members, backups and credentials",
+    )
+
+
+_REJECTIONS: Final = {
+    "compacted": (Code.OUT_OF_RANGE, "mvcc: required revision has been compacted"),
+    "future_revision": (Code.OUT_OF_RANGE, "mvcc: required revision is a future revision"),
+    "lease_not_found": (Code.NOT_FOUND, "requested lease not found"),
+    "lease_exists": (Code.FAILED_PRECONDITION, "lease already exists"),
+    "key_not_found": (Code.INVALID_ARGUMENT, "key not found"),
+    "quota": (Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded"),
+}
+
+
+def rejection(reason: str) -> Status:
+    """Return etcd's error for the reason of a `KeyValueRejected`."""
+    code, text = _REJECTIONS[reason]
+    return Status(code, f"etcdserver: {text}")
+
+
+def status_of(error: Exception) -> Status:
+    """Translate an exception. The code is INTERNAL only for a bug."""
+    match error:
+        case Status():
+            return error
+        case KeyValueRejected():
+            return rejection(error.reason)
+        case errors.PermissionDenied():
+            return Status(Code.PERMISSION_DENIED, "etcdserver: permission denied")
+        case errors.FrameTooLarge():
+            return too_large()
+        case errors.ConfigError() | errors.CodecError() | errors.Rejected():
+            return Status(Code.INVALID_ARGUMENT, f"mosaik: {error}")
+        case errors.GroupTerminated() | OSError():
+            return stopped()
+        case errors.GroupError():
+            # As in etcd, this text says that a write may still be applied.
+            return Status(Code.UNAVAILABLE, "etcdserver: request timed out")
+        case _:
+            return Status(Code.INTERNAL, "mosaik: internal error; see the member's log")

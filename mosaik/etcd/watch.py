@@ -1,0 +1,307 @@
+"""The Watch service.
+
+Theory of operation
+-------------------
+A watch is a range and a *position*: the revision up to which it has been served. It holds no events, so a
+slow client costs nothing. It falls behind in the replicated history, and at worst finds it compacted.
+
+One `Hub` scans each new event once. A watch is *idle* while the hub has found nothing for it, and its
+position then follows the hub's. On a match, the watch is *behind*. Its stream reads the history from that
+revision, sends the events, and returns the watch to the hub. A reply holds whole revisions, so a client that
+resumes after the last one loses nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_left
+from collections.abc import Callable
+from os.path import commonprefix
+from typing import Any, Final
+
+from mosaik.errors import Compacted, FrameTooLarge, PermissionDenied
+from mosaik.etcd.call import Call
+from mosaik.etcd.encoding import Fields
+from mosaik.etcd.kv import in_steps, item_fields
+from mosaik.etcd.messages import Message
+from mosaik.etcd.status import status_of
+from mosaik.etcd.store import Store
+from mosaik.machines.events import Event, EventPage
+from mosaik.machines.key_value import GetUsage, Range
+from mosaik.machines.key_value.keys import key_from_bytes, key_to_bytes
+
+#: Seconds between the replies to an idle watch that has asked for ``progress_notify``.
+PROGRESS_INTERVAL: Final = 5.0
+#: The most watches of a front. The hub looks up each range once for each batch of events.
+MAX_WATCHES: Final = 10_000
+#: The bytes of keys and values at which a reply is split, if the watch allows fragments.
+_FRAGMENT_BYTES: Final = 3 << 19
+_NO_PUT, _NO_DELETE = 0, 1
+#: The watch id of a reply that concerns the whole stream, or no watch.
+_NO_WATCH: Final = -1
+
+
+class Subscription:
+    """A range of keys as etcd writes it, and a position. ``on_behind`` is called when it has events."""
+
+    def __init__(
+        self, key: bytes, end: bytes, position: int, on_behind: Callable[[], None]
+    ) -> None:
+        self.key: Final = key
+        #: The first key after the range, or None if it has no upper bound.
+        self.end: Final = None if end == b"\0" else end or key + b"\0"
+        self.position = position
+        self.on_behind: Final = on_behind
+
+    def __contains__(self, key: bytes) -> bool:
+        return self.key <= key and (self.end is None or key < self.end)
+
+
+class Hub:
+    """The idle subscriptions of a group. It has scanned all events up to ``revision``."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self.idle: Final[set[Subscription]] = set()
+        self.count = 0
+        self.revision = store.revision
+        #: The events of the next revision that have been scanned.
+        self._skip = 0
+
+    async def run(self) -> None:
+        """Scan the events as they are applied. Raise `GroupTerminated` when the group ends."""
+        applied = self._store.running.state.applied
+        while True:
+            await (applied.changed() if self.scan() else asyncio.sleep(0))
+
+    def scan(self) -> bool:
+        """Scan one page of new events. Return True if there are no more."""
+        store = self._store
+        if not self.idle:
+            self.revision, self._skip = store.revision, 0
+        if not store.is_readable or self.revision >= store.revision:
+            return True
+        try:
+            page = store.events("", self.revision, self._skip, details=False)
+        except Compacted:  # Each stream finds out for itself what its watches have missed.
+            for subscription in list(self.idle):
+                self._wake(subscription, self.revision)
+            return False
+        keys = sorted({key_to_bytes(event.key) for event in page.events})
+        for subscription in list(self.idle):
+            at = bisect_left(keys, subscription.key)
+            if at < len(keys) and keys[at] in subscription:
+                self._wake(subscription, self.revision)
+        self.revision, self._skip = page.revision, page.skip
+        return self.revision >= store.revision
+
+    def _wake(self, subscription: Subscription, position: int) -> None:
+        self.idle.remove(subscription)
+        subscription.position = max(subscription.position, position)
+        subscription.on_behind()
+
+    def park(self, subscription: Subscription) -> None:
+        """Make a subscription idle, or report it as behind if the hub has scanned beyond its position."""
+        if not self.idle:
+            self.scan()
+        if subscription.position >= self.revision + bool(self._skip):
+            self.idle.add(subscription)
+        else:
+            subscription.on_behind()
+
+
+class _Watch(Subscription):
+    def __init__(self, id: int, request: Message, position: int, stream: WatchStream) -> None:
+        key, end = request.key or b"\0", request.range_end
+        super().__init__(key, end, position, lambda: stream.on_behind(self))
+        self.id: Final = id
+        self.size: Final = len(key) + len(end)
+        self.with_previous: Final[bool] = request.prev_kv
+        self.allows_fragments: Final[bool] = request.fragment
+        self.wants_progress: Final[bool] = request.progress_notify
+        #: The query that needs the same rights as this watch.
+        self.range: Final = Range(key_from_bytes(key), key_from_bytes(end))
+        # The history selects by a prefix of text. An ASCII prefix is the same in text and in bytes.
+        shared = key if not end else b"" if self.end is None else commonprefix([key, end])  # noqa: RUF071
+        self.prefix: Final = shared.decode("ascii", "replace").partition("\ufffd")[0]
+        self.filters: Final = {_NO_PUT, _NO_DELETE}.intersection(request.filters)
+        self.has_been_quiet = True
+
+    def wants(self, event: Event[Any]) -> bool:
+        kind = _NO_DELETE if event.value is None else _NO_PUT
+        return kind not in self.filters and key_to_bytes(event.key) in self
+
+    def fields(self, event: Event[Any]) -> Fields:
+        item, previous = event.item, event.previous if self.with_previous else None
+        deleted = {"key": key_to_bytes(event.key), "mod_revision": event.revision}
+        return {
+            "type": "DELETE" if item is None else "PUT",
+            "kv": deleted if item is None else item_fields(item),
+            "prev_kv": None if previous is None else item_fields(previous),
+        }
+
+    def size_of(self, event: Event[Any]) -> int:
+        previous = event.previous if self.with_previous else None
+        size = len(event.key) + len(event.value or b"") + 32
+        return size if previous is None else size + len(previous.key) + len(previous.value) + 32
+
+
+class WatchStream:
+    """One call of Watch. A single task serves all its watches, so its replies are in order."""
+
+    def __init__(self, store: Store, hub: Hub, call: Call) -> None:
+        self._store = store
+        self._hub = hub
+        self._call = call
+        self._watches: dict[int, _Watch] = {}
+        self._behind: dict[_Watch, None] = {}
+        self._next_id = 0
+        self._is_progress_requested = self._is_notify_due = False
+        self._timer = asyncio.get_running_loop().call_later(PROGRESS_INTERVAL, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(PROGRESS_INTERVAL, self._on_timer)
+        self._is_notify_due = True
+        self._call.wake()
+
+    def on_behind(self, watch: _Watch) -> None:
+        self._behind[watch] = None
+        self._call.wake()
+
+    async def run(self) -> None:
+        """Serve the stream until the client ends it. As in etcd, the end of its requests does not."""
+        call = self._call
+        try:
+            while True:
+                if (request := call.take()) is not None:
+                    await self._on_request(request)
+                    call.wake()
+                for watch in list(self._behind):
+                    await self._serve(watch)
+                await self._report_progress()
+                await call.wait()
+                await call.budget.pause()
+        finally:
+            self._timer.cancel()
+            for watch in list(self._watches.values()):
+                self._remove(watch)
+
+    async def _reply(self, id: int, revision: int | None = None, **fields: Any) -> None:
+        await self._call.send({"header": self._store.header(revision), "watch_id": id, **fields})
+
+    async def _on_request(self, request: Message) -> None:
+        match request.WhichOneof("choice"):
+            case "create_request":
+                await self._create(request.create_request)
+            case "cancel_request" if watch := self._watches.get(request.cancel_request.watch_id):
+                self._remove(watch)
+                await self._reply(watch.id, canceled=True)
+            case "progress_request":
+                self._is_progress_requested = True
+            case _:
+                pass
+
+    async def _create(self, request: Message) -> None:
+        revision, start = self._store.revision, request.start_revision
+        while not request.watch_id and self._next_id in self._watches:
+            self._next_id += 1
+        try:
+            position = max(start - 1, 0) if start else revision
+            watch = _Watch(request.watch_id or self._next_id, request, position, self)
+            self._store.check(self._call, watch.range)
+            refusal = self._refusal(watch)
+        except (PermissionDenied, FrameTooLarge) as error:
+            watch, refusal = None, status_of(error).text
+        if watch is None or refusal:
+            await self._reply(_NO_WATCH, created=True, canceled=True, cancel_reason=refusal)
+            return
+        self._next_id += not request.watch_id
+        self._watches[watch.id] = watch
+        self._hub.count += 1
+        self._call.hold(watch.size)
+        self._hub.park(watch)
+        await self._reply(watch.id, revision, created=True)
+
+    def _refusal(self, watch: _Watch) -> str:
+        if watch.end is not None and watch.key >= watch.end:
+            return "mvcc: watcher range is empty"
+        if watch.id in self._watches:
+            return "mvcc: duplicate watch ID provided on the WatchStream"
+        if self._hub.count >= MAX_WATCHES:
+            return f"mosaik: this member has {MAX_WATCHES} watches; watch a prefix, or use another member"
+        return ""
+
+    def _remove(self, watch: _Watch) -> None:
+        del self._watches[watch.id]
+        self._behind.pop(watch, None)
+        self._hub.idle.discard(watch)
+        self._hub.count -= 1
+        self._call.hold(-watch.size)
+
+    async def _serve(self, watch: _Watch) -> None:
+        """Send the next events of a watch that is behind."""
+        self._store.check(self._call, watch.range)
+        try:
+            events, position = await self._read(watch)
+        except Compacted:
+            self._remove(watch)
+            oldest = (await self._store.read_local(GetUsage())).oldest
+            await self._reply(watch.id, 0, canceled=True, compact_revision=oldest)
+            return
+        del self._behind[watch]
+        watch.position = position
+        self._hub.park(watch)
+        fragments = _fragments(watch, events) if watch.allows_fragments else [events]
+        for fragment in fragments if events else ():
+            watch.has_been_quiet = False
+            steps = in_steps(fragment, watch.fields, watch.size_of)
+            await self._reply(
+                watch.id, position, events=steps, fragment=fragment is not fragments[-1]
+            )
+        await self._call.budget.pause()
+
+    async def _read(self, watch: _Watch) -> tuple[list[Event[Any]], int]:
+        """Return the watch's events from one or more whole revisions, and the last of those."""
+        store, events = self._store, list[Event[Any]]()
+        page = EventPage((), watch.position)
+        while True:
+            while not store.is_readable:
+                await store.read_local(GetUsage())  # This waits for the restore.
+            if page.revision < store.revision:
+                page = store.events(watch.prefix, page.revision, page.skip, details=True)
+                events += filter(watch.wants, page.events)
+            if not page.skip:
+                return events, page.revision
+            if page.revision > watch.position:  # The next read begins with the incomplete revision.
+                return [each for each in events if each.revision <= page.revision], page.revision
+            await self._call.budget.pause()
+            await asyncio.sleep(0)
+
+    async def _report_progress(self) -> None:
+        """Tell the client the revision up to which it has all events. It resumes from there."""
+        hub = self._hub
+        if self._is_progress_requested:
+            if not hub.scan():
+                self._call.wake()
+            elif not self._behind:
+                self._is_progress_requested = False
+                await self._reply(_NO_WATCH, hub.revision)
+        if self._is_notify_due:
+            self._is_notify_due = False
+            for watch in [each for each in self._watches.values() if each.wants_progress]:
+                if watch.has_been_quiet and watch in hub.idle and watch.position <= hub.revision:
+                    await self._reply(watch.id, hub.revision)
+                    await self._call.budget.pause()
+                watch.has_been_quiet = True
+
+
+def _fragments(watch: _Watch, events: list[Event[Any]]) -> list[list[Event[Any]]]:
+    fragments: list[list[Event[Any]]] = [[]]
+    size = 0
+    for event in events:
+        size += watch.size_of(event)
+        if size > _FRAGMENT_BYTES and fragments[-1]:
+            fragments.append([])
+            size = watch.size_of(event)
+        fragments[-1].append(event)
+    return fragments

@@ -1,0 +1,212 @@
+"""The port and its two protocols: who may reach it, and its limits."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+from mosaik import ConfigError, GroupKey, Network
+from mosaik.config import Config
+from mosaik.etcd import call, front, grpc, server
+from mosaik.machines import KeyValue
+from mosaik.machines.key_value import Get, Put
+from mosaik.transport.address import HostPort
+from tests.etcd.support import Failed, GrpcClient, Member, connect, gateway
+from tests.waiting import until
+
+PUT = {"key": "YQ==", "value": "Yg=="}
+
+
+async def exchange(address: str, request: bytes) -> bytes:
+    """Send bytes, and return all that the server sends until it closes the connection."""
+    reader, writer = await asyncio.open_connection(*HostPort.parse(address))
+    writer.write(request)
+    try:
+        return await asyncio.wait_for(reader.read(), 30)
+    except ConnectionResetError:
+        return b""
+    finally:
+        writer.close()
+
+
+async def test_one_port_serves_grpc_json_and_the_native_keys(member: Member, client: GrpcClient):
+    async with gateway(member.address) as http:
+        assert (await http.post("/v3/kv/put", json=PUT)).json()["header"]["revision"] == "2"
+        assert (await http.get("/version")).json()["etcdcluster"] == "3.4.0"
+        assert (await http.get("/health")).json() == {"health": "true"}
+    assert (await client.call("Range", key=b"a")).kvs[0].value == b"b"
+    assert (await member.group.query(Get("a"))).value == b"b"
+
+
+@pytest.mark.parametrize("headers", [{"Origin": "http://localhost"}, {"Host": "www.example.com"}])
+async def test_gateway_refuses_a_request_from_a_web_page(member: Member, headers: dict[str, str]):
+    async with gateway(member.address) as http:
+        assert (await http.post("/v3/kv/put", json=PUT, headers=headers)).status_code == 403
+        assert "kvs" not in (await http.post("/v3/kv/range", json=PUT)).json()
+
+
+async def test_grpc_refuses_a_request_with_an_origin(client: GrpcClient):
+    with pytest.raises(Failed, match=r"^7 .*web pages"):
+        await client.open("Put", origin="null").receive()
+
+
+async def test_unknown_method_is_unimplemented_with_a_sentence(member: Member, client: GrpcClient):
+    with pytest.raises(Failed, match=r"^12 mosaik does not serve /etcdserverpb\.Maintenance/Hash"):
+        await client.open("/etcdserverpb.Maintenance/Hash").receive()
+    async with gateway(member.address) as http:
+        assert (await http.post("/v3/maintenance/hash")).status_code == 501
+        assert (await http.get("/v3/kv/put")).status_code == 405
+        assert (await http.head("/version")).status_code == 404
+        assert (await http.get("/v2/keys")).status_code == 404
+
+
+@pytest.mark.parametrize(
+    ("data", "expected"),
+    [
+        (b"\0" + (3 << 20).to_bytes(4), "^8 grpc: received message larger than max"),
+        (b"\0\0\0\0\1\xff", "^3 mosaik: "),
+        (b"\1\0\0\0\0", "^12 .*compression"),
+        (b"\0\0", "^4 .*not completed"),
+    ],
+)
+async def test_bad_grpc_message_fails_only_its_call(
+    client: GrpcClient, monkeypatch: pytest.MonkeyPatch, data: bytes, expected: str
+):
+    await client.call("Status")
+    stream = client.open("Put")
+    await stream.send_bytes(data)
+    if len(data) < 5:
+        monkeypatch.setattr(call, "REQUEST_TIMEOUT", 0.01)
+    with pytest.raises(Failed, match=expected):
+        await stream.receive()
+    monkeypatch.undo()
+    assert (await client.call("Put", key=b"a")).header.revision == 2
+
+
+async def test_bad_json_fails_only_its_request(member: Member):
+    bodies = [
+        "{",
+        "[1]",
+        "7",
+        '{"key": 1}',
+        '{"lease": "x"}',
+        "[" + "0," * 9000 + "0]",
+        " " * (4 << 20),
+    ]
+    async with gateway(member.address) as http:
+        for body in bodies:
+            reply = await http.post("/v3/kv/put", content=body)
+            assert (reply.status_code, reply.json()["code"]) == (400, 3), body[:20]
+        assert (await http.post("/v3/kv/put", json=PUT)).is_success
+
+
+async def test_gateway_answers_pipelined_requests_in_order(member: Member):
+    body = json.dumps(PUT).encode()
+    put = b"POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n" % len(body)
+    last = put + b"Connection: close\r\n\r\n" + body
+    replies = await exchange(member.address, put + b"\r\n" + body + last)
+    assert 0 < replies.index(b'"revision":"2"') < replies.index(b'"revision":"3"')
+    assert (await exchange(member.address, b"not HTTP\r\n\r\n")).startswith(b"HTTP/1.1 400")
+
+
+async def test_stream_beyond_the_limit_is_refused(
+    client: GrpcClient, monkeypatch: pytest.MonkeyPatch
+):
+    first = await client.watch(key=b"a")
+    monkeypatch.setattr(grpc, "MAX_STREAMS", 1)
+    with pytest.raises(Failed, match="reset"):
+        await client.open("Watch").receive()
+    first.cancel()
+    await client.call("Status")
+
+
+async def test_connection_beyond_the_limit_is_closed(
+    member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(server, "MAX_CONNECTIONS", 1)
+    await client.call("Status")
+    assert await exchange(member.address, b"GET /version HTTP/1.0\r\n\r\n") == b""
+    await client.call("Status")
+
+
+async def test_silent_connection_makes_room_for_a_client(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(server, "MAX_OPENING", 1)
+    reader, writer = await asyncio.open_connection(*HostPort.parse(member.address))
+    async with connect(member.address) as client:
+        await client.call("Status")
+    assert await asyncio.wait_for(reader.read(), 20) == b""
+    writer.close()
+
+
+async def test_budget_ends_the_call_that_holds_the_most(
+    member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(call, "MAX_HELD_BYTES", 1 << 20)
+    await member.group.execute_many([Put("large", bytes(800_000)), Put("small", bytes(300_000))])
+    unread = client.open("Range")
+    unread.is_reading = False
+    await unread.send(key=b"large")
+    await until(lambda: unread.unacknowledged)
+    assert len((await client.call("Range", key=b"small")).kvs[0].value) == 300_000
+    with pytest.raises(Failed, match=r"^8 .*in pages"):
+        await unread.receive()
+    await until(lambda: member.front.budget.held == 0)
+
+
+async def test_closed_connections_release_their_calls(member: Member):
+    async with connect(member.address) as client, gateway(member.address) as http:
+        await client.watch(key=b"a")
+        async with http.stream("POST", "/v3/watch", json={"create_request": PUT}):
+            assert len(member.front.budget.calls) == 2
+    await until(lambda: member.front.budget.held == 0)
+    assert member.front._served is not None
+    hub = member.front._served[1]
+    await until(lambda: not hub.count and not hub.idle)
+
+
+async def test_front_without_tls_refuses_to_listen_beyond_loopback():
+    with pytest.raises(ConfigError, match=r"listen on 127\.0\.0\.1, or set"):
+        await Network("front", etcd="0.0.0.0:0").start()
+
+
+async def test_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.delitem(sys.modules, "mosaik.etcd.server")
+    monkeypatch.delitem(sys.modules, "mosaik.etcd.grpc")
+    monkeypatch.setitem(sys.modules, "h2", None)
+    with pytest.raises(ConfigError, match=r"needs h2.*mosaik-raft\[etcd\]"):
+        await Network("front", etcd="127.0.0.1:0").start()
+
+
+async def test_front_does_not_guess_among_several_groups(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(front, "START_TIMEOUT", 0.01)
+    async with Network("front", etcd="127.0.0.1:0") as network:
+        stages = [network.groups().with_key(GroupKey.generate()) for _ in range(2)]
+        one, other = (each.with_state_machine(KeyValue()).join() for each in stages)
+        async with one, other, connect(network.etcd_address or "") as client:
+            await until(lambda: "several" in Member(network, one).front._reason)
+            with pytest.raises(Failed, match=r"^14 .*name one with \[etcd\] group"):
+                await client.call("Status")
+
+
+async def test_front_serves_the_named_group_and_ends_its_calls_with_it(tmp_path: Path):
+    settings: dict[str, object] = {"etcd.group": "b", "consensus.bootstrap_delay": 0.01}
+    for name in "ab":
+        GroupKey.generate().write_file(tmp_path / name)
+        settings[f"groups.{name}.key_file"] = str(tmp_path / name)
+    config = Config.load(environ={}, arguments=settings)
+    async with Network("front", etcd="127.0.0.1:0", config=config) as network:
+        async with network.join("a") as other, connect(network.etcd_address or "") as client:
+            await other.when().online()
+            async with network.join("b") as served:
+                await served.when().online()
+                await client.call("Put", key=b"k")
+                assert await served.query(Get("k"))
+                watch = await client.watch(key=b"k")
+            with pytest.raises(Failed, match=r"^14 etcdserver: server stopped"):
+                await watch.receive()

@@ -1,0 +1,107 @@
+"""Watches: back-pressure, whole revisions, progress and limits. The differential test checks the replies."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from mosaik.etcd import watch as watch_module
+from mosaik.etcd.store import Store
+from mosaik.machines.key_value import Compact, Delete, Put
+from tests.etcd.support import GrpcClient, Member, Stream
+from tests.waiting import until
+
+ALL: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
+
+
+async def revisions(stream: Stream, last: int) -> list[int]:
+    seen: list[int] = []
+    while last not in seen:
+        seen += [event.kv.mod_revision for event in (await stream.receive()).events]
+    return seen
+
+
+async def test_watch_that_is_not_read_holds_one_reply_and_loses_nothing(
+    member: Member, client: GrpcClient
+):
+    slow, fast = await client.watch(**ALL), await client.watch(**ALL)
+    slow.is_reading = False
+    await member.group.execute_many([Put(f"k{n}", bytes(30_000)) for n in range(100)])
+    assert await revisions(fast, 101) == [*range(2, 102)]
+    assert slow.unacknowledged <= 65535
+    await until(lambda: member.front.budget.held < 400_000)
+    slow.resume()
+    assert await revisions(slow, 101) == [*range(2, 102)]
+
+
+async def test_watch_that_falls_behind_a_compaction_is_canceled(member: Member, client: GrpcClient):
+    slow = await client.watch(**ALL)
+    slow.is_reading = False
+    await member.group.execute(Put("large", bytes(100_000)))
+    await until(lambda: slow.unacknowledged)
+    await member.group.execute_many([Put("a", b""), Put("b", b""), Compact(4)])
+    slow.resume()
+    assert await revisions(slow, 2) == [2]
+    reply = await slow.receive()
+    assert (reply.canceled, reply.compact_revision) == (True, 4)
+
+
+async def test_reply_holds_a_whole_revision(member: Member, client: GrpcClient):
+    await member.group.execute_many([Put(f"k{n}", b"") for n in range(2500)])
+    live = await client.watch(**ALL)
+    await member.group.execute(Delete("k", "l"))
+    late = await client.watch(**ALL, start_revision=2501)
+    assert len((await live.receive()).events) == 2500
+    assert [len((await late.receive()).events) for _ in range(2)] == [1, 2500]
+
+
+async def test_watch_is_not_scanned_for_other_keys(
+    member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch
+):
+    watches = [await client.watch(key=b"%d/" % n, range_end=b"%d0" % n) for n in range(20)]
+    scans, events = list[str](), Store.events
+
+    def count(store: Store, prefix: str, since: int, skip: int, *, details: bool) -> object:
+        scans.append(prefix)
+        return events(store, prefix, since, skip, details=details)
+
+    monkeypatch.setattr(Store, "events", count)
+    await client.call("Put", key=b"7/a")
+    assert await revisions(watches[7], 2) == [2]
+    assert scans == ["", "7"]
+
+
+async def test_progress_follows_all_earlier_events(member: Member, client: GrpcClient):
+    await member.group.execute_many([Put(f"k{n}", b"") for n in range(2500)])
+    stream = client.open("Watch")
+    await stream.send(create_request={**ALL, "start_revision": 1})
+    await stream.send(progress_request={})
+    count = 0
+    while (reply := await stream.receive()).watch_id != -1:
+        count += len(reply.events)
+    assert (count, reply.header.revision) == (2500, 2501)
+
+
+async def test_idle_watch_is_notified_of_progress(
+    client: GrpcClient, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(watch_module, "PROGRESS_INTERVAL", 0.01)
+    stream = await client.watch(key=b"a", progress_notify=True)
+    await client.call("Put", key=b"b")
+    while (reply := await stream.receive()).header.revision < 2:
+        pass
+    assert not reply.events
+
+
+async def test_watch_beyond_the_limit_is_refused(
+    client: GrpcClient, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(watch_module, "MAX_WATCHES", 1)
+    stream = await client.watch(key=b"a")
+    await stream.send(create_request={"key": b"b"})
+    assert "has 1 watches" in (await stream.receive()).cancel_reason
+    await stream.send(cancel_request={"watch_id": 0})
+    assert (await stream.receive()).canceled
+    await stream.send(create_request={"key": b"b"})
+    assert not (await stream.receive()).canceled
