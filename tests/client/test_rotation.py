@@ -62,7 +62,7 @@ async def test_only_the_new_key_can_finish_or_revoke() -> None:
         async with operator_of(node, key=KEY.successor()) as competitor:
             with pytest.raises(WrongKey):
                 await competitor.finish_key_rotation()
-        assert node.group.config.keys.accepted == (NEW, KEY)
+        assert node.group.config.keys.floor == 0
         async with operator_of(node, key=BOTH) as operator:
             assert await operator.finish_key_rotation() == []
         assert node.group.config.keys.accepted == (NEW,)

@@ -158,7 +158,7 @@ def proven_key(running: RunningGroup, peer: bytes) -> GroupKey | None:
     if peer == running.node.peer:
         return running.config.keys.accepted[0]
     bond = running.bonds.get(peer)
-    return bond and running.mesh.keys.proven(bond)
+    return None if bond is None else running.mesh.keys.proven(bond)
 
 
 def _has_quorum(running: RunningGroup, view: View) -> bool:

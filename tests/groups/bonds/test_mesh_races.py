@@ -10,7 +10,8 @@ import pytest
 from mosaik.groups import Bond
 from mosaik.groups.bonds.bond import BondEvent
 from mosaik.groups.bonds.mesh import HANDSHAKE_TIMEOUT
-from mosaik.groups.bonds.wire import PROTOCOL, MachineInfo, RepairRequest, bond_codec
+from mosaik.groups.bonds.versions import SUPPORTED
+from mosaik.groups.bonds.wire import PROTOCOL, HandshakeEnd, RepairRequest, bond_codec
 from mosaik.groups.runtime.driver import Driver
 from mosaik.transport import CloseReason, Link
 from mosaik.transport.multiplex import HEADER, WHOLE
@@ -107,6 +108,6 @@ async def test_stopped_mesh_forms_no_bond(world: World) -> None:
     mesh = group._running.mesh
     await group.close()
     link = await node.dial(other.transport.address, other.peer, 1.0)
-    mesh._form_bond(link, other.entry(), 3, MachineInfo())
+    mesh._form_bond(link, other.entry(), 3, HandshakeEnd(bytes(32), b"", SUPPORTED))
     assert link.closed
     assert not list(mesh.bonds)
