@@ -79,6 +79,7 @@ class NetworkSection(msgspec.Struct, frozen=True, kw_only=True):
     advertise: tuple[str, ...] = ()
     source: str | None = None
     bootstrap: tuple[str, ...] = ()
+    mdns: bool = False
     allow_group_access: bool = False
 
 

@@ -19,6 +19,7 @@ from mosaik._util.loops import is_interactive
 from mosaik._util.validation import check_node_name
 from mosaik.config import DEFAULT_GROUP, Config, GroupSection
 from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
+from mosaik.discovery.mdns import Mdns, require_mdns
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY_PROTOCOL
 from mosaik.errors import ConfigError, NetworkError
 from mosaik.primitives.encryption import EncryptionKey, Keys, read_keys
@@ -76,6 +77,8 @@ class Network:
         identity: A key that is not kept in `data_dir`: the path of a key file, a `SecretKey`, or an
             `Identity`. The caller remains responsible for closing an `Identity`.
         bootstrap: The `host:port` addresses of nodes to contact first.
+        mdns: Also find the network's nodes by multicast DNS, on the interfaces that `listen` covers.
+            It needs the extra `mdns`.
         listen: The `host:port` to listen on. Port 0 selects a free port. Defaults to `127.0.0.1:0`.
         advertise: The addresses that peers should dial, if they differ from `listen`.
         source: The local IP address for outgoing connections.
@@ -104,6 +107,7 @@ class Network:
         data_dir: str | os.PathLike[str] | None = None,
         identity: Identity | SecretKey | str | os.PathLike[str] | None = None,
         bootstrap: Iterable[str] | None = None,
+        mdns: bool | None = None,
         listen: str | None = None,
         advertise: Sequence[str] = (),
         source: str | None = None,
@@ -130,6 +134,9 @@ class Network:
         self._directory = None if directory is None else Path(directory).absolute()
         self._identity_argument = identity
         self._bootstrap = _list(settings.bootstrap if bootstrap is None else bootstrap, "bootstrap")
+        self._uses_mdns = settings.mdns if mdns is None else mdns
+        if self._uses_mdns:
+            require_mdns(is_tcp=transport is None)
         self._listen = listen or settings.listen or "127.0.0.1:0"
         self._advertise = _list(advertise, "advertise") or settings.advertise
         self._source = source or settings.source
@@ -377,6 +384,7 @@ class Network:
                 config=self._discovery_config,
                 name=self._node_name,
                 badges=transport.badges if isinstance(transport, TlsTransport) else None,
+                mdns=Mdns(self.network_id, self._listen) if self._uses_mdns else None,
             )
             undo.push_async_callback(discovery.close)
             self.register(DISCOVERY_PROTOCOL, discovery.accept)

@@ -148,6 +148,13 @@ def _clients(check: str) -> Callable[[int], Mapping[str, int]]:
     return run
 
 
+def _mdns(_: int) -> Mapping[str, int]:
+    """Start three nodes without addresses in network namespaces, ten times."""
+    command = [sys.executable, "-m", "tests.discovery.mdns_starts", "10"]
+    subprocess.run(command, cwd=ROOT, check=True)
+    return {"starts": 10}
+
+
 def _million(number: int) -> Mapping[str, int]:
     """Copy a log of a million entries through every backend and back."""
     return around(STATE / f"million-{number}")
@@ -212,6 +219,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
     "state": SoakPart(
         "20,000 random machines, restored and snapshotted", 20, _state, "mosaik.machines.machine"
     ),
+    "mdns": SoakPart("50 simultaneous starts of three nodes that have no addresses", 5, _mdns),
     "fuzz": SoakPart("30 minutes of fuzzing all decoders", 30, _fuzz),
     "stalls": SoakPart("30 replays of 10,000,000 entries without a stall", 30, _stalls),
     "million": SoakPart("1,000,000 entries copied through every durable backend", 1, _million),

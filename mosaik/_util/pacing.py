@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import random
+import selectors
 import time
 from collections.abc import Callable, Collection, Coroutine, Generator
 from contextlib import contextmanager, suppress
@@ -12,6 +13,8 @@ from typing import Any, Final
 
 #: After each piece of work that unverified peers control, pause for this multiple of its duration.
 IDLE_FACTOR: Final = 9
+#: The longest pause of a `PacedSelector` in seconds, so that a probe is answered after a large report.
+_MAX_PAUSE: Final = 0.25
 #: Seconds that the data within a `Window` should take to be confirmed.
 _WINDOW_SECONDS: Final = 1.0
 #: The factor by which a window may exceed what was measured. A link may let a short burst through.
@@ -168,3 +171,18 @@ class TurnQueue:
             timeout = self._waiting.pop(wake)
             self._running[wake] = asyncio.get_running_loop().call_later(timeout, self.remove, wake)
             wake()
+
+
+class PacedSelector(selectors.DefaultSelector):
+    """A selector that limits the thread that created it to a tenth of a core."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._resumed_at = time.thread_time()
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        busy = time.thread_time() - self._resumed_at
+        time.sleep(min(busy * IDLE_FACTOR, _MAX_PAUSE))  # the pause is the purpose
+        ready = super().select(timeout)
+        self._resumed_at = time.thread_time()
+        return ready

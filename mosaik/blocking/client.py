@@ -46,7 +46,8 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
         self,
         name: str | Digest,
         *,
-        bootstrap: Iterable[str],
+        bootstrap: Iterable[str] = (),
+        mdns: bool = False,
         key: GroupKey | Credential,
         machine: StateMachine[C, Q, R],
         node_name: str | None = None,
@@ -60,6 +61,7 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
             aio.Client(
                 name,
                 bootstrap=bootstrap,
+                mdns=mdns,
                 key=key,
                 machine=machine,
                 node_name=node_name,

@@ -86,6 +86,7 @@ class Client(Generic[C, Q, R]):
     Args:
         name: The name or id of the members' network.
         bootstrap: The `host:port` addresses of some members.
+        mdns: Also look for members by multicast DNS. They must set `mdns` too.
         key: A `Credential`. The group key works too, but its holder can do anything to the group.
         machine: An instance of the members' state machine. It supplies the signature and the types,
             and holds no state here.
@@ -108,7 +109,8 @@ class Client(Generic[C, Q, R]):
         self,
         name: str | Digest,
         *,
-        bootstrap: Iterable[str],
+        bootstrap: Iterable[str] = (),
+        mdns: bool = False,
         key: GroupKey | Credential,
         machine: StateMachine[C, Q, R],
         node_name: str | None = None,
@@ -120,13 +122,14 @@ class Client(Generic[C, Q, R]):
     ) -> None:
         require_instance("machine", machine, StateMachine, "KeyValue()")
         self._name = str(name)
-        self._bootstrap = check_addresses(bootstrap, is_tcp=transport is None)
+        self._bootstrap = check_addresses(bootstrap, is_tcp=transport is None, mdns=mdns)
         self._timeout = seconds("timeout", timeout, least=0.001)
         self._has_random_identity = identity is None
         self._credentials = make_credentials(
             name, key, machine, identity, tickets, validators, node_name
         )
         self._make_transport = transport
+        self._uses_mdns = mdns
         self._machine = machine
         self._required_version = internals_of(machine).required_version
         self._has_versions = machine.version > 1
@@ -455,7 +458,9 @@ class Client(Generic[C, Q, R]):
             credentials = self._credentials
             dispatcher = Dispatcher(self._outcomes)
             transport = open_transport(self._make_transport, credentials)
-            router = Router(transport, credentials, self._bootstrap, dispatcher)
+            router = Router(
+                transport, credentials, self._bootstrap, dispatcher, mdns=self._uses_mdns
+            )
             self._running, self._pid = (loop, dispatcher, router), os.getpid()
         require_loop(self._running[0], self)
         return self._running[1]

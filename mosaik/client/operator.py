@@ -112,6 +112,7 @@ class Operator:
     Args:
         name: The name or id of the members' network.
         bootstrap: The `host:port` addresses of some members.
+        mdns: Also look for members by multicast DNS. They must set `mdns` too.
         key: The group key, or a `Credential` with the role "operator".
         group: The group's id, or a prefix of it in hex. Needed only if several groups have the key.
         timeout: How long to wait for a leader, and for a silent member, in seconds or as a
@@ -129,7 +130,8 @@ class Operator:
         self,
         name: str | Digest,
         *,
-        bootstrap: Iterable[str],
+        bootstrap: Iterable[str] = (),
+        mdns: bool = False,
         key: GroupKey | Credential,
         group: Digest | str = "",
         timeout: Seconds = 10.0,
@@ -139,8 +141,10 @@ class Operator:
         transport: Callable[[SecretKey, Digest], Transport] | None = None,
     ) -> None:
         self._credentials = make_credentials(name, key, None, identity, tickets, validators)
-        addresses = check_addresses(bootstrap, is_tcp=transport is None)
-        self._search = MemberSearch(self._connect, addresses, stagger=0)
+        addresses = check_addresses(bootstrap, is_tcp=transport is None, mdns=mdns)
+        self._search = MemberSearch(
+            self._connect, addresses, 0, self._credentials.network if mdns else None
+        )
         self._prefix = group.hex() if isinstance(group, bytes) else group.lower()
         self._groups: dict[Digest, HostedGroup] = {}
         self._timeout = seconds("timeout", timeout, least=0.001)

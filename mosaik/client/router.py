@@ -72,10 +72,15 @@ class Router:
         credentials: Credentials,
         bootstrap: Sequence[str],
         dispatcher: Dispatcher,
+        *,
+        mdns: bool = False,
     ) -> None:
         self._transport = transport
         self._search = MemberSearch(
-            lambda address, met: connect(transport, address, credentials, met), bootstrap, _STAGGER
+            lambda address, met: connect(transport, address, credentials, met),
+            bootstrap,
+            _STAGGER,
+            credentials.network if mdns else None,
         )
         self._dispatcher = dispatcher
         #: Set when the connection closes or the member's status changes.

@@ -14,13 +14,15 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from contextlib import suppress
+from itertools import chain
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from mosaik._util.pacing import jittered, run_staggered
 from mosaik.client.connection import MemberStarting, MemberUnavailable
-from mosaik.errors import DialCause, DialError, MosaikError
+from mosaik.errors import DialCause, DialError, MosaikError, NetworkError
 from mosaik.groups.clients.wire import Member
-from mosaik.primitives.ids import PeerId
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.transport.contract import CloseReason, Link
 
 #: The most addresses that are learned from members.
@@ -45,6 +47,7 @@ class MemberSearch(Generic[C]):
     Args:
         connect: Connects to an address. It skips the peers in the set, and adds the one it meets.
         stagger: Seconds after which the next address is dialled although the last has not answered.
+        mdns: The network whose nodes are looked up by mDNS after the known addresses, or None.
     """
 
     def __init__(
@@ -52,7 +55,9 @@ class MemberSearch(Generic[C]):
         connect: Callable[[str, set[PeerId]], Awaitable[C]],
         bootstrap: Sequence[str],
         stagger: float,
+        mdns: Digest | None = None,
     ) -> None:
+        self._mdns = mdns
         self._connect = connect
         self._bootstrap = list(bootstrap)
         self._stagger = stagger
@@ -103,6 +108,7 @@ class MemberSearch(Generic[C]):
         """
         found: asyncio.Future[C] = asyncio.get_running_loop().create_future()
         dialled: set[str] = set()
+        networks = [self._mdns] if self._mdns and among is None else []
         redials: list[asyncio.Task[None]] = []
 
         def offer(connection: C) -> bool:
@@ -126,7 +132,7 @@ class MemberSearch(Generic[C]):
                 if address not in dialled:
                     dialled.add(address)
                     return attempt(address)
-            return None
+            return _browse(networks.pop(), attempt, on_error) if networks else None
 
         stopped = asyncio.create_task((stop or asyncio.Event()).wait())
         try:
@@ -164,6 +170,33 @@ class MemberSearch(Generic[C]):
                     on_error(error)
             if len(met) == before or address in self._learned:
                 return
+
+
+async def _browse(
+    network: Digest,
+    attempt: Callable[[str], Coroutine[Any, Any, None]],
+    on_error: Callable[[MosaikError], None],
+) -> None:
+    """Try each address that mDNS finds, until the running nodes have had the time to answer."""
+    from mosaik.discovery.mdns import FIRST_ANSWERS, Mdns  # Most clients need no discovery.
+
+    mdns, changed, tried = Mdns(network), asyncio.Event(), set[str]()
+    try:
+        await mdns.start(changed.set)
+        async with asyncio.TaskGroup() as attempts:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(FIRST_ANSWERS):
+                    while len(tried) < _MAX_ADDRESSES and await changed.wait():
+                        changed.clear()
+                        for address in set(chain(*mdns.hints.values())) - tried:
+                            tried.add(address)
+                            attempts.create_task(attempt(address))
+        if not tried:
+            on_error(DialError("no node answered by mDNS, which the members must enable too"))
+    except NetworkError as error:
+        on_error(DialError(str(error)))
+    finally:
+        mdns.stop()
 
 
 def addresses_of(members: Iterable[Member]) -> list[str]:

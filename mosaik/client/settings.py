@@ -32,6 +32,7 @@ class Settings(TypedDict):
 
     name: str
     bootstrap: Sequence[str]
+    mdns: bool
     key: GroupKey | Credential
     timeout: float
     identity: SecretKey | None
@@ -58,6 +59,7 @@ def read_settings(config: Config) -> Settings:
     return Settings(
         name=network.name,
         bootstrap=(*own, *network.bootstrap),
+        mdns=network.mdns,
         key=read_key_or_credential(group.key_file, shared),
         timeout=config.clients.timeout,
         identity=Identity.from_key_file(path, allow_group_access=shared).secret if path else None,
@@ -114,13 +116,19 @@ def require_instance(name: str, value: object, cls: type[object], example: str) 
         )
 
 
-def check_addresses(bootstrap: Iterable[str], *, is_tcp: bool) -> tuple[str, ...]:
+def check_addresses(bootstrap: Iterable[str], *, is_tcp: bool, mdns: bool) -> tuple[str, ...]:
     """Return the bootstrap addresses, or raise `ConfigError` if they cannot be dialed."""
     if isinstance(bootstrap, str):
         raise ConfigError(f"bootstrap takes a list of addresses, such as [{bootstrap!r}]")
     addresses = tuple(bootstrap)
-    if not addresses:
-        raise ConfigError("bootstrap is empty; list the address of at least one member")
+    if mdns:
+        from mosaik.discovery.mdns import require_mdns  # Most clients need no discovery.
+
+        require_mdns(is_tcp=is_tcp)
+    elif not addresses:
+        raise ConfigError(
+            "bootstrap is empty; list the address of at least one member, or set mdns"
+        )
     for address in addresses:
         if is_tcp and HostPort.parse(address).port == 0:
             raise ConfigError(f"{address!r} cannot be dialed; specify the member's port")

@@ -5,7 +5,8 @@ are dialled regardless of that number, because they reconnect a network whose pa
 other:
 
 * Bootstrap addresses.
-* Members of this node's groups that are missing from the catalog (see `AddressBook`).
+* Members of this node's groups that are missing from the catalog (see `AddressBook`), and likewise the
+  nodes that mDNS has found.
 * Bootstrap host names at which one node has already answered. They may resolve to more nodes, so
   they are periodically dialled for a peer that is not in the catalog.
 
@@ -58,12 +59,14 @@ class BootstrapStatus(NamedTuple):
         is_reached: A bootstrap address has answered, and a current neighbour's catalog has arrived.
         is_dialling: The first dial of an address is in progress, or its catalog is still arriving.
         peers: The current neighbours that answered at a bootstrap address.
+        is_searching: Answers to mDNS may still arrive, or a node that has answered is being dialled.
     """
 
     addresses: tuple[str, ...] = ()
     is_reached: bool = False
     is_dialling: bool = False
     peers: frozenset[PeerId] = frozenset()
+    is_searching: bool = False
 
 
 class _Target(NamedTuple):
@@ -137,6 +140,9 @@ class NeighbourDialer:
         reached = bool(self._bootstrap_peers) and synced
         untried = any(address not in self._is_own for address in addresses)
         return BootstrapStatus(addresses, reached, untried or (bool(peers) and not synced), peers)
+
+    def has_failed(self, peer: PeerId) -> bool:
+        return peer in self._backoffs
 
     def wake(self) -> None:
         self._wakeup.set()

@@ -7,7 +7,7 @@ import logging
 import random
 import time
 import weakref
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -27,6 +27,7 @@ from mosaik.discovery.events import (
 )
 from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.gossip_peer import GossipPeer
+from mosaik.discovery.mdns import Mdns
 from mosaik.discovery.wire import PROTOCOL, SignedDeparture
 from mosaik.errors import CodecError, DialCause, DialError, LinkClosed
 from mosaik.primitives.ids import Digest, PeerId
@@ -65,6 +66,7 @@ class Discovery:
         config: Timing and limits.
         name: The node's name; see `PeerEntry`.
         badges: The group keys whose users' entries are handled first.
+        mdns: The search on the local network, not yet started, or None.
         now_ms: Returns the wall clock, in milliseconds since 1970.
     """
 
@@ -79,6 +81,7 @@ class Discovery:
         config: DiscoveryConfig | None = None,
         name: str = "",
         badges: Badges | None = None,
+        mdns: Mdns | None = None,
         now_ms: Callable[[], int] = _wall_clock_ms,
     ) -> None:
         #: Returns the validators of the node's running groups, which determine the tickets still
@@ -87,6 +90,7 @@ class Discovery:
         self.badges: Final = badges or Badges(secret.peer)
         self._secret = secret
         self._transport = transport
+        self._mdns = mdns
         self._config: Final = config or DiscoveryConfig()
         self._now_ms = now_ms
         self._loop = asyncio.get_running_loop()
@@ -108,9 +112,7 @@ class Discovery:
             connect=self._connect,
             neighbours=self._gossip.neighbours.keys,
             catalog=self.catalog,
-            absent_peers=lambda verified_only: self._address_book.absent_peers(
-                self.catalog(), now_ms(), verified_only=verified_only
-            ),
+            absent_peers=self._absent_peers,
             own_addresses=lambda: self.me().addresses,
             bootstrap=bootstrap,
         )
@@ -140,7 +142,11 @@ class Discovery:
 
     def bootstrap_status(self) -> BootstrapStatus:
         """Return the node's progress in reaching its bootstrap addresses."""
-        return self._dialer.status(self._gossip.neighbours)
+        status = self._dialer.status(self._gossip.neighbours)
+        if self._mdns is None:
+            return status
+        is_dialling = not all(self._dialer.has_failed(peer) for peer, _ in self._new_hints())
+        return status._replace(is_searching=self._mdns.is_waiting or is_dialling)
 
     def events(self) -> Events:
         """Return an asynchronous iterator over the peer events that occur from now on."""
@@ -275,6 +281,17 @@ class Discovery:
 
     # Links.
 
+    def _absent_peers(self, verified_only: bool) -> Iterable[tuple[PeerId, tuple[str, ...]]]:
+        catalog, now = self.catalog(), self._now_ms()
+        absent = dict(self._address_book.absent_peers(catalog, now, verified_only=verified_only))
+        for peer, addresses in () if verified_only else self._new_hints():
+            absent[peer] = tuple(dict.fromkeys((*addresses, *absent.get(peer, ()))))
+        return absent.items()
+
+    def _new_hints(self) -> Iterator[tuple[PeerId, tuple[str, ...]]]:
+        hints = self._mdns.hints.items() if self._mdns else ()
+        return (hint for hint in hints if hint[0] not in self.catalog())
+
     async def dial(self, *addresses: str) -> None:
         """Dial each address and make the node there a neighbour.
 
@@ -354,6 +371,7 @@ class Discovery:
         except DialError as error:
             if expect is not None:
                 expected = self._table.tombstone(expect) is not None  # the peer departed
+                expected |= any(peer == expect for peer, _ in self._new_hints())  # it may be stale
             else:
                 # A bootstrap list may include this node, and a host name may have no unknown nodes.
                 expected = error.cause is DialCause.SELF or avoid != ()
@@ -372,6 +390,8 @@ class Discovery:
     async def start(self) -> None:
         """Load the address book, then start dialling neighbours and renewing this node's entry."""
         await self._address_book.load()
+        if self._mdns is not None:
+            await self._mdns.start(self._dialer.wake, self._secret.peer, self._transport.addresses)
         self._tasks = [
             asyncio.create_task(self._address_book.save_periodically(), name="mosaik address book"),
             asyncio.create_task(self._dialer.run(), name="mosaik discovery dialler"),
@@ -393,6 +413,8 @@ class Discovery:
         self._gossip.close(departure)
         for stream in list(self._streams):
             stream.close()
+        if self._mdns is not None:
+            await self._mdns.close()
 
     async def _run_maintenance(self) -> None:
         """Periodically renew this node's entry, purge expired entries and close idle links.

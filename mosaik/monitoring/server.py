@@ -18,10 +18,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import selectors
 import socket
 import threading
-import time
 from collections.abc import Collection
 from concurrent.futures import Future
 from functools import partial
@@ -36,6 +34,7 @@ from uvicorn.server import ServerState
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik._util.loops import run_to_completion
+from mosaik._util.pacing import PacedSelector
 from mosaik.monitoring.hosts import is_allowed_host
 from mosaik.transport.address import HostPort
 from mosaik.transport.listener import Listener, listening_socket
@@ -52,10 +51,6 @@ MAX_CONNECTIONS: Final = 64
 MAX_REQUEST_BYTES: Final = 32 * 1024
 #: Seconds in which a connection must read the previous response and complete its next request.
 REQUEST_TIMEOUT: Final = 15.0
-#: The pause after an iteration, as a multiple of its CPU time. The thread uses at most a tenth of a core.
-_PAUSE_RATIO: Final = 9
-#: The longest pause in seconds, so that probes are answered after a large report was rendered.
-_MAX_PAUSE: Final = 0.25
 
 
 class MonitoringServer:
@@ -97,7 +92,7 @@ class MonitoringServer:
 
     def _run(self) -> None:
         try:
-            new_loop = partial(asyncio.SelectorEventLoop, _PacedSelector())
+            new_loop = partial(asyncio.SelectorEventLoop, PacedSelector())
             with self._listening, asyncio.Runner(loop_factory=new_loop) as runner:
                 runner.run(self._serve())
         finally:
@@ -193,18 +188,3 @@ class _Connection(H11Protocol):
         self._open.pop(self, None)
         if self._timer is not None:
             self._timer.cancel()
-
-
-class _PacedSelector(selectors.DefaultSelector):
-    """A selector that limits the share of CPU time of the thread that created it."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._resumed_at = time.thread_time()
-
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        busy = time.thread_time() - self._resumed_at
-        time.sleep(min(busy * _PAUSE_RATIO, _MAX_PAUSE))  # the pause is the purpose
-        ready = super().select(timeout)
-        self._resumed_at = time.thread_time()
-        return ready

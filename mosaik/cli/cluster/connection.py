@@ -165,7 +165,7 @@ def _command(
 def _read_settings(config: Config, overrides: dict[str, Any]) -> Settings:
     network = config.network
     required = {
-        "--bootstrap": network.bootstrap or network.advertise or network.listen,
+        "--bootstrap": network.bootstrap or network.advertise or network.listen or network.mdns,
         "--network": network.name,
         "--key-file": config.group.key_file,
     }

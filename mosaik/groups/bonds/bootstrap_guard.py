@@ -8,14 +8,13 @@ summarizes what else the node knows in a gate:
 * *Isolated*: the node has bootstrap addresses of other nodes, none has answered, and
   ``bootstrap_expect`` is not set. The node does not bootstrap alone.
 * *Closed*: a peer may be running the group and has not been verified yet. Either the first dial of
-  a bootstrap address is in progress, or the peer is a *claimant*: its entry lists this group or
-  another of its family (see `comparison`). Any node can list any group, and entries outlive their
-  nodes, so this closes the gate only for the first `CLAIM_TIMEOUT` seconds. There are three
-  exceptions. A handshake may still wait behind those of many other groups.
-  The operator chose the nodes at the bootstrap addresses, so the gate stays closed
-  while such a claimant is connected and has not failed the key proof. And every member refuses a
-  node that lacks the group's tickets, so that node waits for all claimants until it has the
-  tickets.
+  a bootstrap address or the first search by mDNS is in progress, or the peer is a *claimant*: its
+  entry lists this group or another of its family (see `comparison`). Any node can list any group,
+  and entries outlive their nodes, so this closes the gate only for the first `CLAIM_TIMEOUT`
+  seconds. There are three exceptions. A handshake may still wait behind those of many other groups.
+  The operator chose the nodes at the bootstrap addresses, so the gate stays closed while such a
+  claimant is connected and has not failed the key proof. And every member refuses a node that lacks
+  the group's tickets, so that node waits for all claimants until it has the tickets.
 * *Closed permanently*: a peer has proved that it runs the same machine under the same key with
   other parameters, validators or commands. The node may still join its own group. If no peer offers
   that, the group ends with `GroupMismatch`.
@@ -132,7 +131,7 @@ class BootstrapGuard:
         early = now < max(self._started_at, self._connected_at or self._started_at) + CLAIM_TIMEOUT
         self._mismatch = self._mismatch or self._mesh.mismatch()
         self._claimants = self._blocking_claimants(status, early=early)
-        dialling = early and unreached and status.is_dialling
+        dialling = early and (status.is_searching or (unreached and status.is_dialling))
         key, machine = self._config.key.lineage, self._config.components["machine"]
         logs = [] if self._config.consensus.allow_unserved_logs else self.unserved_logs()
         self._blocking_logs = [each for each in logs if each.key == key or each.machine == machine]
