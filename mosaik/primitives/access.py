@@ -12,8 +12,8 @@ from mosaik.primitives.encoding.codec import Codec
 #: Each role includes those before it.
 Role = Literal["read", "write", "operator"]
 ROLES: Final[tuple[Role, ...]] = ("read", "write", "operator")
-#: The most items in each set of `Access`. It is part of the log format.
-MAX_ITEMS: Final = 10_000
+#: The most revoked names. It is part of the log format.
+MAX_REVOKED: Final = 10_000
 
 
 class Caller(NamedTuple):
@@ -36,22 +36,18 @@ class Caller(NamedTuple):
 
 
 class Access(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """The names and the keys that a group no longer accepts, as of one position in its log.
+    """The names that a group no longer accepts, as of one position in its log.
 
     A change is an `Access` too, and is merged by union. So changes may be repeated and reordered,
     and none undoes another. The session table holds the record, and snapshots hold it as a row.
     """
 
     revoked: frozenset[str] = frozenset()
-    retired_keys: frozenset[bytes] = frozenset()
 
     def merge(self, change: Access) -> Access:
-        """Return the record after a change. A set that would exceed `MAX_ITEMS` stays as it is."""
-        revoked, keys = self.revoked | change.revoked, self.retired_keys | change.retired_keys
-        return Access(
-            revoked if len(revoked) <= MAX_ITEMS else self.revoked,
-            keys if len(keys) <= MAX_ITEMS else self.retired_keys,
-        )
+        """Return the record after a change, unless that would exceed `MAX_REVOKED`."""
+        revoked = self.revoked | change.revoked
+        return Access(revoked) if len(revoked) <= MAX_REVOKED else self
 
     def refusal(self, name: str) -> PermissionDenied | None:
         """Return the error for a caller whose name is revoked, or None."""
@@ -61,5 +57,5 @@ class Access(msgspec.Struct, frozen=True, array_like=True, tag=3):
         return PermissionDenied(message, "revoked")
 
 
-#: The limit of one change. With `MAX_ITEMS`, it bounds the record.
+#: The limit of one change. With `MAX_REVOKED`, it bounds the record.
 access_codec: Final[Codec[Access]] = Codec(Access, limit=1024)

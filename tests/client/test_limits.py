@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from mosaik import Client, Network
+from mosaik import Client, Credential, GroupKey, Network
 from mosaik.client import connection as client_connection
 from mosaik.client.connection import connect
 from mosaik.config import ClientsSection, Config
@@ -50,9 +50,13 @@ async def receive(link: Link) -> list[Reply]:
     return replies_codec.decode((await link.receive(20))[HEADER.size :]).items
 
 
-async def raw_link(node: Member, machine: StateMachine[Any, Any, Any] | None = None) -> Link:
+async def raw_link(
+    node: Member,
+    machine: StateMachine[Any, Any, Any] | None = None,
+    key: GroupKey | Credential = KEY,
+) -> Link:
     """Return a link that has passed the handshake, on which a test can send anything."""
-    credentials = node.client(machine or Counter())._credentials
+    credentials = node.client(machine or Counter(), key=key)._credentials
     transport = node.hub.bind(credentials.secret, credentials.network)
     return (await connect(transport, node.network.addresses[0], credentials)).link
 

@@ -150,9 +150,11 @@ async def locks(client: Client[Any, Any, Any], prefix: str, as_json: bool) -> No
         after = (items[-1].lock, items[-1].id)
         for it in items:
             if as_json:
-                _print_json_line(it.value, lock=it.lock, owner=it.owner, token=it.token, ttl=it.ttl)
+                fields = {"lock": it.lock, "owner": it.owner, "caller": it.caller or None}
+                _print_json_line(it.value, **fields, token=it.token, ttl=it.ttl)
             state, token = ("holds", str(it.token)) if it.token else ("waits", "-")
             name, owner = printable(it.lock), printable(it.owner)
+            owner += f" ({it.caller})" if it.caller else ""  # Only this part is verified.
             rows.append([name, state, owner, token, _escape(it.value[:40])])
     if not as_json:
         print_lines(format_table(rows))

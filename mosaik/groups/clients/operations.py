@@ -24,7 +24,7 @@ from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.status.build import is_connected, proven_key
 from mosaik.groups.status.problems import is_disabled
-from mosaik.primitives.access import MAX_ITEMS, Access
+from mosaik.primitives.access import MAX_REVOKED, Access
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Member, Role
 
@@ -193,7 +193,7 @@ class Revoke(_Operation, frozen=True, tag=16):
         await running.requests.change_access(Access(revoked=frozenset([self.name])))
         if self.name not in running.host.applier.sessions.access.revoked:
             raise GroupError(
-                f"{self.name!r} was not revoked, because {MAX_ITEMS} names are already; rotate the "
+                f"{self.name!r} was not revoked, because {MAX_REVOKED} names are already; rotate the "
                 "group key, which ends all its credentials"
             )
 

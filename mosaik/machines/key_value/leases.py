@@ -133,7 +133,8 @@ class LeaseTable:
             id, self.first_id = self.last_id, self.first_id or self.last_id
         elif id in self.records or 0 < self.first_id <= id <= self.last_id:
             raise KeyValueRejected("lease_exists", f"the lease id {id} is taken; choose another")
-        self.add(LeaseRecord(id, float(ttl), int(at.cursor.index), at.time_ms, **fields))
+        index, caller = int(at.cursor.index), at.caller or ""
+        self.add(LeaseRecord(id, float(ttl), index, at.time_ms, caller=caller, **fields))
         return id
 
     def is_alive(self, id: int) -> bool:

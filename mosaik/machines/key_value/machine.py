@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, assert_never
 
 from mosaik.machines.events import MIN_HISTORY_BYTES, EventHistory, Item
+from mosaik.machines.key_value.permissions import authorize, require_owner
 from mosaik.machines.key_value.ranges import Page, Range
 from mosaik.machines.key_value.requests import (
     Acquire,
@@ -112,6 +113,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
             event_history=store.history,
             leader_timers=store.leases.timers,
             set_query_context=self._clock.connect,
+            authorize=authorize,
         )
 
     @property
@@ -138,6 +140,8 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         ):
             store.put(command.key, command.value, 0, is_alone=True)
             return store.history.revision
+        if context.caller is not None:
+            require_owner(store.leases, command, context.caller)
         result = self._apply(command, context)
         store.history.commit()
         return result

@@ -33,6 +33,7 @@ from mosaik.machines.key_value.results import (
     Outcome,
     Usage,
 )
+from mosaik.primitives.entry import InternalCommand
 
 Operator = Literal["==", "!=", "<", ">", "<=", ">="]
 OPERATORS: Final[dict[Operator, Callable[[Any, Any], bool]]] = {
@@ -228,7 +229,7 @@ class Revoke(Request, Command[bool], frozen=True):
     lease: int
 
 
-class Expire(Request, Command[bool], frozen=True):
+class Expire(Request, Command[bool], InternalCommand, frozen=True):
     """End a lease whose TTL has passed, and return True if that was valid. The leader proposes it.
 
     `renewed` is the log index of the last renewal that it had applied. It measured the TTL in `term`.
@@ -239,7 +240,7 @@ class Expire(Request, Command[bool], frozen=True):
     term: int
 
 
-class Checkpoint(Request, Command[bool], frozen=True):
+class Checkpoint(Request, Command[bool], InternalCommand, frozen=True):
     """Advance the clock of the leases, and return True if that was valid. The leader proposes it.
 
     The leader of `term` read `clock`, in seconds, when it had applied the renewals up to the index `renewed`.

@@ -156,6 +156,7 @@ class LeaseRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
         since: The clock of the first checkpoint that named `renewed`, or None.
         owner, nonce: Those of its `Acquire`.
         is_inherited: True if an earlier cluster granted it.
+        caller: The name of the credential that created it, or empty.
     """
 
     id: int
@@ -170,6 +171,7 @@ class LeaseRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     owner: str = ""
     nonce: int = 0
     is_inherited: bool = False
+    caller: str = ""
 
 
 class Claimants(msgspec.Struct, frozen=True, array_like=True, tag=True):

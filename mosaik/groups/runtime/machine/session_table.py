@@ -63,6 +63,7 @@ MAX_SESSIONS: Final = 10_000
 _RESULT_OVERHEAD: Final = 32
 _SCALARS: Final = frozenset((type(None), bool, int, float))
 
+_Observer = Callable[[int, int, Sequence[Any]], None]
 #: An encoded result, or one of `_SCALARS` that MessagePack can hold.
 _Cached = bytes | bool | int | float | None
 
@@ -147,14 +148,14 @@ class SessionTable:
 
     Attributes:
         epoch: The epoch for the headers of a new session. It is 0 until a cluster has started.
-        access: The revoked names and retired keys. A change replaces the object.
-        observers: By session id, a function that gets the first sequence number, the first index and
-            the original results of commands when they are applied. It is not replicated.
+        access: The revoked names. A change replaces the object.
+        observers: By session id and caller, a function that gets the first sequence number, the first
+            index and the original results of commands when they are applied. It is not replicated.
     """
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
         self._machine = machine
-        self.observers: Final[dict[int, Callable[[int, int, Sequence[Any]], None]]] = {}
+        self.observers: Final[dict[tuple[int, str], _Observer]] = {}
         self.load(())
 
     @cached_property
@@ -282,7 +283,7 @@ class SessionTable:
         if header.key:
             encoded = known[0] if known else self.codec.encode(results[0])
             self._keys.add(KeyRecord(scoped_key(header), time_ms, index, encoded))
-        if not header.caller and (observer := self.observers.get(header.session)) is not None:
+        if (observer := self.observers.get((header.session, header.caller))) is not None:
             observer(header.sequence, index, results)
 
     def _to_cached(self, atom: Any) -> _Cached:

@@ -67,7 +67,7 @@ class OwnSession:
         wake: Callable[[], None],
         caller: str = "",
     ) -> None:
-        self._stamp = stamp(caller)
+        self._caller, self._stamp = caller, stamp(caller)
         self._table = table
         self._enqueue = enqueue
         self._wake = wake
@@ -141,7 +141,7 @@ class OwnSession:
         """Add the headers to an attempt's commands from position ``start`` on, which are sent now."""
         if self._id is None:
             self._id = SessionId.generate(self._table.epoch, is_member=True)
-            self._table.observers[self._id.number] = self._on_applied
+            self._table.observers[self._id.number, self._caller] = self._on_applied
         if not execution.sequence:
             execution.sequence, execution.request.validate = self._next_sequence, None
             self._next_sequence += len(execution.request.payloads)
@@ -198,7 +198,7 @@ class OwnSession:
         reason = "this node's session has expired" if has_ended else "an earlier command failed"
         self._on_failure(skipped, reason, is_unknown=False)
         if has_ended and self._id is not None:
-            del self._table.observers[self._id.number]
+            del self._table.observers[self._id.number, self._caller]
             self._id = None
         for execution in list(self.executions):
             if has_ended:  # The table also refuses the attempts that are behind this one.

@@ -1,0 +1,80 @@
+"""What a credential may do in a `KeyValue` store, beyond what its role says.
+
+`authorize` needs no state, so the member that receives a request calls it. A request that it does not
+list is refused to a caller with prefixes. `require_owner` runs on every replica, as part of a command.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from mosaik.errors import PermissionDenied
+from mosaik.machines.events import INTERNAL, EventRequest
+from mosaik.machines.key_value import requests
+from mosaik.machines.key_value.keys import bounds_of, key_from_bytes, prefix_range
+from mosaik.machines.key_value.leases import LeaseTable
+from mosaik.machines.key_value.ranges import Range
+from mosaik.primitives.access import Caller
+
+#: The requests that neither name nor return a key.
+_KEYLESS: Final = (
+    *(requests.Grant, requests.Renew, requests.Revoke, requests.Withdraw, requests.LeaseIsAlive),
+    *(requests.GetClaim, requests.GetRevision, requests.GetUsage, requests.Transaction),
+)
+
+
+def authorize(caller: Caller, request: object) -> None:
+    """Raise `PermissionDenied` unless the caller may make a request; see `Internals.authorize`."""
+    if isinstance(request, requests.SetQuota) and (denial := caller.lacks("operator", "a quota")):
+        raise denial
+    if not caller.prefixes:
+        return
+    prefixes = list(map(key_from_bytes, caller.prefixes))
+    allowed = [bounds_of(*prefix_range(prefix)) for prefix in prefixes]
+    for part in _parts_of(request):
+        if isinstance(part, _KEYLESS) or (isinstance(part, requests.GetLease) and part.after is None):
+            continue
+        start, end = _range_of(part)
+        low, high = bounds_of(start, end)
+        if not any(first <= low and high <= last for first, last in allowed):
+            name = type(part).__name__
+            raise caller.denial(f"is limited to {prefixes}, and this {name} reaches other keys")
+
+
+def _parts_of(request: object) -> list[object]:
+    return [*request.parts()] if isinstance(request, requests.Transaction) else [request]
+
+
+def _range_of(part: object) -> tuple[str, str]:
+    """Return the keys or the names of locks that a request can read or change."""
+    match part:
+        case requests.Put() | requests.Get():
+            return part.key, ""
+        case requests.Delete() | requests.Compare() | Range():
+            return part.key, part.end
+        case requests.Acquire() | requests.GetLock():
+            return part.name, ""
+        case requests.GetClaimants():
+            return prefix_range(part.prefix)
+        case EventRequest():  # The key of a lock's event is its name, between two `INTERNAL`.
+            key, is_whole_name, _ = part.key.removeprefix(INTERNAL).partition(INTERNAL)
+            return prefix_range(key) if part.prefix and not is_whole_name else (key, "")
+        case _:
+            return prefix_range("")
+
+
+def require_owner(leases: LeaseTable, command: object, caller: str) -> None:
+    """Raise `PermissionDenied` if a command would use a lease that another caller has created."""
+    for part in _parts_of(command):
+        match part:
+            case requests.Put() | requests.Renew() | requests.Revoke():
+                record = leases.records.get(part.lease)
+            case requests.Acquire() | requests.Withdraw():
+                record = leases.records.get(leases.by_nonce.get(part.nonce, 0))
+            case _:
+                continue
+        if record is not None and record.caller != caller:
+            raise PermissionDenied(
+                f"not permitted: lease {record.id} does not belong to the credential {caller!r}. "
+                "Use a lease of your own, or the group key"
+            )

@@ -1,0 +1,442 @@
+"""What members let the holder of a credential do, including one that ignores the client library."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any, cast
+
+import msgspec
+import pytest
+
+from mosaik import (
+    Consistency,
+    Credential,
+    Group,
+    GroupKey,
+    Machine,
+    Network,
+    Operator,
+    PermissionDenied,
+    command,
+    query,
+)
+from mosaik._util.logging import RateLimitedLog
+from mosaik.admin.restore import restore_store
+from mosaik.client.connection import authenticate
+from mosaik.config import ClientsSection
+from mosaik.errors import ConfigError, DialError, GroupError, InvalidTicket, Offline, WrongKey
+from mosaik.groups.clients import admission, operator_protocol, wire
+from mosaik.groups.clients.outcome_codec import OutcomeCodec
+from mosaik.groups.clients.wire import Kind, Outcome, Reply, Request
+from mosaik.groups.credential import claims_codec
+from mosaik.machines import Counter
+from mosaik.machines.declarations.schedule import FireTimer
+from mosaik.primitives import access
+from mosaik.primitives.access import Access, access_codec
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.peer import SecretKey
+from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wrap
+from mosaik.storage.backup import check_backup
+from mosaik.transport import CloseReason, Link, MemoryHub
+from tests.client.member import ALONE, KEY, Member, member
+from tests.client.test_limits import close_code, frame, raw_link, receive
+from tests.client.test_operator import Trio, operator_of, trio
+from tests.groups.bonds.test_admission import DatedValidator
+from tests.waiting import until
+
+__all__ = ["trio"]
+
+READER = KEY.issue("reader", role="read")
+WEB = KEY.issue("web", role="write")
+OTHER = KEY.issue("other", role="write")
+OPS = KEY.issue("ops", role="operator")
+ADD = Counter.Increment(1)
+
+
+class Audit(Machine, name="audit"):
+    callers: list[str | None] = []
+
+    @command
+    def visit(self) -> int:
+        self.callers.append(self.context.caller)
+        return len(self.callers)
+
+    @command
+    def visit_later(self) -> None:
+        self.schedule(Audit.visit(), after=0.0, key="visit")
+
+    @query
+    def visitors(self) -> list[str | None]:
+        return self.callers
+
+
+CODEC = Codec[Any](Audit().command_type)
+VISIT = CODEC.encode(Audit.visit())
+
+
+async def ask(link: Link, kind: Kind, payload: bytes) -> Reply:
+    link.send(frame(Request(1, kind, payload)))
+    while not (replies := await receive(link)):
+        pass
+    return replies[0]
+
+
+def is_denial(reply: Reply) -> bool:
+    is_error = reply.outcome is Outcome.ERROR
+    return is_error and isinstance(OutcomeCodec.decode_error(reply.data), PermissionDenied)
+
+
+def in_session(node: Member, sequence: int, first_unanswered: int = 1) -> bytes:
+    epoch = node.group._running.host.applier.sessions.epoch
+    return wrap(SessionHeader(SessionOp.COMMAND, 42, epoch, first_unanswered, sequence), VISIT)
+
+
+async def revoke(node: Member, name: str) -> None:
+    async with operator_of(node) as operator:
+        await operator.revoke(name)
+
+
+# -- roles and callers ------------------------------------------------------------------------------
+
+
+async def test_command_sees_the_name_of_its_credential_and_not_the_node_name() -> None:
+    machine = Audit()
+    async with (
+        member(machine) as node,
+        node.client(Audit(), key=WEB, node_name="ops") as web,
+        node.client(Audit(), key=OTHER) as other,
+        node.client(Audit()) as holder,
+    ):
+        await web.execute_many([Audit.visit()] * 300)
+        await asyncio.gather(*(each.execute(Audit.visit()) for each in [web, other, holder] * 2))
+        await node.group.execute(Audit.visit())
+        await web.execute(Audit.visit_later())
+        await until(lambda: len(machine.callers) == 308)
+        callers = await web.query(Audit.visitors())
+        assert [callers.count(each) for each in ("web", "other", None)] == [302, 2, 4]
+        assert "ops (web)" in (await node.group.inspect()).client_names
+
+
+@pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
+async def test_reader_cannot_append_to_the_log(kind: Kind) -> None:
+    async with member(Audit()) as node:
+        link, before = await raw_link(node, Audit(), READER), node.group.applied
+        for payload in (VISIT, in_session(node, 1), wrap(SessionHeader(SessionOp.CLOSE, 42))):
+            assert is_denial(await ask(link, kind, payload))
+        async with node.client(Audit(), key=READER) as client:
+            assert await client.query(Audit.visitors()) == []
+        assert node.group.applied == before
+
+
+@pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
+@pytest.mark.parametrize("key", [WEB, OPS, KEY], ids=["write", "operator", "key"])
+async def test_client_cannot_submit_an_internal_command_or_a_stamp(
+    kind: Kind, key: Credential | GroupKey
+) -> None:
+    change = access_codec.encode(Access(frozenset(["other"])))
+    async with member(Audit()) as node:
+        link, before = await raw_link(node, Audit(), key), node.group.applied
+        for payload in (
+            CODEC.encode(FireTimer("visit")),
+            stamp("other") + VISIT,
+            wrap(SessionHeader(SessionOp.ACCESS, 0, change=change)),
+        ):
+            assert is_denial(await ask(link, kind, payload))
+        assert node.group.applied == before
+
+
+@pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
+async def test_command_without_a_session_has_its_caller(kind: Kind) -> None:
+    async with member(Audit()) as node:
+        await ask(await raw_link(node, Audit(), WEB), kind, VISIT)
+        assert await node.group.query(Audit.visitors()) == ["web"]
+
+
+async def test_caller_cannot_read_advance_or_close_the_session_of_another() -> None:
+    async with member(Audit()) as node:
+        web, other = await raw_link(node, Audit(), WEB), await raw_link(node, Audit(), OTHER)
+        first = await ask(web, Kind.COMMAND, in_session(node, 1))
+        close = wrap(SessionHeader(SessionOp.CLOSE, 42, 0, 99))
+        for payload in (in_session(node, 1), in_session(node, 2), close):
+            assert (await ask(other, Kind.COMMAND, payload)).outcome is Outcome.NO_SESSION
+        assert await ask(web, Kind.COMMAND, in_session(node, 1)) == first
+        assert (await ask(web, Kind.COMMAND, in_session(node, 2))).outcome is Outcome.RESULT
+        assert await node.group.query(Audit.visitors()) == ["web", "web"]
+
+
+async def test_largest_sequence_number_does_not_break_snapshots() -> None:
+    async with member(Audit()) as node:
+        link, largest = await raw_link(node, Audit(), WEB), 2**64 - 1
+        await ask(link, Kind.COMMAND, in_session(node, largest, largest))
+        await node.group.snapshot()
+
+
+async def test_idempotency_key_is_shared_only_within_one_name() -> None:
+    async with member(Audit()) as node:
+        results: list[int] = []
+        for key in (WEB, OTHER, KEY, KEY.issue("web", role="operator")):
+            async with node.client(Audit(), key=key) as client:
+                results.append((await client.execute(Audit.visit(), idempotency_key="a")).result)
+        assert results == [1, 2, 3, 1]
+
+
+async def test_credential_with_prefixes_is_refused_by_a_machine_without_keys() -> None:
+    key = KEY.issue("web", role="write", prefixes=["a/"])
+    async with member(Counter()) as node, node.client(Counter(), key=key) as client:
+        for call in (client.execute(ADD), client.query(Counter.Value())):
+            with pytest.raises(PermissionDenied, match="only KeyValue"):
+                await call
+
+
+@pytest.mark.parametrize("key", [READER, WEB], ids=["read", "write"])
+async def test_reader_and_writer_cannot_administer_or_back_up(
+    key: Credential, tmp_path: Path
+) -> None:
+    async with member(Counter()) as node, operator_of(node, key=key) as operator:
+        for call in (operator.status(), operator.upgrade(), operator.backup(tmp_path)):
+            with pytest.raises(PermissionDenied, match="needs the role operator"):
+                await call
+
+
+async def test_operator_role_administers_but_cannot_revoke(tmp_path: Path) -> None:
+    async with member(Counter()) as node, operator_of(node, key=OPS) as operator:
+        await operator.reconfigure(query_timeout=3)
+        await operator.backup(tmp_path)
+        with pytest.raises(PermissionDenied, match="needs the group key"):
+            await operator.revoke("web")
+
+
+# -- the handshake ----------------------------------------------------------------------------------
+
+
+async def test_credential_cannot_join_the_group() -> None:
+    async with member(Counter()) as node, Network("app", transport=node.hub.bind) as network:
+        with pytest.raises(ConfigError, match="takes a GroupKey"):
+            network.groups().with_key(cast("Any", OPS))
+        # The best that its holder has: the credential's secret, under the group's own id.
+        forged = GroupKey(OPS._secret)
+        forged.lineage = OPS.lineage
+        builder = network.groups().with_key(forged).with_consensus_config(ALONE)
+        async with builder.with_state_machine(Counter()).join() as group:
+            assert group.id == node.group.id
+            await network.discovery().sync_with(node.network.addresses[0])
+            await until(lambda: node.group._running.bonds.refused["INVALID_PROOF"])
+            assert not node.group.bonds()
+            assert len((await node.group.inspect()).members) == 1
+
+
+@pytest.mark.parametrize(
+    "change", [{"role": "write"}, {"name": "web"}, {"prefixes": ()}, {"expires": None}], ids=str
+)
+async def test_credential_with_changed_claims_is_foreign(change: dict[str, Any]) -> None:
+    real = KEY.issue("reader", role="read", expires_in=1000, prefixes=["a/"])
+    claims = msgspec.structs.replace(claims_codec.decode(real.claims), **change)
+    forged = Credential(claims_codec.encode(claims), real._secret, real._member_key)
+    async with member(Counter()) as node, operator_of(node, key=forged) as operator:
+        with pytest.raises(WrongKey, match="is foreign"):
+            await operator.status()
+
+
+async def test_holder_of_the_same_credential_cannot_pose_as_a_member() -> None:
+    def pose(link: Link) -> None:
+        signed = wire.transcript(link, secret.peer, node.network.network_id)
+        proof = SecretKey.from_bytes(WEB._secret).sign(signed)
+        lie = wire.answer_codec.encode(wire.Refusal(proof, wire.RefusalCause.REVOKED, "a lie"))
+        link.on_frame = lambda _: link.send(lie)
+
+    secret = SecretKey.generate()
+    async with member(Counter()) as node:
+        impostor = node.hub.bind(secret, node.network.network_id)
+        await impostor.start(pose)
+        async with operator_of(node, key=WEB, bootstrap=impostor.addresses) as operator:
+            with pytest.raises(DialError, match="did not prove"):
+                await operator.status()
+        await impostor.close()
+
+
+async def test_proof_of_a_credential_cannot_be_replayed(monkeypatch: pytest.MonkeyPatch) -> None:
+    def first_transcript(*arguments: Any) -> bytes:
+        seen.append(wire.transcript(*arguments))
+        return seen[0]
+
+    seen: list[bytes] = []
+    monkeypatch.setattr("mosaik.client.connection.transcript", first_transcript)
+    async with member(Counter()) as node, operator_of(node, key=OPS) as operator:
+        await operator.status()
+        with pytest.raises(WrongKey):
+            await operator.status()
+
+
+async def test_credential_does_not_replace_a_ticket() -> None:
+    async with member(Counter(), validator=DatedValidator()) as node:
+        with pytest.raises(InvalidTicket):
+            await raw_link(node, Counter(), WEB)
+        async with operator_of(node, key=OPS) as operator:
+            with pytest.raises(InvalidTicket):
+                await operator.status()
+
+
+async def test_member_with_a_public_key_accepts_no_credential() -> None:
+    public = GroupKey.from_validator(DatedValidator())
+    credential = GroupKey(public._secret).issue("ops", role="operator")
+    async with member(Counter()) as node:
+        builder = node.network.groups().with_key(public).with_consensus_config(ALONE)
+        group = builder.with_state_machine(Counter()).join()
+        async with group, operator_of(node, key=credential) as operator:
+            with pytest.raises(WrongKey):
+                await operator.status()
+
+
+async def test_each_refusal_is_typed_logged_and_counted_without_a_secret(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = RateLimitedLog(logging.getLogger("mosaik.groups"), interval=1000)
+    monkeypatch.setattr(admission, "_limited_log", log)
+    caplog.set_level(logging.DEBUG, "mosaik")
+    keys = {
+        "expired": KEY.issue("old", role="operator", expires_in=0.001),
+        "revoked": OPS,
+        "insufficient": READER,
+        "foreign": GroupKey.generate().issue("web", role="operator"),
+    }
+    async with member(Counter()) as node:
+        await revoke(node, "ops")
+        await until(
+            lambda: time.time() > (claims_codec.decode(keys["expired"].claims).expires or 0)
+        )
+        shown = ""
+        for reason, key in keys.items():
+            async with operator_of(node, key=key) as operator:
+                with pytest.raises(WrongKey if reason == "foreign" else PermissionDenied) as raised:
+                    await operator.status()
+            report = await node.group.inspect()
+            assert getattr(raised.value, "reason", "foreign") == reason
+            assert getattr(report.activity.counters, f"denied_{reason}") >= 1
+            assert caplog.text.count(f"refused a client ({reason})") == 1
+            shown += f"{raised.value!r} {key!r} {report} {caplog.text}"
+    secrets = [text for key in keys.values() for text in (key._secret.hex(), key.reveal()[-80:-50])]
+    assert not [each for each in (KEY.reveal(), *secrets) if each in shown]
+
+
+# -- expiry and revocation --------------------------------------------------------------------------
+
+
+async def test_connected_client_loses_access_when_its_credential_expires(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    key = KEY.issue("web", role="write", expires_in=1000)
+    async with member(Counter()) as node, node.client(Counter(), key=key) as client:
+        await client.execute(ADD)
+        later = time.time() + 1001
+        monkeypatch.setattr(time, "time", lambda: later)
+        with pytest.raises(PermissionDenied, match="expired at") as raised:
+            await client.query(Counter.Value(), Consistency.WEAK)
+        assert raised.value.reason == "expired"
+
+
+async def test_revocation_disconnects_idle_clients_and_operators_of_that_name(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # Only the revocation itself can wake the service.
+    monkeypatch.setattr("mosaik.groups.clients.service._CHECK_INTERVAL", 1000)
+    async with (
+        member(Counter(), ClientsSection(allow_admin=False)) as node,
+        node.client(Counter(), key=OPS) as client,
+        node.client(Counter(), key=WEB) as bystander,
+    ):
+        credentials, address = client._credentials, node.network.addresses[0]
+        credentials = credentials._replace(secret=(secret := SecretKey.generate()))
+        transport = node.hub.bind(secret, credentials.network)
+        protocol, answers = operator_protocol.OPERATOR_PROTOCOL, operator_protocol.greeting_codec
+        operator, _, _ = await authenticate(transport, address, credentials, protocol, answers)
+        idle = await raw_link(node, Counter(), OPS)
+        await revoke(node, "ops")
+        assert [await close_code(idle), await close_code(operator)] == [CloseReason.NOT_ALLOWED] * 2
+        await until(lambda: client.member is None)
+        with pytest.raises(PermissionDenied, match="is revoked") as raised:
+            await client.execute(ADD)
+        assert raised.value.reason == "revoked"
+        assert (await bystander.execute(ADD)).result == 1
+        with pytest.raises(PermissionDenied, match="is revoked"):
+            await raw_link(node, Counter(), KEY.issue("ops", role="read"))
+
+
+@pytest.mark.parametrize("has_session", [False, True])
+async def test_command_behind_a_revocation_in_the_log_is_not_applied(has_session: bool) -> None:
+    async with member(Audit()) as node:
+        requests = node.group._running.requests
+        # As a member would propose it that has not applied the revocation.
+        payload = stamp("web") + (in_session(node, 1) if has_session else VISIT)
+        revoked = requests.change_access(Access(frozenset(["web"])))
+        with pytest.raises(PermissionDenied, match="is revoked"):
+            await requests.execute(None, payload)
+        await revoked
+        assert await node.group.query(Audit.visitors()) == []
+
+
+async def test_member_that_missed_a_revocation_refuses_the_changes_of_an_operator(
+    trio: Trio,
+) -> None:
+    leader, follower, stale = trio.nodes
+    hub, addresses = trio.world.hub, stale.transport.addresses
+    await trio.groups[stale].reconfigure(query_timeout=0.5)
+    hub.partition([leader.peer, follower.peer], [stale.peer])
+    async with trio.operator(leader) as operator:
+        await operator.revoke("ops")
+    revoked = Operator(trio.world.network, bootstrap=addresses, key=OPS, transport=hub.bind)
+    async with revoked:
+        with pytest.raises(Offline, match="without a quorum"):
+            await revoked.snapshot(addresses[0])
+        hub.heal()
+        await trio.groups[stale]._running.host.revocations.until(bool)
+        with pytest.raises(PermissionDenied, match="is revoked"):
+            await revoked.snapshot(addresses[0])
+
+
+async def test_revocation_is_refused_when_the_record_is_full(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(access, "MAX_REVOKED", 1)
+    async with member(Counter()) as node:
+        await revoke(node, "web")
+        with pytest.raises(GroupError, match="was not revoked"):
+            await revoke(node, "other")
+        await revoke(node, "web")
+
+
+@asynccontextmanager
+async def durable(directory: Path) -> AsyncGenerator[Member]:
+    hub = MemoryHub()
+    async with Network("app", transport=hub.bind, data_dir=directory) as network:
+        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
+        group: Group[Any, Any, Any]
+        async with builder.with_state_machine(Audit()).with_log_storage("sqlite").join() as group:
+            await group.when().online()
+            yield Member(hub, network, group)
+
+
+async def test_revocations_and_callers_survive_a_snapshot_a_restart_and_a_restore(
+    tmp_path: Path,
+) -> None:
+    async with durable(tmp_path / "first") as node, operator_of(node) as operator:
+        await operator.revoke("web")
+        await node.group.snapshot()
+        await ask(await raw_link(node, Audit(), OTHER), Kind.COMMAND, in_session(node, 1))
+        await operator.revoke("other")
+        backup = Path((await operator.backup(tmp_path))[0])
+        new_clusters = [node.group.id]
+    contents, restored = check_backup(backup), tmp_path / "restored"
+    await asyncio.to_thread(
+        restore_store, backup, contents, "sqlite", data_dir=restored, new_clusters=new_clusters
+    )
+    for directory in (tmp_path / "first", restored):
+        async with durable(directory) as node:
+            assert await node.group.query(Audit.visitors()) == ["other"]
+            for key in (WEB, OTHER):
+                with pytest.raises(PermissionDenied, match="is revoked"):
+                    await raw_link(node, Audit(), key)

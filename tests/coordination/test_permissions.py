@@ -1,0 +1,163 @@
+"""Prefixes and the ownership of leases, as a member enforces them for a credential."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, get_args
+
+import pytest
+
+from mosaik import PermissionDenied
+from mosaik.coordination import KV, Lock
+from mosaik.groups.clients.wire import Kind
+from mosaik.machines import ApplyContext, KeyValue
+from mosaik.machines.events import INTERNAL, EventRequest
+from mosaik.machines.key_value import requests as kv
+from mosaik.machines.key_value.leases import grant_key, lock_prefix
+from mosaik.machines.key_value.permissions import authorize
+from mosaik.machines.key_value.ranges import Range
+from mosaik.primitives.access import Caller
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.position import Cursor
+from tests.client.member import KEY, member
+from tests.client.test_credentials import OPS, OTHER, WEB, ask, is_denial
+from tests.client.test_limits import raw_link
+from tests.waiting import until
+
+LIMITED = KEY.issue("limited", role="write", prefixes=["a/", "é/"])
+CALLER = Caller("limited", "write", (b"a/", "é/".encode()))
+COMMANDS = Codec[Any](KeyValue().command_type)
+
+INSIDE = [
+    kv.Put("a/", b""),
+    kv.Get("é/1"),
+    kv.Delete.prefix("a/"),
+    Range("a/1", "a0"),
+    kv.Transaction(
+        (kv.Compare("a/1", "version", "==", 0), kv.LeaseIsAlive(1)),
+        otherwise=(kv.Transaction(then=(Range.prefix("é/"),)),),
+    ),
+    kv.Acquire("a/lock", 5),
+    kv.GetLock("a/lock"),
+    kv.GetClaimants("a/"),
+    kv.GetLease(1),
+    EventRequest("a/"),
+    EventRequest("a/1", prefix=False),
+    EventRequest(lock_prefix("a/lock")),
+    EventRequest(grant_key("a/lock", 1), prefix=False),
+    *(kv.Grant(5), kv.Renew(1), kv.Revoke(1), kv.Withdraw(1)),
+    *(kv.GetClaim(1), kv.GetRevision(), kv.GetUsage()),
+]
+OUTSIDE = [
+    kv.Put("a", b""),
+    kv.Put("a0", b""),
+    kv.Get("b/a/"),
+    kv.Delete("b"),
+    kv.Delete("a/", "a0\0"),
+    kv.Delete("a/", "\0"),
+    Range("a.", "a/1"),
+    Range("a/", "é0"),
+    Range.prefix(""),
+    kv.Transaction((kv.Compare("b", "value", "==", b"guess"),)),
+    kv.Transaction((kv.Compare("a/", "version", ">", 0, end="c"),)),
+    kv.Transaction(otherwise=(kv.Transaction(otherwise=(kv.Put("b", b""),)),)),
+    kv.Transaction(then=(kv.Put("a/1", b""), Range("b"))),
+    kv.Acquire("b/lock", 5),
+    kv.GetLock("b/lock"),
+    kv.GetClaimants("a"),
+    kv.GetLease(1, after=""),
+    kv.GetLeases(),
+    EventRequest(""),
+    EventRequest("a"),
+    EventRequest("b", prefix=False),
+    EventRequest(INTERNAL),
+    EventRequest(INTERNAL + "a"),
+    EventRequest(lock_prefix("b/lock")),
+    EventRequest(grant_key("b/lock", 1), prefix=False),
+    *(kv.Compact(1), kv.SetQuota(1), kv.Expire(1, 1, 1), kv.Checkpoint(1, 1, 1)),
+]
+
+
+def test_every_kind_of_request_is_classified() -> None:
+    kinds = {*get_args(kv.KeyValueCommand), *get_args(kv.KeyValueQuery), EventRequest}
+    assert {type(each) for each in (*INSIDE, *OUTSIDE)} == kinds
+
+
+def test_request_within_the_prefixes_is_permitted() -> None:
+    for request in INSIDE:
+        authorize(CALLER, request)
+
+
+@pytest.mark.parametrize("outside", OUTSIDE, ids=ascii)
+def test_request_that_reaches_beyond_the_prefixes_is_refused(outside: object) -> None:
+    with pytest.raises(PermissionDenied):
+        authorize(CALLER, outside)
+
+
+async def test_member_enforces_prefixes_on_commands_queries_watches_and_locks() -> None:
+    async with member(KeyValue()) as node, node.client(KeyValue(), key=LIMITED) as client:
+        await KV(node.group).put("b", b"secret")
+        for call in (
+            KV(client).put("b", b""),
+            KV(client).get("b"),
+            client.read_events(EventRequest("b", since=0)),
+            client.read_events(EventRequest(grant_key("b", 1), prefix=False, since=0)),
+            Lock(client, "b").acquire(),
+        ):
+            with pytest.raises(PermissionDenied, match="is limited to"):
+                await call
+        link = await raw_link(node, KeyValue(), LIMITED)
+        assert is_denial(await ask(link, Kind.URGENT, COMMANDS.encode(kv.Delete("b"))))
+        await KV(client).put("a/1", b"")
+        assert [item.key async for item in KV(client).items("a/")] == ["a/1"]
+        lock = Lock(client, "a/lock")
+        async with lock:
+            waiter = asyncio.ensure_future(lock.acquire())
+            await until(lambda: node.group._running.host.watchers.waiting)
+        await (await waiter).release()
+
+
+async def test_credential_cannot_renew_end_or_use_the_lease_or_lock_of_another() -> None:
+    async with (
+        member(KeyValue()) as node,
+        node.client(KeyValue(), key=WEB) as web,
+        node.client(KeyValue(), key=OPS) as other,
+    ):
+        link = await raw_link(node, KeyValue(), OTHER)
+        for nonce, owner in enumerate((web, node.group), 1):
+            name = f"lock {nonce}"
+            claim = (await owner.execute(kv.Acquire(name, 1000, nonce=nonce))).result
+            assert claim is not None
+            put = kv.Put("key", b"", lease=claim.lease)
+            for command in (
+                kv.Renew(claim.lease),
+                kv.Revoke(claim.lease),
+                kv.Withdraw(nonce),
+                kv.Acquire(name, 5, nonce=nonce),
+                put,
+                kv.Transaction(then=(kv.Transaction(then=(put,)),)),
+            ):
+                with pytest.raises(PermissionDenied, match="does not belong"):
+                    await other.execute(command)
+            assert is_denial(await ask(link, Kind.URGENT, COMMANDS.encode(kv.Renew(claim.lease))))
+            assert await other.query(kv.GetClaim(claim.lease)) == claim
+            assert (await owner.execute(kv.Renew(claim.lease))).result
+            assert (await node.group.execute(kv.Revoke(claim.lease))).result
+        assert (await node.group.inspect()).activity.counters.denied_insufficient == 14
+
+
+def test_snapshot_keeps_the_owner_of_a_lease() -> None:
+    context = ApplyContext(Cursor(1, 1), 0, bytes(32), caller="web")
+    machine, restored = KeyValue(), KeyValue()
+    machine.apply(kv.Grant(5, id=7), context)
+    restored.restore(machine.snapshot())
+    with pytest.raises(PermissionDenied):
+        restored.apply(kv.Revoke(7), context._replace(caller="other"))
+    assert restored.apply(kv.Revoke(7), context)
+
+
+async def test_writer_cannot_expire_a_lease_advance_its_clock_or_set_the_quota() -> None:
+    async with member(KeyValue()) as node, node.client(KeyValue(), key=WEB) as client:
+        for command in (kv.Expire(1, 1, 1), kv.Checkpoint(1e9, 10**9, 1), kv.SetQuota(1)):
+            with pytest.raises(PermissionDenied):
+                await client.execute(command)
