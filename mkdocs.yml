@@ -66,6 +66,7 @@ nav:
           - how-to/watch-changes.md
           - how-to/use-without-asyncio.md
           - how-to/choose-storage.md
+          - how-to/issue-credentials.md
           - how-to/require-tickets.md
           - how-to/rotate-the-group-key.md
       - Test:

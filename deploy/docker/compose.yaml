@@ -1,4 +1,7 @@
 # Three nodes on one machine. The dashboard is at http://127.0.0.1:9101/.
+# Only the nodes mount the volume "key". Each application gets a credential:
+#   docker compose exec node-1 mosaik key issue web --role write --output /tmp/web.key
+#   (umask 077; docker compose exec -T node-1 cat /tmp/web.key > web.key)
 name: mosaik
 
 x-container: &container

@@ -1,6 +1,9 @@
 # Three nodes. Create the secret first:
 #   mosaik key generate group.key
 #   kubectl create secret generic mosaik --from-file=group.key
+# Only the nodes mount that secret. Each application gets a credential:
+#   mosaik key issue web --role write --key-file group.key --output web.key
+#   kubectl create secret generic mosaik-web --from-file=web.key
 apiVersion: v1
 kind: Service
 metadata:

@@ -15,8 +15,8 @@ WINDOW_MS = 60_000
 
 app = Flask(__name__)
 # With --preload, this runs once, before the fork. Each worker then opens its own connection.
-client = Client.from_config("mosaik.toml", machine=RateLimiter())
-client.connect()  # Fail at startup if the address or the key is wrong.
+client = Client.from_config("client.toml", machine=RateLimiter())
+client.connect()  # Fail at startup if the address or the credential is wrong.
 
 
 @app.before_request

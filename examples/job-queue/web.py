@@ -13,7 +13,7 @@ from worker import drain
 from mosaik import Client, CommandFailed, IdempotencyConflict, MosaikError
 from mosaik.errors import CodecError
 
-client = Client.from_config("mosaik.toml", machine=Jobs())
+client = Client.from_config("client.toml", machine=Jobs())
 
 
 @asynccontextmanager

@@ -17,7 +17,7 @@ app.conf.beat_schedule = {
     "poll": {"task": "worker.drain", "schedule": 1, "options": {"expires": 5}}
 }
 client = Client.from_config(
-    "mosaik.toml", machine=Jobs()
+    "client.toml", machine=Jobs()
 )  # Each forked process connects by itself.
 
 

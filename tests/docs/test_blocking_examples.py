@@ -34,11 +34,11 @@ class Terminals:
         self.processes: list[subprocess.Popen[bytes]] = []
 
     def copy(self, example: str, ports: dict[int, int]) -> None:
-        ignored = shutil.ignore_patterns("data", "group.key")
+        ignored = shutil.ignore_patterns("data", "*.key")
         shutil.copytree(ROOT / "examples" / example, self.directory, ignore=ignored)
-        settings = self.directory / "mosaik.toml"
-        text = re.sub(r":(44\d\d)", lambda port: f":{ports[int(port[1])]}", settings.read_text())
-        settings.write_text(text)
+        for file in self.directory.glob("*.toml"):
+            text = re.sub(r":(44\d\d)", lambda port: f":{ports[int(port[1])]}", file.read_text())
+            file.write_text(text)
         GroupKey.generate().write_file(self.directory / "group.key")
 
     def start(self, *arguments: str) -> subprocess.Popen[bytes]:
@@ -80,6 +80,8 @@ def test_four_gunicorn_workers_allow_exactly_the_limit(terminals: Terminals) -> 
     pytest.importorskip("gunicorn")
     node_port, web_port = free_ports(2)
     terminals.copy("flask-rate-limit", {4433: node_port})
+    issue = ("key", "issue", "web", "--role", "write", "--output", "web.key")
+    assert terminals.start("-m", "mosaik", *issue).wait(60) == 0
     terminals.start("-m", "mosaik", "node", "--config", "mosaik.toml")
     until(lambda: "online" in terminals.output, within=60)
     server = terminals.start(

@@ -99,12 +99,12 @@ async def service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
         (tmp_path / name).mkdir()
     (tmp_path / "release2" / "jobs.py").write_text(source)
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
-    shutil.copy(EXAMPLE / "mosaik.toml", tmp_path)
+    shutil.copy(EXAMPLE / "client.toml", tmp_path)
 
     cluster = Cluster(
         tmp_path / "data", machine="jobs:Jobs", network="job-queue", path=[EXAMPLE, tmp_path]
     )
-    cluster.key.write_file(tmp_path / "group.key")
+    cluster.key.issue("app", role="write").write_file(tmp_path / "app.key")
     async with cluster:
         service = Service(tmp_path, cluster)
         try:
