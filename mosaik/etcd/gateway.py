@@ -101,9 +101,12 @@ class GatewayConnection:
             self._call.feed(event.data)
         elif isinstance(event, h11.EndOfMessage) and self._call is not None:
             self._call.feed(b"", is_last=True)
-        elif event is h11.PAUSED and self._call is not None and not self.writer.is_closing():
-            await self._call.ended.wait()  # The client has sent its next request early.
-        elif event is h11.NEED_DATA or self.writer.is_closing():
+        elif event is h11.PAUSED and self._call is not None and self.h11.trailing_data[0]:
+            # The client has sent its next request early. It would wait for ever behind a stream.
+            if self._call.method.is_stream or self.writer.is_closing():
+                raise ConnectionResetError
+            await self._call.ended.wait()
+        elif event is h11.NEED_DATA or event is h11.PAUSED:
             return False
         return True
 

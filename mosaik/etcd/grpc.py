@@ -67,6 +67,19 @@ def _encode_headers(headers: _Headers) -> bytes:
     return hpack.Encoder().encode([hpack.NeverIndexedHeaderTuple(*each) for each in headers])
 
 
+class _Decoder(hpack.Decoder):
+    """Remembers the last block of headers if it only refers to the tables, and so did not change them."""
+
+    _last: tuple[bytes, Any] | None = None
+
+    def decode(self, data: bytes, raw: bool = False) -> Any:
+        if self._last is not None and self._last[0] == data:
+            return self._last[1]
+        headers = super().decode(data, raw)
+        self._last = (data, headers) if min(data, default=0) > 127 else None
+        return headers
+
+
 class _H2(H2Connection):
     """h2's connection, without its scan of all open streams for each new one."""
 
@@ -96,7 +109,8 @@ class GrpcConnection:
         self._is_flush_due = False
         #: Is pulsed when the client opens a window.
         self._window_opened = asyncio.Event()
-        self.h2.encoder = _Encoder()
+        self.h2.encoder, self.h2.decoder = _Encoder(), _Decoder()
+        writer.transport.set_write_buffer_limits(_WRITE_BYTES // 2)
         limits = {
             SettingCodes.MAX_CONCURRENT_STREAMS: MAX_STREAMS,
             SettingCodes.MAX_HEADER_LIST_SIZE: self.h2.DEFAULT_MAX_HEADER_LIST_SIZE,
@@ -184,7 +198,7 @@ class GrpcConnection:
         """Send bytes on a stream, as its window and the socket allow."""
         sent = 0
         while sent < len(data):
-            if self._unwritten > _WRITE_BYTES:
+            while self._unwritten > _WRITE_BYTES:
                 self._flush()
                 await self._writer.drain()
                 await self.budget.pause()

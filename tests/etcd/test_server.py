@@ -7,6 +7,7 @@ import json
 import sys
 from pathlib import Path
 
+import hpack
 import pytest
 
 from mosaik import ConfigError, GroupKey, Network
@@ -170,6 +171,22 @@ async def test_closed_connections_release_their_calls(member: Member):
     await until(lambda: not hub.count and not hub.idle)
 
 
+async def test_watch_that_offers_an_upgrade_ends_with_its_connection(member: Member):
+    upgrade, body = {"Connection": "Upgrade", "Upgrade": "h2c"}, {"create_request": PUT}
+    async with (
+        gateway(member.address) as http,
+        http.stream("POST", "/v3/watch", json=body, headers=upgrade) as reply,
+    ):
+        assert reply.is_success
+    await until(lambda: member.front.budget.held == 0)
+
+
+def test_cached_headers_follow_the_dynamic_table():
+    encoder, decoder = hpack.Encoder(), grpc._Decoder()
+    for path in "aaabbbaab":
+        assert decoder.decode(encoder.encode([("path", path)])) == [("path", path)]
+
+
 async def test_front_without_tls_refuses_to_listen_beyond_loopback():
     with pytest.raises(ConfigError, match=r"listen on 127\.0\.0\.1, or set"):
         await Network("front", etcd="0.0.0.0:0").start()
@@ -200,13 +217,13 @@ async def test_front_serves_the_named_group_and_ends_its_calls_with_it(tmp_path:
         GroupKey.generate().write_file(tmp_path / name)
         settings[f"groups.{name}.key_file"] = str(tmp_path / name)
     config = Config.load(environ={}, arguments=settings)
-    async with Network("front", etcd="127.0.0.1:0", config=config) as network:
-        async with network.join("a") as other, connect(network.etcd_address or "") as client:
-            await other.when().online()
-            async with network.join("b") as served:
-                await served.when().online()
-                await client.call("Put", key=b"k")
-                assert await served.query(Get("k"))
-                watch = await client.watch(key=b"k")
-            with pytest.raises(Failed, match=r"^14 etcdserver: server stopped"):
-                await watch.receive()
+    network = Network("front", etcd="127.0.0.1:0", config=config)
+    async with network, network.join("a") as other, connect(network.etcd_address or "") as client:
+        await other.when().online()
+        async with network.join("b") as served:
+            await served.when().online()
+            await client.call("Put", key=b"k")
+            assert await served.query(Get("k"))
+            watch = await client.watch(key=b"k")
+        with pytest.raises(Failed, match=r"^14 etcdserver: server stopped"):
+            await watch.receive()

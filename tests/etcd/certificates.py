@@ -1,0 +1,70 @@
+"""A certificate authority for tests of TLS."""
+
+from __future__ import annotations
+
+import ssl
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+CLIENTS = {
+    "reader": {"role": "read"},
+    "writer": {"role": "write"},
+    "app": {"role": "write", "prefixes": ["app/"]},
+}
+
+
+class Authority:
+    """Issues certificates. Each file holds a certificate and its key."""
+
+    def __init__(self, directory: Path, name: str = "authority") -> None:
+        self._directory, self._name, self._key = (
+            directory,
+            name,
+            ec.generate_private_key(ec.SECP256R1()),
+        )
+        self.file = self.issue(name)
+
+    def issue(self, name: str) -> str:
+        is_own = name == self._name
+        key, now = (
+            self._key if is_own else ec.generate_private_key(ec.SECP256R1()),
+            datetime.now(UTC),
+        )
+        issuer, subject = (
+            x509.Name.from_rfc4514_string(f"CN={each}") for each in (self._name, name)
+        )
+        period = now - timedelta(days=1), now + timedelta(days=1)
+        certificate = (
+            x509.CertificateBuilder(
+                issuer, subject, key.public_key(), x509.random_serial_number(), *period
+            )
+            .add_extension(x509.BasicConstraints(ca=is_own, path_length=None), critical=True)
+            .add_extension(
+                x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), False
+            )
+            .sign(self._key, hashes.SHA256())
+        )
+        pem, path = serialization.Encoding.PEM, self._directory / f"{self._name}-{name}.pem"
+        secret = key.private_bytes(
+            pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+        )
+        path.write_bytes(certificate.public_bytes(pem) + secret)
+        return str(path)
+
+    def settings(self) -> dict[str, Any]:
+        own = self.issue("server")
+        return {"cert_file": own, "key_file": own, "client_ca_file": self.file, "clients": CLIENTS}
+
+    def context(self, name: str | None, issuer: Authority | None = None) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(self.file)
+        context.set_alpn_protocols(["h2"])
+        if name is not None:
+            context.load_cert_chain((issuer or self).issue(name))
+        return context

@@ -1,0 +1,160 @@
+"""The services under failures and at scale. The differential test checks the replies."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import time
+from pathlib import Path
+
+import pytest
+
+from mosaik.etcd.store import member_id
+from mosaik.machines.key_value import Get, Put, Range, Transaction
+from mosaik.transport.memory import MemoryHub
+from tests.etcd.certificates import Authority
+from tests.etcd.support import Failed, GrpcClient, Member, connect, gateway, members
+from tests.waiting import until
+
+
+async def test_members_list_each_others_urls(tmp_path: Path):
+    async with members(tmp_path, 3) as nodes, connect(nodes[2].address) as client:
+        reply = await client.call("MemberList", linearizable=True)
+        assert {(each.ID, *each.clientURLs) for each in reply.members} == {
+            (member_id(node.network.peer), f"http://{node.address}") for node in nodes
+        }
+
+
+async def test_isolated_member_serves_only_what_needs_no_leader(tmp_path: Path):
+    hub = MemoryHub()
+    async with members(tmp_path, 3, hub) as nodes, connect(nodes[0].address) as client:
+        await client.call("Put", key=b"a", value=b"old")
+        patient, needy = await client.watch(key=b"a"), client.open("Watch", hasleader="true")
+        await needy.send(create_request={"key": b"b"})
+        hub.isolate(nodes[0].network.peer)
+        await nodes[1].group.execute(Put("a", b"new"), timeout=30)
+        linearizable = client.open("Range")
+        await linearizable.send(key=b"a")
+        assert (await client.call("Range", key=b"a", serializable=True)).kvs[0].value == b"old"
+        with pytest.raises(Failed, match=r"^14 etcdserver: no leader"):  # noqa: PT012
+            while True:
+                await needy.receive()
+        with pytest.raises(Failed, match=r"^14 etcdserver: no leader"):
+            await client.open("Range", hasleader="true").receive()
+        hub.heal()
+        assert (await patient.receive()).events[0].kv.value == b"new"
+        reply = await linearizable.replies.get()
+        assert (
+            "timed out" in str(reply) if isinstance(reply, Failed) else reply.kvs[0].value == b"new"
+        )
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+async def test_write_in_flight_at_a_failover_is_applied_once(tmp_path: Path, has_tls: bool):
+    hub, authority = MemoryHub(), Authority(tmp_path)
+    settings, tls = (authority.settings(), authority.context("writer")) if has_tls else ({}, None)
+    async with members(tmp_path, 3, hub, **settings) as nodes:
+        await until(lambda: any(node.group.is_leader for node in nodes))
+        follower, other, leader = sorted(nodes, key=lambda node: node.group.is_leader)
+        async with connect(follower.address, tls) as client:
+            acknowledged: list[int] = []
+
+            async def write() -> None:
+                for _ in range(20):
+                    reply = await client.call("Put", key=b"a")
+                    acknowledged.append(reply.header.revision)
+
+            writers = asyncio.gather(*(write() for _ in range(8)))
+            await until(lambda: len(acknowledged) > 16)
+            # Fail while the follower has commands in its log whose outcome it does not know.
+            while (
+                not writers.done() and follower.group.log_position.index <= follower.group.applied
+            ):
+                await asyncio.sleep(0)
+            hub.isolate(leader.network.peer)
+            await writers
+        hub.heal()
+        assert sorted(acknowledged) == [*range(2, 162)]
+        assert (await other.group.query(Get("a"))).version == 160
+
+
+async def test_lock_waits_for_a_holder_that_used_the_key_recipe(member: Member, client: GrpcClient):
+    for id in (1, 2, 3):
+        await client.call("LeaseGrant", ID=id, TTL=600)
+    await client.call("Put", key=b"job/1", lease=1)
+    watch = await client.watch(key=b"job/", range_end=b"job0")
+    leaving, staying = client.open("Lock"), client.open("Lock")
+    for lease, stream in enumerate((leaving, staying), 2):
+        await stream.send(name=b"job", lease=lease)
+        assert (await watch.receive()).events[0].kv.key == b"job/%d" % lease
+    leaving.cancel()
+    assert (await watch.receive()).events[0].kv.key == b"job/2"
+    await client.call("LeaseGrant", TTL=600)  # A round trip, in which a wrong reply would arrive.
+    assert staying.replies.empty()
+    await client.call("LeaseRevoke", ID=1)
+    await client.call("Unlock", key=(await staying.receive()).key)
+    assert (await member.group.query(Range("job/", "job0"))).count == 0
+
+
+async def test_lock_is_not_granted_after_its_lease_has_ended(client: GrpcClient):
+    held = await client.call("Lock", name=b"job")
+    await client.call("LeaseGrant", ID=2, TTL=600)
+    watch, waiting = await client.watch(key=b"job/2"), client.open("Lock")
+    await waiting.send(name=b"job", lease=2)
+    await watch.receive()
+    await client.call("LeaseRevoke", ID=2)
+    await client.call("Unlock", key=held.key)
+    with pytest.raises(Failed, match="session is expired"):
+        await waiting.receive()
+
+
+async def test_abandoned_lock_call_keeps_the_place_of_its_repeat(client: GrpcClient):
+    held = await client.call("Lock", name=b"job")
+    await client.call("LeaseGrant", ID=2, TTL=600)
+    watch, first, repeat = (
+        await client.watch(key=b"job/2"),
+        client.open("Lock"),
+        client.open("Lock"),
+    )
+    for stream in (first, repeat):
+        await stream.send(name=b"job", lease=2)
+        await watch.receive()
+    first.cancel()
+    await client.call("Status")
+    await client.call("Unlock", key=held.key)
+    assert (await repeat.receive()).key == b"job/2"
+
+
+async def longest_turn(work: asyncio.Future[object]) -> float:
+    """Return the most CPU seconds that one turn of the event loop takes until some work is done."""
+    longest = 0.0
+    gc.disable()  # A full collection is the application's concern, and depends on earlier tests.
+    try:
+        while not work.done():
+            started = time.thread_time()
+            await asyncio.sleep(0)
+            longest = max(longest, time.thread_time() - started)
+    finally:
+        gc.enable()
+    return longest
+
+
+@pytest.mark.slow
+async def test_range_of_100_000_keys_never_stalls_the_loop(member: Member, client: GrpcClient):
+    puts = [Put(f"key{n:06}", bytes(100)) for n in range(100_000)]
+    batches = [Transaction(then=tuple(puts[n : n + 100])) for n in range(0, len(puts), 100)]
+    await member.group.execute_many(batches, timeout=50)
+    await member.group.snapshot()
+    nested = [{"request_range": {"key": b"k", "range_end": b"l"}}]
+    async with gateway(member.address) as http:
+        plain = asyncio.ensure_future(client.call("Range", key=b"k", range_end=b"l"))
+        assert await longest_turn(plain) < 0.05
+        in_txn = asyncio.ensure_future(client.call("Txn", success=nested))
+        assert await longest_turn(in_txn) < 0.05
+        as_json = asyncio.ensure_future(
+            http.post("/v3/kv/range", json={"key": "aw==", "range_end": "bA=="})
+        )
+        assert await longest_turn(as_json) < 0.05
+    assert [each.key.decode() for each in plain.result().kvs] == [each.key for each in puts]
+    assert in_txn.result().responses[0].response_range.kvs == plain.result().kvs
+    assert len(as_json.result().json()["kvs"]) == 100_000
