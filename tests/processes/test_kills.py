@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
+from mosaik.errors import StorageMismatch
 from mosaik.storage import list_backends
-from mosaik.testing import ClusterNode
+from mosaik.testing import ClusterNode, read_log
 from mosaik.testing.linearizability import NotLinearizable
 from tests.processes.support import kills
 from tests.storage.stores import encrypted_stores
@@ -39,8 +40,9 @@ async def test_kills_with_frequent_snapshots_keep_history_linearizable(tmp_path:
 @pytest.mark.slow
 async def test_kills_of_encrypted_nodes_keep_history_linearizable(tmp_path: Path) -> None:
     with encrypted_stores():
-        await kills.run("lmdb", 3, seed=1, directory=tmp_path, snapshots=True)
-    assert [*tmp_path.rglob("encrypted-*")]
+        await kills.run("lmdb", 2, seed=1, directory=tmp_path, snapshots=True)
+    with pytest.raises(StorageMismatch, match="no key was given"):
+        read_log("lmdb", data_dir=next(tmp_path.rglob("lmdb")).parent)
 
 
 @pytest.mark.slow

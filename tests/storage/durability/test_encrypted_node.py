@@ -86,7 +86,9 @@ async def fill(directory: Path, *keys: EncryptionKey, **options: Any) -> None:
 
 async def require_values(group: AnyGroup) -> None:
     for name in ("in snapshot", "in log"):
-        assert (await group.query(Get(name), Consistency.STRONG)).value == VALUE
+        item = await group.query(Get(name), Consistency.STRONG)
+        assert item is not None
+        assert item.value == VALUE
 
 
 async def require_serves(directory: Path, *keys: EncryptionKey, **options: Any) -> None:

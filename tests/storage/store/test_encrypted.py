@@ -121,7 +121,8 @@ def test_torn_tail_beyond_watermark_is_suspect_to_its_exact_end(tmp_path: Path) 
         log = store.log(ONE)
         assert log.suspect == IndexRange(31, 35)
         log.append(tail)
-        assert (log.suspect, list(log.get_range(31, 35))) == (None, tail)
+        assert store.log(ONE).suspect is None
+        assert list(log.get_range(31, 35)) == tail
 
 
 def test_same_plaintext_and_context_never_give_the_same_keystream() -> None:
@@ -162,6 +163,15 @@ def test_key_change_leaves_corrupt_segment_corrupt(tmp_path: Path) -> None:
     with open_with(disk, tmp_path, NEW_KEY, KEY) as store:
         assert disk.cache[ONE.group, 11] == corrupt
         assert store.repair(ONE, ENTRIES[10:])
+
+
+def test_offline_tool_does_not_continue_an_interrupted_key_change(tmp_path: Path) -> None:
+    disk = filled(tmp_path, KEY)
+    with pytest.raises(StorageFull):
+        open_with(disk, tmp_path, NEW_KEY, KEY, engine=failing_after(3))
+    disk.full = True
+    with using_keys((KEY, NEW_KEY), as_found=True), closing(open_disk(disk, tmp_path)) as store:
+        assert [list(store.log(each).get_range(1, 30)) for each in (ONE, TWO)] == [ENTRIES] * 2
 
 
 def test_offline_tool_does_not_change_the_key(tmp_path: Path) -> None:
