@@ -64,6 +64,7 @@ nav:
           - how-to/use-the-key-value-store.md
           - how-to/use-locks-and-elections.md
           - how-to/watch-changes.md
+          - how-to/use-streams.md
           - how-to/use-without-asyncio.md
           - how-to/choose-storage.md
           - how-to/issue-credentials.md
@@ -111,6 +112,7 @@ nav:
           - reference/api/machines.md
           - reference/api/collections.md
           - reference/api/coordination.md
+          - reference/api/streams.md
           - reference/api/blocking.md
           - reference/api/storage.md
           - reference/api/tickets.md

@@ -23,6 +23,7 @@ MosaikError
 │   ├── LinkClosed                the connection was closed
 │   └── ProtocolViolation         the peer sent an invalid message
 ├── InvalidTicket                 a peer's ticket was rejected
+├── StreamClosed                  the producer or consumer of a stream is closed
 ├── GroupError                    an operation on a group failed or was refused
 │   ├── Offline                   the request was not applied; retrying is safe
 │   ├── OutcomeUnknown            the request may have been applied
@@ -101,6 +102,7 @@ __all__ = [
     "StorageMismatch",
     "StoragePoisoned",
     "StorageUnavailable",
+    "StreamClosed",
     "UnexpectedStore",
     "UnknownMember",
     "VersionNotInForce",
@@ -297,6 +299,10 @@ class InvalidTicket(MosaikError):
         super().__init__(reason)
         self.reason = reason
         self.retry_at = retry_at
+
+
+class StreamClosed(MosaikError):
+    """The producer or consumer of a stream is closed, or its node is."""
 
 
 class GroupError(MosaikError):

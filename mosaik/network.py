@@ -36,6 +36,8 @@ if TYPE_CHECKING:
     from mosaik.machines import StateMachine
     from mosaik.monitoring import Monitor
     from mosaik.monitoring.app import MonitoringApp
+    from mosaik.streams import Streams, StreamStats
+    from mosaik.tickets.validator import TicketValidator
 
 __all__ = ["LocalNode", "Network", "TransportFactory"]
 
@@ -264,12 +266,26 @@ class Network:
         if running.groups is None:
             from mosaik.groups import Groups
 
-            tickets = running.tickets
-            validators = [tickets.validator] if tickets and tickets.validator else []
             node = _GroupsNode(self, running, self._handlers, self._encryption_keys)
-            running.groups = Groups(node, validators, self.config.clients, running.roster)
-            running.discovery.validators = running.groups.validators
+            running.groups = Groups(
+                node, running.configured_validators, self.config.clients, running.roster
+            )
         return running.groups
+
+    def streams(self) -> Streams:
+        """Return the node's streams. Call `produce` or `consume` on the result.
+
+        Raises:
+            NetworkError: The node is not running.
+        """
+        running = self._started()
+        if running.streams is None:
+            from mosaik.streams import Streams, wire
+
+            running.streams = Streams(running.discovery, running.configured_validators)
+            running.resources.push_async_callback(running.streams.close)
+            self.register(wire.PROTOCOL, running.streams.accept)
+        return running.streams
 
     @overload
     def join(self, group: str = ..., *, machine: StateMachine[C, Q, R]) -> Group[C, Q, R]: ...
@@ -312,7 +328,9 @@ class Network:
         if running.monitor is None:
             from mosaik.monitoring import Monitor
 
-            running.monitor = Monitor(self.name, running.discovery, running.roster)
+            running.monitor = Monitor(
+                self.name, running.discovery, running.roster, running.stream_stats
+            )
             running.resources.push_async_callback(running.monitor.close)
         return running.monitor
 
@@ -430,7 +448,7 @@ class Network:
         return server
 
     async def close(self) -> None:
-        """Close the groups, notify peers and release all resources. A second call does nothing.
+        """Close the groups and streams, notify peers and release all resources. A second call does nothing.
 
         The node remains a member of its durable groups. To leave a group, call `Group.leave` first.
         """
@@ -637,8 +655,11 @@ class _Running:
         self.tickets = tickets
         self.monitoring_address = monitoring_address
         self.groups: Groups | None = None
+        self.streams: Streams | None = None
         self.monitor: Monitor | None = None
         self.etcd: EtcdServer | None = None
+        self.configured_validators = [tickets.validator] if tickets and tickets.validator else []
+        discovery.validators = self._validators_in_use
         self.resources = resources
         self.claims: set[tuple[Digest, object]] = set()
         self._closing = asyncio.Lock()
@@ -652,6 +673,13 @@ class _Running:
         from mosaik.groups.status.roster import Roster
 
         return Roster()
+
+    def stream_stats(self) -> tuple[StreamStats, ...]:
+        return () if self.streams is None else self.streams.stats()
+
+    def _validators_in_use(self) -> list[TicketValidator]:
+        users = (each for each in (self.groups, self.streams) if each is not None)
+        return [validator for each in users for validator in each.validators()]
 
     @property
     def inherited(self) -> bool:

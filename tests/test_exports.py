@@ -56,14 +56,14 @@ def test_every_exported_name_can_be_imported() -> None:
     assert set(mosaik.__all__) <= set(dir(mosaik))
 
 
-def test_tree_of_errors_shows_each_of_at_most_45_classes_under_its_base() -> None:
+def test_tree_of_errors_shows_each_of_at_most_46_classes_under_its_base() -> None:
     classes = [each for each in vars(errors).values() if isinstance(each, type)]
     bases = {
         each.__name__: each.__bases__[0].__name__
         for each in classes
         if issubclass(each, errors.MosaikError)
     }
-    assert len(bases) <= 45
+    assert len(bases) <= 46
     assert set(bases) <= set(errors.__all__)
     drawn, path = {"MosaikError": "Exception"}, ["MosaikError"]
     for indent, name in re.findall(r"^(.*)── (\w+)", errors.__doc__ or "", re.MULTILINE):
@@ -87,9 +87,9 @@ def test_public_name_has_one_meaning() -> None:
                 assert meanings.setdefault(name, value) is value, f"{module.__name__}.{name}"
 
 
-def test_at_most_227_names_are_public_outside_testing() -> None:
+def test_at_most_238_names_are_public_outside_testing() -> None:
     modules = [import_module(each) for each in PUBLIC if not each.startswith("mosaik.testing")]
-    assert len({name for module in modules for name in module.__all__}) <= 227
+    assert len({name for module in modules for name in module.__all__}) <= 238
 
 
 @pytest.mark.parametrize(

@@ -23,10 +23,15 @@ def check_node_name(name: object) -> str:
     """Return the name of a member or client, by default the host name. Raise `ConfigError` if invalid."""
     if name is None:
         return re.sub(f"[^{NAME_CHARACTERS}]", "_", socket.gethostname())[:MAX_NAME]
+    return check_name("node_name", name)
+
+
+def check_name(what: str, name: object) -> str:
+    """Return a name that is safe to print, or raise `ConfigError`."""
     if isinstance(name, str) and re.fullmatch(f"[{NAME_CHARACTERS}]{{1,{MAX_NAME}}}", name):
         return name
     raise ConfigError(
-        f"node_name is {name!r:.100}; use 1 to {MAX_NAME} of the characters {NAME_CHARACTERS}"
+        f"{what} is {name!r:.100}; use 1 to {MAX_NAME} of the characters {NAME_CHARACTERS}"
     )
 
 

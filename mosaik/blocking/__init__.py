@@ -32,6 +32,7 @@ from mosaik.blocking.collections import (
 from mosaik.blocking.coordination import KV, Election, Lease, Lock, LockLease, Watch, watch
 from mosaik.blocking.group import Group, When
 from mosaik.blocking.network import Network
+from mosaik.blocking.streams import Consumer, Producer
 
 __all__ = [
     "KV",
@@ -40,6 +41,7 @@ __all__ = [
     "Client",
     "Collection",
     "CollectionWhen",
+    "Consumer",
     "Election",
     "Group",
     "Lease",
@@ -52,6 +54,7 @@ __all__ = [
     "OnceReader",
     "PriorityQueue",
     "PriorityQueueReader",
+    "Producer",
     "Set",
     "SetReader",
     "Vec",

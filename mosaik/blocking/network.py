@@ -20,6 +20,7 @@ from mosaik.blocking.handle import (
     unwrap,
 )
 from mosaik.blocking.loop import current
+from mosaik.blocking.streams import Streams
 from mosaik.config import DEFAULT_GROUP, Config
 from mosaik.errors import ConfigError
 from mosaik.groups import ConsensusConfig, GroupKey, SnapshotPolicy, builder, manager
@@ -91,6 +92,10 @@ class Network(Closing[aio.Network]):
     def groups(self) -> Groups:
         """Return the node's group manager. Call `with_key` on it to start joining a group."""
         return Groups(read(self, aio.Network.groups))
+
+    def streams(self) -> Streams:
+        """Return the node's streams. Call `produce` or `consume` on the result."""
+        return Streams(read(self, aio.Network.streams))
 
     @overload
     def join(self, group: str = ..., *, machine: StateMachine[C, Q, R]) -> Group[C, Q, R]: ...

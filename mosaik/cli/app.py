@@ -75,6 +75,9 @@ _COMMANDS: Final = {
         "mosaik.cli.cluster.status:status", "Show a group's members, their lag, and any problems."
     ),
     "storage": LazyCommand("mosaik.cli.storage:storage", "List and test storage backends."),
+    "stream": LazyCommand(
+        "mosaik.cli.cluster.stream:stream", "List streams and print their items."
+    ),
     "ticket": LazyCommand(
         "mosaik.cli.ticket:ticket", "Issue, inspect and verify tickets (node credentials)."
     ),

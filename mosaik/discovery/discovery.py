@@ -183,6 +183,10 @@ class Discovery:
         """Stop announcing membership of the groups."""
         self._revise_set("groups", self.me().groups.difference(groups))
 
+    def set_streams(self, announcements: frozenset[bytes]) -> None:
+        """Set the streams that this node announces. Producers call this."""
+        self._revise(streams=announcements)
+
     def add_tags(self, *tags: Digest) -> None:
         """Add tags to this node's entry. Peers find it with `Catalog.tagged`."""
         self._revise_set("tags", self.me().tags.union(tags))

@@ -32,7 +32,7 @@ from mosaik.machines.values.classes import require_storable
 from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip
 from mosaik.storage.protocol import Storage
 from mosaik.storage.store.pool import Store
-from mosaik.tickets.validator import TicketValidator, class_of, signature_of
+from mosaik.tickets.validator import TicketValidator, check_validator, signature_of
 
 C = TypeVar("C")
 Q = TypeVar("Q")
@@ -129,13 +129,7 @@ class _Stage:
         Raises:
             ConfigError: ``validator`` is not a `TicketValidator` instance.
         """
-        # A validator class has the protocol's attributes too, so it would pass the second check.
-        if isinstance(validator, type) or not isinstance(validator, TicketValidator):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
-            raise ConfigError(
-                "require_ticket takes a validator with class_, signature and validate(), "
-                f"not {validator!r}"
-            )
-        class_of(validator)  # Fail early: an invalid ticket class would refuse every peer.
+        check_validator(validator)
         signature = signature_of(validator)
         stage = copy(self)
         stage._auth = (*(each for each in self._auth if signature_of(each) != signature), validator)

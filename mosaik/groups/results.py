@@ -9,7 +9,7 @@ from enum import StrEnum
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar
 
-from mosaik.errors import BatchRejected, GroupTerminated, Rejected, ResultUnavailable
+from mosaik.errors import BatchRejected, MosaikError, Rejected, ResultUnavailable
 from mosaik.primitives.position import Index, IndexRange
 
 R = TypeVar("R")
@@ -154,7 +154,7 @@ class Watch(Generic[T]):
         self._waiters: list[tuple[Callable[[T], bool], Pending[T]]] = []
         #: The number of waiters at which cancelled ones are removed. Doubling it amortizes the cost.
         self._prune_at = 1
-        self._make_error: Callable[[], GroupTerminated] | None = None
+        self._make_error: Callable[[], MosaikError] | None = None
 
     def set(self, value: T) -> None:
         """Set the value and resolve the waiters whose predicate it satisfies."""
@@ -195,7 +195,7 @@ class Watch(Generic[T]):
         before = self.value
         return self.until(lambda value: value != before)
 
-    def end(self, error: Callable[[], GroupTerminated]) -> None:
+    def end(self, error: Callable[[], MosaikError]) -> None:
         """Fail all current and future waiters with a new ``error()`` each."""
         self._make_error = error
         waiters, self._waiters = self._waiters, []
@@ -204,7 +204,7 @@ class Watch(Generic[T]):
                 _fail(pending, error())
 
 
-def _fail(pending: Pending[T], error: GroupTerminated) -> None:
+def _fail(pending: Pending[T], error: MosaikError) -> None:
     pending.set_exception(error)
     # Retrieve the exception, so that asyncio does not log it for a future that is never awaited.
     pending.exception()

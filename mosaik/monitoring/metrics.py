@@ -20,6 +20,7 @@ from mosaik.groups.status import GroupReport, Histogram, MemberReport
 from mosaik.groups.status.problems import CATALOG
 from mosaik.monitoring.monitor import Monitor, NodeStatus
 from mosaik.primitives.ids import short
+from mosaik.streams import StreamStats
 
 try:
     from prometheus_client.core import (
@@ -40,6 +41,8 @@ __all__ = ["MetricsCollector"]
 _TIMEOUT: Final = 2.0
 #: The most members of one group that get series of their own. Voters come first.
 _MAX_MEMBERS: Final = 32
+#: The most combinations of stream and role that get series.
+_MAX_STREAMS: Final = 256
 _ROLES: Final = ("follower", "pre-candidate", "candidate", "leader")
 
 #: The value of a metric for each combination of its labels.
@@ -84,6 +87,16 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
     "leases": ("Leases of a KeyValue machine.", lambda group: group.leases),
 }
 
+#: The metrics of streams: their help and their value. Those that end in ``_total`` are counters.
+_STREAM_METRICS: Final[Mapping[str, tuple[str, Callable[[StreamStats], float]]]] = {
+    "items_total": ("Items that the application sent or took.", lambda it: it.items),
+    "bytes_total": ("The encoded size of those items.", lambda it: it.size),
+    "missed_items_total": ("Items in gaps, over all channels.", lambda it: it.missed),
+    "channel_errors_total": ("Channels that were refused or failed.", lambda it: it.errors),
+    "buffered_bytes": ("Bytes in the buffer.", lambda it: it.buffered),
+    "channels": ("Connected channels.", lambda it: sum(each.is_connected for each in it.channels)),
+}
+
 
 class MetricsCollector(Collector):
     """A node's metrics, for a ``prometheus_client`` registry. Any thread may collect them.
@@ -122,6 +135,7 @@ class MetricsCollector(Collector):
             *_group_gauges(labelled),
             _commands(labelled),
             *_member_gauges(labelled),
+            *_streams(status.streams),
         ]
 
 
@@ -277,6 +291,18 @@ def _member_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric
         labels,
         [(names, member.lag) for names, member in members if member.lag is not None],
     )
+
+
+def _streams(streams: Sequence[StreamStats]) -> Iterator[Metric]:
+    for name, (help_text, read) in _STREAM_METRICS.items():
+        kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+        family = kind(f"mosaik_stream_{name}", help_text, labels=("stream", "role"))
+        sums: dict[tuple[str, str], float] = {}  # A node may consume a stream more than once.
+        for each in streams:
+            sums[each.name, each.role] = sums.get((each.name, each.role), 0) + read(each)
+        for labels, value in list(sums.items())[:_MAX_STREAMS]:
+            family.add_metric(labels, value)
+        yield family
 
 
 def _gauge(name: str, help_text: str, labels: Sequence[str], samples: _Samples) -> Metric:

@@ -32,6 +32,7 @@ from mosaik.groups.runtime.turns import SLICE
 from mosaik.groups.status import ActivityReport, GroupReport, Histogram, Problem, build_report
 from mosaik.groups.status.problems import problem
 from mosaik.groups.status.roster import Roster, Totals
+from mosaik.streams import StreamStats
 
 #: Seconds between two measurements of the event loop's delay.
 _PROBE_INTERVAL: Final = 0.1
@@ -56,6 +57,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
         known_peers: The number of other nodes that it has discovered.
         groups: Its groups, in the order of joining. A group that an error has ended is included
             until its handles are closed.
+        streams: Its open producers and consumers.
         problems: The problems of the node as a whole. Each group lists its own.
         activity: The sum over all groups that have run on the node.
         refused: The sum of `GroupReport.refused` over those groups.
@@ -71,6 +73,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     started_at: float
     known_peers: int = 0
     groups: tuple[GroupReport, ...] = ()
+    streams: tuple[StreamStats, ...] = ()
     problems: tuple[Problem, ...] = ()
     activity: ActivityReport = ActivityReport()
     refused: Mapping[str, int] = {}
@@ -80,7 +83,14 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
 class Monitor:
     """The source of a node's status. Get it from `Network.monitor`."""
 
-    def __init__(self, network: str, discovery: Discovery, roster: Roster) -> None:
+    def __init__(
+        self,
+        network: str,
+        discovery: Discovery,
+        roster: Roster,
+        streams: Callable[[], tuple[StreamStats, ...]] = tuple,
+    ) -> None:
+        self._streams = streams
         self._discovery = discovery
         self._roster = roster
         self._loop = asyncio.get_running_loop()
@@ -180,7 +190,7 @@ class Monitor:
 
     def _status_now(self) -> NodeStatus:
         if self._is_closed:
-            return replace(self._last, groups=(), problems=(problem("node_closed"),))
+            return replace(self._last, groups=(), streams=(), problems=(problem("node_closed"),))
         return self._build_now()
 
     def _build_now(self) -> NodeStatus:
@@ -223,6 +233,7 @@ class Monitor:
             time=time.time(),
             known_peers=sum(1 for _ in catalog.signed_peers()),
             groups=tuple(reports),
+            streams=self._streams(),
             activity=totals.activity,
             refused=dict(totals.refused),
             loop_delay=self._delays.report(),

@@ -32,6 +32,9 @@ MAX_ENTRY_SIZE: Final = 64 * 1024
 #: The maximum number of groups in an entry.
 MAX_GROUPS: Final = 1024
 
+#: The maximum number of streams that an entry announces.
+MAX_STREAMS: Final = 128
+
 #: The maximum number of tickets in an entry.
 MAX_TICKETS: Final = 32
 
@@ -120,6 +123,7 @@ BADGE_SIZE: Final = 12
 
 _Id = Annotated[bytes, Meta(min_length=DIGEST_SIZE, max_length=DIGEST_SIZE)]
 _Address = Annotated[str, Meta(min_length=1, max_length=255)]
+_Announcement = Annotated[bytes, Meta(min_length=32, max_length=128)]
 _Millis = Annotated[int, Meta(ge=0, le=2**53)]
 
 
@@ -143,6 +147,7 @@ class _Wire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     name: Annotated[str, Meta(max_length=MAX_NAME, pattern=rf"\A[{NAME_CHARACTERS}]*\Z")]
     tickets: Annotated[tuple[_WireTicket, ...], Meta(max_length=MAX_TICKETS)]
     badges: Annotated[bytes, Meta(max_length=2 * MAX_GROUPS * BADGE_SIZE)] = b""
+    streams: Annotated[tuple[_Announcement, ...], Meta(max_length=MAX_STREAMS)] = ()
 
 
 class _WireSigned(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -168,6 +173,7 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
             receivers see them sorted by class and data.
         name: The name that the node shows to operators. It need not be unique, and may be empty.
         badges: Evidence of the node's group keys, which only their other users can check.
+        streams: The streams that the node produces, encrypted; see `Streams.discover`.
     """
 
     network: Digest
@@ -179,6 +185,7 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
     tickets: tuple[Ticket, ...] = ()
     name: str = ""
     badges: bytes = b""
+    streams: frozenset[bytes] = frozenset()
 
     @property
     def label(self) -> str:
@@ -229,6 +236,7 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
                 tickets=tuple(_WireTicket(t.class_, t.data) for t in sorted(self.tickets)),
                 name=self.name,
                 badges=self.badges,
+                streams=tuple(sorted(self.streams)),
             )
         )
 
@@ -259,6 +267,7 @@ def _decode_entry(encoded: bytes) -> PeerEntry:
         tickets=tickets,
         name=wire.name,
         badges=wire.badges,
+        streams=frozenset(wire.streams),
     )
 
 

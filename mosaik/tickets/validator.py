@@ -75,6 +75,17 @@ class ChangingValidator(TicketValidator, Protocol):
         ...
 
 
+def check_validator(validator: TicketValidator) -> None:
+    """Raise `ConfigError` unless the argument of a ``require_ticket`` is a validator."""
+    # A validator class has the protocol's attributes too, so it would pass the second check.
+    if isinstance(validator, type) or not isinstance(validator, TicketValidator):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
+        raise ConfigError(
+            "require_ticket takes a validator with class_, signature and validate(), "
+            f"not {validator!r}"
+        )
+    class_of(validator)  # Fail early: an invalid ticket class would refuse every peer.
+
+
 def signature_of(validator: TicketValidator) -> Digest:
     """Return a validator's `signature`, whether it is an attribute or a method."""
     return _digest(validator, "signature")

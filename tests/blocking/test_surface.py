@@ -10,16 +10,17 @@ from typing import Any, Final, get_args, get_type_hints
 import pytest
 
 import mosaik
-from mosaik import blocking, collections, coordination
+from mosaik import blocking, collections, coordination, streams
 from mosaik.blocking.handle import Attribute, Handle
 from mosaik.groups import builder, manager, when
 
-ASYNC_MODULES: Final = (coordination, collections, builder, manager, when, mosaik)
+ASYNC_MODULES: Final = (coordination, collections, builder, manager, when, streams, mosaik)
 #: Members that hand out objects of the event loop, or that only the library calls.
 ONLY_ASYNC: Final = {
     "Group": {"bonds"},
     "Groups": {"close", "join", "validators"},
     "Network": {"discovery", "register", "transport"},
+    "Streams": {"accept", "close", "validators"},
 }
 #: Python's mutable collections, and a replacement for `asyncio.timeout`.
 ONLY_BLOCKING: Final = {
@@ -29,7 +30,7 @@ ONLY_BLOCKING: Final = {
     "Watch": {"poll"},
 }
 #: Members that gain a ``timeout`` argument.
-WITH_TIMEOUT: Final = {"when", "lost", "wait"}
+WITH_TIMEOUT: Final = {"when", "lost", "wait", "recv"}
 PROTOCOLS: Final = {
     "__aenter__": "__enter__",
     "__aexit__": "__exit__",
@@ -42,7 +43,7 @@ CONSTRUCTED: Final = {"Client", "Election", "KV", "Lock", "Network"}
 
 def pairs() -> dict[str, tuple[type[Any], type[Any]]]:
     found: dict[str, tuple[type[Any], type[Any]]] = {}
-    for part in ("client", "collections", "coordination", "group", "network"):
+    for part in ("client", "collections", "coordination", "group", "network", "streams"):
         module = import_module(f"mosaik.blocking.{part}")
         for name, cls in inspect.getmembers(module, inspect.isclass):
             if cls.__module__ == module.__name__ and Handle in cls.__mro__ and name[0] != "_":
@@ -107,6 +108,8 @@ def test_blocking_members_have_the_signatures_of_the_async_ones(name: str) -> No
         elif member in WITH_TIMEOUT:
             assert shape(mine)[-1][0] == "timeout"
             assert shape(mine)[1:-1] == shape(other)[1:], member
+        elif member == "subscribed":  # It blocks, so the refinement is an argument.
+            assert [each[0] for each in shape(mine)[1:]] == ["refine"]
         elif callable(mine):
             assert not inspect.iscoroutinefunction(mine)
             assert shape(mine) == shape(other), member

@@ -170,3 +170,17 @@ async def test_history_derives_rates_and_percentiles_and_leaves_a_gap_at_a_resta
     async with Network("test", monitoring="127.0.0.1:0") as network:
         await page.goto(f"http://{network.monitoring_address}/")
         assert await page.evaluate(script, reports) == [[100, 2], [0, None], [None, None], [7, 3]]
+
+
+async def test_dashboard_lists_streams_with_their_counts_and_errors(page: Page) -> None:
+    async with Network("test", monitoring="127.0.0.1:0") as network:
+        streams = network.streams()
+        async with (
+            streams.produce(int, name="numbers", public=True) as producer,
+            streams.consume(int, name="numbers", public=True),
+            streams.consume(str, name="numbers", public=True),
+        ):
+            await producer.send(1)
+            await page.goto(f"http://{network.monitoring_address}/")
+            await expect(page.locator("#streams")).to_contain_text("1 consumer, 1 sent, 0 missed")
+            await expect(page.locator("#streams")).to_contain_text("item type differs")

@@ -59,7 +59,8 @@ async def registry() -> AsyncIterator[CollectorRegistry]:
     async with Network("test") as network, await start_group(network, KeyValue()) as group:
         group.bonds().refused["INVALID_PROOF"] += 1
         await KV(group).put("key", b"")
-        yield registry_of(network)
+        async with network.streams().produce(int, name="numbers", public=True):
+            yield registry_of(network)
 
 
 async def test_metrics_follow_the_group() -> None:

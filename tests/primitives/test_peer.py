@@ -148,8 +148,8 @@ def wired(*tickets: object) -> bytes:
     """Return a signed entry that encodes the tickets exactly as given."""
     encoded = entry(tickets=())._encode()
     plain = msgspec.msgpack.decode(encoded)
-    assert plain[-2:] == [[], b""]
-    encoded = msgspec.msgpack.encode([*plain[:-2], list(tickets), b""])
+    assert plain[-3:] == [[], b"", []]
+    encoded = msgspec.msgpack.encode([*plain[:-3], list(tickets), b"", []])
     signature = SECRET.sign(module._ENTRY_CONTEXT + encoded)
     return module._wire_signed.encode(module._WireSigned(encoded, signature))
 

@@ -67,6 +67,8 @@ async function poll() {
   showNotices(noticesOf(data));
   update(element("node"), views.nodeView(data.node));
   showGroupList();
+  element("streams").hidden = !data.node.streams.length;
+  update(element("streams-list"), data.node.streams.map(views.streamView));
   element("group").hidden = !group;
   if (group) showGroup(group);
 }

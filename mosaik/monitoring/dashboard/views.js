@@ -152,6 +152,17 @@ export function commandsView(group, point) {
   );
 }
 
+export function streamView({ name, role, items, missed, channels }) {
+  const [peers, verb] = role === "producer" ? ["consumer", "sent"] : ["producer", "taken"];
+  const connected = counted(channels.filter((each) => each.is_connected).length, peers);
+  const failing = channels.find((each) => each.error);
+  return fact(
+    `${name} (${role})`,
+    `${connected}, ${count(items)} ${verb}, ${count(missed)} missed`,
+    failing && html("p", { class: "dot warning" }, `${shortId(failing.peer)}: ${failing.error}`),
+  );
+}
+
 function fact(name, ...value) {
   return html("div", {}, html("dt", {}, name), html("dd", {}, value));
 }

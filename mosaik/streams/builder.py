@@ -1,0 +1,130 @@
+"""The builders of producers and consumers. Each step returns a new builder, and leaves its own unchanged."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any, Generic, Self, TypeVar
+
+from mosaik._util.loops import require_loop
+from mosaik.errors import ConfigError, NetworkError
+from mosaik.primitives.peer import PeerEntry
+from mosaik.streams.endpoint import StreamNode
+from mosaik.streams.handles import Consumer, Producer
+from mosaik.streams.publisher import Publisher
+from mosaik.streams.settings import Settings
+from mosaik.streams.stats import Gap
+from mosaik.streams.subscriber import Subscriber
+from mosaik.streams.when import Subscribed
+from mosaik.streams.wire import MAX_CREDIT
+from mosaik.tickets.validator import TicketValidator, check_validator
+
+T = TypeVar("T")
+
+
+class StreamBuilder:
+    """The steps that both builders offer."""
+
+    def __init__(self, node: StreamNode, settings: Settings) -> None:
+        self._node, self._settings = node, settings
+
+    def require(self, predicate: Callable[[PeerEntry], bool]) -> Self:
+        """Keep channels only to peers whose entry ``predicate`` accepts. All predicates must hold.
+
+        It is called on the event loop when an entry changes, and about once per second and channel.
+        A peer chooses its own name and tags; only its id and its tickets are verified.
+        """
+        return self._with(predicates=(*self._settings.predicates, predicate))
+
+    def require_ticket(self, validator: TicketValidator) -> Self:
+        """Keep channels only to peers with a ticket that ``validator`` accepts. All validators must.
+
+        A channel closes when the ticket expires, is withdrawn or loses its issuer's key. It stays open
+        if the peer publishes a new ticket in time.
+        """
+        check_validator(validator)
+        return self._with(validators=(*self._settings.validators, validator))
+
+    def online_when(self, condition: Callable[[Subscribed], Subscribed]) -> Self:
+        """Set when the handle is online, as in ``online_when(lambda it: it.minimum_of(2))``.
+
+        By default a producer needs one consumer, and a consumer is always online.
+        """
+        return self._with(online_when=condition)
+
+    def with_buffer_size(self, items: int, *, max_bytes: int | None = None) -> Self:
+        """Limit the buffer in items, and in encoded bytes. It may exceed the limits by one batch.
+
+        A producer has one buffer for all consumers, of 65,536 items and 16 MiB by default. A consumer
+        has one per producer, of 8,192 items and 1 MiB by default and 8 MiB at most.
+        """
+        size = self._settings.buffer_bytes if max_bytes is None else _positive(max_bytes)
+        return self._with(buffer_items=_positive(items), buffer_bytes=size)
+
+    def _with(self, **changes: Any) -> Self:
+        return type(self)(self._node, replace(self._settings, **changes))
+
+    def _running_node(self) -> StreamNode:
+        require_loop(self._node.loop, self)
+        if self._node.is_closed:
+            raise NetworkError("the node is closed; create a new Network")
+        return self._node
+
+
+class ProducerBuilder(StreamBuilder, Generic[T]):
+    """The settings of a producer. `Streams.producer` returns it."""
+
+    def with_max_consumers(self, count: int) -> Self:
+        """Refuse consumers beyond this number, by default 256. They keep trying."""
+        return self._with(max_channels=_positive(count))
+
+    def with_backpressure(self) -> Self:
+        """Make ``send`` wait for the slowest connected consumer, instead of leaving it a gap."""
+        return self._with(has_backpressure=True)
+
+    def build(self) -> Producer[T]:
+        """Announce the stream and return its producer.
+
+        Raises:
+            ConfigError: The node already produces this stream, or 128 others.
+            CodecError: The item type cannot be encoded.
+            NetworkError: The node is closed.
+        """
+        return Producer(Publisher(self._running_node(), self._settings))
+
+
+class ConsumerBuilder(StreamBuilder, Generic[T]):
+    """The settings of a consumer. `Streams.consumer` returns it."""
+
+    def with_max_producers(self, count: int) -> Self:
+        """Ignore producers beyond this number, by default 256."""
+        return self._with(max_channels=_positive(count))
+
+    def on_gap(self, callback: Callable[[Gap], object]) -> Self:
+        """Call a function with each gap, instead of logging a warning.
+
+        ``recv`` calls it after the producer's last item before the gap, and before its next one. If it
+        raises, so does ``recv``, and the consumer remains usable.
+        """
+        if inspect.iscoroutinefunction(callback):
+            raise ConfigError("on_gap takes a plain function, which may set an event or raise")
+        return self._with(on_gap=callback)
+
+    def build(self) -> Consumer[T]:
+        """Start looking for producers and return the consumer.
+
+        Raises:
+            ConfigError: The buffer is larger than 8 MiB.
+            CodecError: The item type cannot be encoded.
+            NetworkError: The node is closed.
+        """
+        if self._settings.buffer_bytes > MAX_CREDIT:
+            raise ConfigError(f"a consumer's max_bytes must be at most {MAX_CREDIT}")
+        return Consumer(Subscriber(self._running_node(), self._settings))
+
+
+def _positive(value: object) -> int:
+    if not isinstance(value, int) or not 0 < value < 2**53:
+        raise ConfigError(f"a limit of a stream must be a positive integer, not {value!r}")
+    return value

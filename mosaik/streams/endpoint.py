@@ -1,0 +1,295 @@
+"""What producers and consumers have in common: a set of channels, each of which is kept authorized.
+
+Theory of operation
+-------------------
+Frames are handled in the link's callback. Everything else about a channel happens in its task, which wakes
+once per `HEARTBEAT` and whenever the peer's entry or a validator's keys change. It sends the heartbeat,
+closes a silent link, and checks the peer again. Predicates are evaluated each time, so they may depend on
+the application's state. Tickets are costly to verify, so a verdict lasts until the entry or the keys change
+or the ticket expires, and a node computes one verdict per turn of the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Coroutine, Iterable
+from contextlib import suppress
+from typing import Any, Final, Literal
+
+from mosaik._util.logging import RateLimitedLog
+from mosaik._util.pacing import Budget
+from mosaik.discovery import Discovery
+from mosaik.errors import DialError, InvalidTicket, LinkClosed, MosaikError, StreamClosed
+from mosaik.groups.results import Watch
+from mosaik.primitives.encoding.fingerprint import describe_shape
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.peer import PeerEntry
+from mosaik.streams.settings import Settings
+from mosaik.streams.stats import ChannelStats, StreamStats
+from mosaik.streams.when import Subscribed, satisfies
+from mosaik.tickets.validator import valid_until, watch_validators
+from mosaik.transport import CloseReason, Link, MemoryHub, MemoryTransport
+
+#: Seconds between two heartbeats, and the number of silent intervals after which a link is closed.
+HEARTBEAT: Final = 1.0
+MAX_SILENT: Final = 10
+#: Seconds for which a caller may send or receive without yielding to the event loop.
+SLICE: Final = 0.002
+#: The ends of a link that are no errors. A consumer may dial a producer that has just closed.
+_ORDERLY: Final = (CloseReason.SUCCESS, CloseReason.GRACEFUL_SHUTDOWN, CloseReason.STREAM_NOT_FOUND)
+
+log = logging.getLogger("mosaik.streams")
+
+
+class StreamNode:
+    """What the producers and consumers of one node share."""
+
+    def __init__(self, discovery: Discovery) -> None:
+        self.discovery: Final = discovery
+        self.peer: Final = discovery.me().peer
+        self.loop: Final = asyncio.get_running_loop()
+        #: Carries the channels within this node, which cannot dial its own address.
+        self.loopback: Final = MemoryTransport(MemoryHub(), self.peer, discovery.me().network)
+        self.endpoints: Final[dict[Endpoint, None]] = {}
+        self.tasks: Final[set[asyncio.Task[None]]] = set()
+        self.is_closed = False
+        #: The time that public streams may take to set up channels, which any peer can cause.
+        self.budget: Final = Budget(burst=0.5)
+        self._turn = asyncio.Lock()
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task that ends with the node at the latest."""
+        task = self.loop.create_task(work, name="mosaik stream")
+        self.tasks.add(task)
+        task.add_done_callback(self.tasks.discard)
+        return task
+
+    async def take_turn(self) -> None:
+        """Return to one caller per turn of the event loop."""
+        async with self._turn:
+            await asyncio.sleep(0)
+
+    def on_peer_changed(self, peer: PeerId) -> None:
+        for endpoint in self.endpoints:
+            endpoint.on_peer_changed(peer)
+
+
+class Endpoint(ABC):
+    """The state of a producer or consumer. It does not refer to its handle, so a dropped one can close it."""
+
+    role: Literal["producer", "consumer"]
+
+    def __init__(self, node: StreamNode, settings: Settings) -> None:
+        self.node: Final = node
+        self.settings: Final = settings
+        self.shape: Final = Digest.hash(describe_shape(settings.of).encode())
+        self.peers: Final = Watch[tuple[PeerEntry, ...]](())
+        self.online: Final = settings.online_when(Subscribed(self.peers))
+        self.is_online = self.online.is_condition_met()
+        self.is_closed = False
+        self.log: Final = RateLimitedLog(log, interval=10.0)
+        self.size = self.missed = self.errors = 0
+        self._unwatch = watch_validators(settings.validators, self._on_keys_changed)
+        node.endpoints[self] = None
+        if settings.key.lineage is not None:
+            node.discovery.badges.add(settings.key.lineage)
+
+    @abstractmethod
+    def channels(self) -> Iterable[Channel]: ...
+
+    @abstractmethod
+    def totals(self) -> tuple[int, int]:
+        """Return the number of items that the application has sent or taken, and the buffered bytes."""
+
+    @abstractmethod
+    async def close(self) -> None: ...
+
+    def on_peer_changed(self, peer: PeerId) -> None:
+        for channel in self.channels():
+            if channel.entry.peer == peer:
+                channel.wakeup.set()
+
+    def on_channels_changed(self) -> None:
+        self.peers.set(tuple(each.entry for each in self.channels() if each.link is not None))
+        self.is_online = not self.is_closed and self.online.is_condition_met()
+
+    def _on_keys_changed(self) -> None:
+        for channel in self.channels():
+            channel.valid_until = 0.0
+            channel.wakeup.set()
+
+    def closed_error(self) -> StreamClosed:
+        return StreamClosed(f"{self} is closed; create a new one on a running node")
+
+    def release(self) -> None:
+        """Fail the waiting conditions, and leave the node."""
+        self.is_online = False
+        self.peers.end(self.closed_error)
+        self._unwatch()
+        if self in self.node.endpoints:
+            del self.node.endpoints[self]
+            if self.settings.key.lineage is not None:
+                self.node.discovery.badges.remove(self.settings.key.lineage)
+
+    def stats(self) -> StreamStats:
+        items, buffered = self.totals()
+        return StreamStats(
+            name=self.settings.name,
+            role=self.role,
+            is_public=self.settings.key.is_public,
+            is_online=self.is_online,
+            items=items,
+            size=self.size,
+            missed=self.missed,
+            buffered=buffered,
+            errors=self.errors,
+            channels=tuple(each.stats() for each in self.channels()),
+        )
+
+    def __str__(self) -> str:
+        return f"the {self.role} of the stream {self.settings.name!r}"
+
+
+class Channel(ABC):
+    """One end of the channel to a peer. ``link`` is None unless it is connected."""
+
+    def __init__(self, endpoint: Endpoint, entry: PeerEntry) -> None:
+        self.entry = entry
+        self.link: Link | None = None
+        self.wakeup: Final = asyncio.Event()
+        #: The Unix time until which the tickets in `entry` are known to be valid.
+        self.valid_until = 0.0
+        self.position = self.items = self.size = self.missed = 0
+        self.error = ""
+        self._endpoint: Final = endpoint
+        self._follows_catalog = False
+        self._connected_at = 0.0
+        self._silent = 0
+
+    @property
+    @abstractmethod
+    def lag(self) -> int: ...
+
+    @abstractmethod
+    def on_frame(self, frame: bytes) -> None: ...
+
+    @abstractmethod
+    def send_heartbeat(self) -> None: ...
+
+    async def authorize(self) -> None:
+        """Check the peer's newest entry, and raise `LinkClosed` if it may not use the stream."""
+        endpoint, settings = self._endpoint, self._endpoint.settings
+        self._refresh_entry()
+        if settings.validators and time.time() >= self.valid_until:
+            await endpoint.node.take_turn()
+            self._refresh_entry()
+            try:
+                with endpoint.node.budget.spending():
+                    expiration = valid_until(settings.validators, self.entry, time.time())
+                self.valid_until = expiration.seconds
+            except InvalidTicket as error:
+                # The peer does not learn the details, which would help an attacker.
+                refusal = f"the {endpoint.role} requires a valid ticket"
+                raise LinkClosed(CloseReason.NOT_ALLOWED, refusal) from error
+        if not satisfies(self.entry, settings.predicates):
+            refusal = f"the {endpoint.role} does not accept this peer; see its require()"
+            raise LinkClosed(CloseReason.NOT_ALLOWED, refusal)
+
+    def _refresh_entry(self) -> None:
+        """Follow the catalog, once gossip has caught up with the entry of the handshake."""
+        listed = self._endpoint.node.discovery.catalog().get(self.entry.peer)
+        if listed is None or (not self._follows_catalog and self.entry.is_newer_than(listed)):
+            return
+        self._follows_catalog = True
+        if listed != self.entry:
+            self.entry, self.valid_until = listed, 0.0
+            self._endpoint.on_channels_changed()
+
+    async def serve(self, link: Link) -> None:
+        """Use a link after its handshake, until it ends. The result is always `LinkClosed`."""
+        loop = self._endpoint.node.loop
+        ended: list[LinkClosed] = []
+
+        def on_frame(frame: bytes) -> None:
+            self._silent = 0
+            self.on_frame(frame)
+
+        def on_close(code: int, reason: str, died: bool) -> None:
+            ended.append(LinkClosed(code, reason))
+            self.wakeup.set()
+
+        link.on_frame, link.on_close = on_frame, on_close
+        self.link, self.error, self._silent = link, "", 0
+        beat_at = self._connected_at = loop.time()
+        missing = 0
+        try:
+            self._endpoint.on_channels_changed()
+            while not ended:
+                if loop.time() >= beat_at:
+                    # Intervals are counted, so that a stall of this node does not close the link.
+                    self._silent = self._silent + 1 if link.missing_bytes == missing else 0
+                    if self._silent > MAX_SILENT:
+                        raise LinkClosed(CloseReason.TIMEOUT, "the other end stopped answering")
+                    beat_at, missing = loop.time() + HEARTBEAT, link.missing_bytes
+                    self.send_heartbeat()
+                expiry = self.valid_until if self._endpoint.settings.validators else math.inf
+                await self.sleep(min(beat_at - loop.time(), expiry - time.time()))
+                await self.authorize()
+            raise ended[0]
+        finally:
+            self.link = None
+            self._endpoint.on_channels_changed()
+
+    async def sleep(self, seconds: float) -> None:
+        """Wait for `wakeup`, at most this long."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self.wakeup.wait()
+        self.wakeup.clear()
+
+    def skip(self, count: int) -> None:
+        self.missed += count
+        self._endpoint.missed += count
+
+    def stats(self) -> ChannelStats:
+        uptime = self._endpoint.node.loop.time() - self._connected_at
+        return ChannelStats(
+            peer=self.entry.peer.hex(),
+            name=self.entry.name,
+            is_connected=self.link is not None,
+            uptime=0.0 if self.link is None else uptime,
+            items=self.items,
+            size=self.size,
+            missed=self.missed,
+            lag=self.lag,
+            error=self.error,
+        )
+
+    def record_error(self, error: MosaikError | TimeoutError) -> None:
+        """Count and log why the channel ended or was refused, unless that is the same as last time."""
+        code, reason = close_reason(error)
+        if isinstance(error.__cause__, InvalidTicket):
+            reason += f": {error.__cause__.reason}"
+        if code not in _ORDERLY:
+            self._endpoint.errors += 1
+            if reason != self.error:
+                # The code is in the template, so that one kind of error does not suppress another.
+                template = (
+                    f"%s has no channel to %s: %s ({code if code in list(CloseReason) else 0})"
+                )
+                self._endpoint.log.warning(template, self._endpoint, self.entry.label, reason)
+        self.error = reason
+
+
+def close_reason(error: MosaikError | TimeoutError) -> tuple[int, str]:
+    """Return the code and the reason with which an error closes a link."""
+    if isinstance(error, LinkClosed):
+        return error.code, error.reason
+    if isinstance(error, TimeoutError):
+        return CloseReason.TIMEOUT, "the handshake timed out"
+    is_dial = isinstance(error, DialError)
+    return CloseReason.UNEXPECTED_CLOSE if is_dial else CloseReason.PROTOCOL_VIOLATION, str(error)

@@ -1,0 +1,56 @@
+"""What a stream's key protects: the announcement in a producer's entry, and both ends of a channel.
+
+An announcement is the stream's name, padded and encrypted with AES-SIV (RFC 5297). That is deterministic,
+so a consumer can compute what to look for. The producer's id is associated data. A peer without the key
+therefore cannot read the name, or copy an announcement into its own entry.
+
+A public stream works in the same way, with a key that every node of the network can compute.
+"""
+
+from __future__ import annotations
+
+import hmac
+from contextlib import suppress
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+
+from mosaik._util.validation import MAX_NAME
+from mosaik.errors import ConfigError
+from mosaik.groups.key import GroupKey
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.peer import PeerEntry
+
+
+class StreamKey:
+    """The secrets that streams derive from a group key, or from None if they are public."""
+
+    def __init__(self, key: GroupKey | None, network: Digest) -> None:
+        if not isinstance(key, GroupKey | None):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
+            raise ConfigError(
+                f"a stream's key must be a GroupKey, not a {type(key).__name__}; a client's credential "
+                "opens no stream. Create a key for the stream with GroupKey.generate()"
+            )
+        self.is_public = key is None
+        self.lineage = None if key is None else key.lineage
+        secret = b"" if key is None else key.keys[0].reveal().encode()
+        derived = hmac.digest(secret, b"mosaik stream key 1" + network, "sha512")
+        self._cipher, self._proof_key = AESSIV(derived[:32]), derived[32:]
+
+    def announcement(self, name: str, producer: PeerId) -> bytes:
+        return self._cipher.encrypt(name.encode().ljust(MAX_NAME), [producer])
+
+    def names_in(self, entry: PeerEntry) -> list[str]:
+        """Return the names of the streams with this key that a peer announces."""
+        names: list[str] = []
+        for announcement in entry.streams:
+            with suppress(InvalidTag):
+                padded = self._cipher.decrypt(announcement, [entry.peer])
+                names.append(padded.decode(errors="replace").rstrip())
+        return sorted(names)
+
+    def proof(self, name: str, binding: bytes, *, by_producer: bool) -> bytes:
+        """Prove knowledge of the key. The channel binding prevents replay, and the role reflection."""
+        return hmac.digest(
+            self._proof_key, bytes([by_producer]) + binding + name.encode(), "sha256"
+        )

@@ -1,0 +1,178 @@
+"""`Streams`: the producers and consumers of one node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import replace
+from types import UnionType
+from typing import Final, TypeVar
+
+from mosaik._util.logging import RateLimitedLog
+from mosaik._util.validation import check_name
+from mosaik.discovery import Discovery, PeerDeparted
+from mosaik.errors import ConfigError, MosaikError
+from mosaik.groups.key import GroupKey
+from mosaik.primitives.peer import PeerEntry
+from mosaik.streams import wire
+from mosaik.streams.builder import ConsumerBuilder, ProducerBuilder
+from mosaik.streams.endpoint import StreamNode, close_reason, log
+from mosaik.streams.handles import Consumer, Producer
+from mosaik.streams.key import StreamKey
+from mosaik.streams.publisher import Publisher
+from mosaik.streams.settings import Settings
+from mosaik.streams.stats import StreamStats
+from mosaik.tickets.validator import TicketValidator
+from mosaik.transport import CloseReason, Link
+
+T = TypeVar("T")
+
+_quiet: Final = RateLimitedLog(log)
+
+
+class Streams:
+    """The streams of a node. `Network.streams` returns it.
+
+    A stream is identified by its name and its key. A private stream also requires the tickets that the
+    node's configuration requires for groups.
+    """
+
+    def __init__(self, discovery: Discovery, validators: Sequence[TicketValidator]) -> None:
+        node = self._node = StreamNode(discovery)
+        self._validators = tuple(validators)
+        self._unsubscribe = discovery.subscribe(
+            lambda it: node.on_peer_changed(
+                it.peer if isinstance(it, PeerDeparted) else it.entry.peer
+            )
+        )
+        node.spawn(node.loopback.start(self.accept))
+
+    def produce(
+        self,
+        of: type[T] | UnionType,
+        *,
+        name: str,
+        key: GroupKey | None = None,
+        public: bool = False,
+    ) -> Producer[T]:
+        """Announce a stream, and return its producer with the default settings.
+
+        Args:
+            of: The type of the items. It may be any type that a command may have.
+            name: The stream's name: up to 64 letters, digits and characters of ``._@/-``.
+            key: The secret that both ends must know. It may be the key of a group.
+            public: Let every node of the network produce and consume the stream, without a key.
+
+        Raises:
+            ConfigError: The name is invalid, there is not exactly one of ``key`` and ``public``, or
+                the node already produces this stream.
+            CodecError: The type cannot be encoded.
+        """
+        return self.producer(of, name=name, key=key, public=public).build()
+
+    def consume(
+        self,
+        of: type[T] | UnionType,
+        *,
+        name: str,
+        key: GroupKey | None = None,
+        public: bool = False,
+    ) -> Consumer[T]:
+        """Return a new consumer with the default settings. The arguments are those of `produce`.
+
+        It receives what each producer sends after their channel has connected. Producers whose type is
+        encoded differently refuse it, unless ``of`` is `object`, which yields plain lists and dicts.
+        """
+        return self.consumer(of, name=name, key=key, public=public).build()
+
+    def producer(
+        self,
+        of: type[T] | UnionType,
+        *,
+        name: str,
+        key: GroupKey | None = None,
+        public: bool = False,
+    ) -> ProducerBuilder[T]:
+        """Start building a producer with other settings. The arguments are those of `produce`."""
+        return ProducerBuilder(self._node, self._settings(of, name, key, public))
+
+    def consumer(
+        self,
+        of: type[T] | UnionType,
+        *,
+        name: str,
+        key: GroupKey | None = None,
+        public: bool = False,
+    ) -> ConsumerBuilder[T]:
+        """Start building a consumer with other settings. The arguments are those of `produce`."""
+        settings = replace(
+            self._settings(of, name, key, public),
+            buffer_items=8192,
+            buffer_bytes=1024 * 1024,
+            online_when=lambda subscribed: subscribed.minimum_of(0),
+        )
+        return ConsumerBuilder(self._node, settings)
+
+    def discover(self, key: GroupKey | None = None) -> dict[str, list[PeerEntry]]:
+        """Return the known producers of each stream that has this key, or else of each public stream."""
+        discovery = self._node.discovery
+        reader = StreamKey(key, discovery.me().network)
+        found: dict[str, list[PeerEntry]] = {}
+        for signed in discovery.catalog().iter():
+            for name in reader.names_in(signed.entry):
+                found.setdefault(name, []).append(signed.entry)
+        return found
+
+    def stats(self) -> tuple[StreamStats, ...]:
+        """Return the statistics of the node's open producers and consumers."""
+        return tuple(each.stats() for each in self._node.endpoints)
+
+    def validators(self) -> list[TicketValidator]:
+        """Return the validators of the open producers and consumers. Discovery keeps their tickets."""
+        return [it for each in self._node.endpoints for it in each.settings.validators]
+
+    def accept(self, link: Link) -> None:
+        """Take over an incoming link. `Network` calls this."""
+        link.limit_frames(wire.SUBSCRIBE.limit)
+        task = self._node.spawn(self._serve(link))
+        task.add_done_callback(lambda _: link.close(CloseReason.GRACEFUL_SHUTDOWN, "it shut down"))
+
+    async def close(self) -> None:
+        """Close all producers and consumers. `Network` calls this when it closes."""
+        node = self._node
+        node.is_closed = True
+        self._unsubscribe()
+        await asyncio.gather(*(each.close() for each in list(node.endpoints)))
+        for task in node.tasks:
+            task.cancel()
+        await asyncio.gather(*node.tasks, return_exceptions=True)
+
+    async def _serve(self, link: Link) -> None:
+        try:
+            request = wire.SUBSCRIBE.decode(await link.receive(wire.HANDSHAKE_TIMEOUT))
+            if (publisher := self._publisher_of(request.announcement)) is None:
+                link.close(CloseReason.STREAM_NOT_FOUND, "the node does not produce the stream")
+            else:
+                await publisher.serve(link, request)
+        except (MosaikError, TimeoutError) as error:
+            code, reason = close_reason(error)
+            link.close(code, reason)
+            if code != CloseReason.SUCCESS:
+                _quiet.warning("%s may not consume a stream: %s", link.remote.short, reason)
+
+    def _publisher_of(self, announcement: bytes) -> Publisher | None:
+        publishers = (it for it in self._node.endpoints if isinstance(it, Publisher))
+        return {it.announcement: it for it in publishers}.get(announcement)  # the newest
+
+    def _settings(self, of: object, name: str, key: GroupKey | None, public: bool) -> Settings:
+        if public == (key is not None):
+            raise ConfigError(
+                f"the stream {name!r} needs either key=, which keeps it to the holders of that key, "
+                "or public=True, which opens it to every node that knows the network's name"
+            )
+        return Settings(
+            of=of,
+            name=check_name("the stream's name", name),
+            key=StreamKey(key, self._node.discovery.me().network),
+            validators=() if public else self._validators,
+        )

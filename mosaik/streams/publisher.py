@@ -1,0 +1,296 @@
+"""The producer's side of a stream.
+
+Theory of operation
+-------------------
+`send` encodes an item and adds it to the open batch. The batch is sealed at the end of the turn of the event
+loop, or when it is full. It becomes one frame, which all channels share.
+
+The frames are kept in one ring, which is bounded in items and bytes. A channel is only a position in that
+ring, and the credit that its consumer has granted. So a slow consumer costs no memory and delays no other.
+When the ring drops a frame that a channel has not sent, the position jumps, and the consumer computes the
+gap from the items' numbers. Frames stay in the ring after they were sent, so a consumer that reconnects
+continues where it was.
+
+With backpressure, the ring keeps the frames that a connected channel has not sent, and `send` waits while
+those fill it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import math
+import os
+from collections.abc import Iterable
+from contextlib import suppress
+from time import monotonic
+from typing import Any, Final, NamedTuple
+
+from mosaik._util.loops import require_loop
+from mosaik.errors import ConfigError, LinkClosed, MosaikError, ProtocolViolation
+from mosaik.primitives.encoding.canonical import container_header
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.peer import MAX_STREAMS, PeerEntry, SignedPeerEntry
+from mosaik.streams import wire
+from mosaik.streams.endpoint import SLICE, Channel, Endpoint, StreamNode, close_reason
+from mosaik.streams.settings import Settings
+from mosaik.transport import CloseReason, Link
+
+#: Seconds for which closing waits until the consumers have everything.
+CLOSE_TIMEOUT: Final = 2.0
+#: The most frames that a channel sends in one turn of the event loop while it catches up.
+_FRAMES_PER_TURN: Final = 128
+
+
+class _Frame(NamedTuple):
+    encoded: bytes
+    items: int
+    size: int
+
+
+class Publisher(Endpoint):
+    """The state behind a `Producer`.
+
+    Attributes:
+        is_ready: True if `append` may be called. `changed` is pulsed when that may have changed.
+        yield_at: The monotonic time after which a sender must let the event loop run.
+        ring: The frames from `oldest` to `head`, by the number of their first item.
+    """
+
+    role = "producer"
+
+    def __init__(self, node: StreamNode, settings: Settings) -> None:
+        self.codec: Final = Codec[Any](settings.of, limit=wire.MAX_ITEM)
+        self.announcement: Final = settings.key.announcement(settings.name, node.peer)
+        announced = node.discovery.me().streams
+        if self.announcement in announced:
+            raise ConfigError(
+                f"this node already produces the stream {settings.name!r}; share that producer, "
+                "or close it first"
+            )
+        if len(announced) >= MAX_STREAMS:
+            raise ConfigError(f"a node can produce at most {MAX_STREAMS} streams; close one first")
+        super().__init__(node, settings)
+        self.ring: Final[dict[int, _Frame]] = {}
+        self.oldest = self.head = self._ring_size = 0
+        self.changed: Final = asyncio.Event()
+        self.is_ready = self.is_online
+        self.yield_at = math.inf
+        self._incarnation = os.urandom(16)
+        self._outlets: list[_Outlet] = []
+        self._batch: list[bytes] = []
+        self._batch_size = 0
+        self._max_batch = min(wire.BATCH_ITEMS, settings.buffer_items)
+        self._max_batch_size = min(wire.BATCH_BYTES, settings.buffer_bytes)
+        node.discovery.set_streams(announced | {self.announcement})
+        node.on_peer_changed(node.peer)
+
+    def channels(self) -> Iterable[Channel]:
+        return self._outlets
+
+    def totals(self) -> tuple[int, int]:
+        return self.head + len(self._batch), self._ring_size
+
+    def append(self, encoded: bytes) -> None:
+        if self.yield_at == math.inf:
+            require_loop(self.node.loop, str(self))
+            self.yield_at = monotonic() + SLICE
+            self.node.loop.call_soon(self._end_turn)
+        self._batch.append(encoded)
+        self._batch_size += len(encoded)
+        if self._batch_size >= self._max_batch_size or len(self._batch) >= self._max_batch:
+            self._seal()
+            self.yield_at = 0.0
+
+    def _end_turn(self) -> None:
+        self.yield_at = math.inf
+        self._seal()
+
+    def _seal(self) -> None:
+        if not (count := len(self._batch)):
+            return
+        items = b"".join([container_header(0x90, 0xDC, count), *self._batch])
+        self._batch, self._batch_size = [], 0
+        encoded = wire.FROM_PRODUCER.encode(wire.Batch(self.head, count, items))
+        self.ring[self.head] = _Frame(encoded, count, len(items))
+        self.head += count
+        self.size += len(items)
+        self._ring_size += len(items)
+        for outlet in self._outlets:
+            outlet.send_frames()
+        self.trim()
+
+    def trim(self) -> None:
+        """Drop the frames beyond the buffer's limits, and wake the senders and flushers."""
+        settings, keep_from = self.settings, self.head
+        if settings.has_backpressure:
+            keep_from = min((each.position for each in self._outlets), default=keep_from)
+        while is_full := (
+            self.head - self.oldest > settings.buffer_items
+            or self._ring_size > settings.buffer_bytes
+        ):
+            if self.oldest >= keep_from:
+                break
+            frame = self.ring.pop(self.oldest)
+            self.oldest += frame.items
+            self._ring_size -= frame.size
+        self.is_ready = self.is_online and not is_full
+        self.changed.set()
+        self.changed.clear()
+
+    def on_channels_changed(self) -> None:
+        super().on_channels_changed()
+        self.trim()
+
+    async def flush(self) -> None:
+        self._seal()
+        head, outlets = self.head, list(self._outlets)
+        for outlet in outlets:
+            outlet.confirm_at = head
+            outlet.send_frames()
+        while any(each.link is not None and each.confirmed < head for each in outlets):
+            await self.changed.wait()
+
+    async def close(self, timeout: float = CLOSE_TIMEOUT) -> None:
+        if not self.is_closed:
+            self.is_closed = True
+            self.on_channels_changed()
+            self.node.discovery.set_streams(self.node.discovery.me().streams - {self.announcement})
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout):
+                    await self.flush()
+        finally:
+            for outlet in self._outlets:
+                outlet.finish()
+            self.release()
+
+    async def serve(self, link: Link, request: wire.Subscribe) -> None:
+        """Check a request and serve its channel. Raise an error if the key or the entry is invalid."""
+        name, key = self.settings.name, self.settings.key
+        if not hmac.compare_digest(request.proof, key.proof(name, link.binding, by_producer=False)):
+            self.errors += 1
+            raise LinkClosed(CloseReason.INVALID_PROOF, "the consumer lacks the stream's key")
+        if key.is_public and self.node.budget.delay():
+            raise LinkClosed(CloseReason.TOO_MANY, "the producer is busy with other subscriptions")
+        with self.node.budget.spending():
+            entry = SignedPeerEntry.decode(request.entry).entry
+        if (entry.peer, entry.network) != (link.remote, self.node.discovery.me().network):
+            raise ProtocolViolation("the consumer sent the entry of another node")
+        outlet = _Outlet(self, entry, request.credit)
+        try:
+            await outlet.authorize()
+            self._check(request)
+            outlet.position = self._start_of(request)
+            proof = key.proof(name, link.binding, by_producer=True)
+            link.send(wire.ACCEPT.encode(wire.Accept(proof, self._incarnation, outlet.position)))
+            link.limit_frames(wire.FROM_CONSUMER.limit)
+            self._outlets.append(outlet)
+            await outlet.serve(link)
+        except MosaikError as error:
+            link.close(*close_reason(error))
+            outlet.record_error(error)
+        finally:
+            if outlet in self._outlets:
+                self._outlets.remove(outlet)
+                self.trim()
+
+    def _check(self, request: wire.Subscribe) -> None:
+        if self.is_closed:
+            raise LinkClosed(CloseReason.STREAM_NOT_FOUND, "the producer has closed")
+        if request.shape not in (b"", self.shape):
+            of = getattr(self.settings.of, "__name__", self.settings.of)
+            raise LinkClosed(
+                CloseReason.SCHEMA_MISMATCH,
+                f"the consumer's item type differs from the producer's {of!s:.80}; use the same "
+                "fields on both ends, or give the changed type a stream of its own",
+            )
+        if len(self._outlets) >= (limit := self.settings.max_channels):
+            reason = f"the producer has its maximum of {limit} consumers; see with_max_consumers()"
+            raise LinkClosed(CloseReason.TOO_MANY, reason)
+
+    def _start_of(self, request: wire.Subscribe) -> int:
+        self._seal()
+        if request.incarnation != self._incarnation:
+            # A consumer of this node's previous producer misses nothing of the new one.
+            return 0 if request.incarnation else self.head
+        position = request.credit.position
+        if position >= self.oldest and position != self.head and position not in self.ring:
+            raise ProtocolViolation(f"no batch starts at the consumer's position {position}")
+        return position
+
+
+class _Outlet(Channel):
+    """The channel to one consumer.
+
+    Attributes:
+        confirmed: The position that the consumer has reported.
+        confirm_at: The position after which a flush needs a report, or None.
+    """
+
+    def __init__(self, publisher: Publisher, entry: PeerEntry, credit: wire.Credit) -> None:
+        super().__init__(publisher, entry)
+        self.confirmed = 0
+        self.confirm_at: int | None = None
+        self._publisher = publisher
+        self._item_credit, self._byte_credit = credit.items, credit.size
+
+    @property
+    def lag(self) -> int:
+        return self._publisher.head - self.position
+
+    def on_frame(self, frame: bytes) -> None:
+        credit = wire.FROM_CONSUMER.decode(frame)
+        self.confirmed = credit.position
+        self._item_credit += credit.items
+        self._byte_credit += credit.size
+        self._catch_up()
+
+    def send_heartbeat(self) -> None:
+        self._catch_up()
+        self._send_progress()
+
+    def _catch_up(self) -> None:
+        self.send_frames()
+        self._publisher.trim()
+
+    def send_frames(self) -> None:
+        """Send the frames that the consumer has credit for."""
+        publisher, link = self._publisher, self.link
+        # The backlog bounds the memory if a consumer grants credit and does not read.
+        if link is None or link.closed or link.backlog > 2 * wire.MAX_CREDIT:
+            return
+        self._skip_to(publisher.oldest)
+        sent = 0
+        while self.position < publisher.head and self._item_credit > 0 and self._byte_credit > 0:
+            if sent == _FRAMES_PER_TURN:
+                publisher.node.loop.call_soon(self._catch_up)
+                break
+            frame = publisher.ring[self.position]
+            link.send(frame.encoded)
+            sent += 1
+            self.position += frame.items
+            self.items += frame.items
+            self.size += frame.size
+            self._item_credit -= frame.items
+            self._byte_credit -= frame.size
+        if self.confirm_at is not None and self.position >= self.confirm_at:
+            self.confirm_at = None
+            self._send_progress()
+
+    def finish(self) -> None:
+        """Tell the consumer where the stream ends, and close the link."""
+        if self.link is not None and not self.link.closed:
+            self._skip_to(self._publisher.head)
+            self._send_progress(is_last=True)
+            self.link.close(CloseReason.SUCCESS, "the producer has closed")
+
+    def _skip_to(self, position: int) -> None:
+        if position > self.position:
+            self.skip(position - self.position)
+            self.position = position
+
+    def _send_progress(self, *, is_last: bool = False) -> None:
+        if self.link is not None:
+            progress = wire.Progress(self.position, self._publisher.head, is_last)
+            self.link.send(wire.FROM_PRODUCER.encode(progress))

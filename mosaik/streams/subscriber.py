@@ -1,0 +1,345 @@
+"""The consumer's side of a stream.
+
+Theory of operation
+-------------------
+Each node that announces the stream gets an `_Inlet`, whose task dials it for as long as it announces. The
+inlet outlives its links. It remembers the producer's incarnation and the position, so a new link continues
+where the last one ended, and every skipped item is counted once.
+
+Batches of all inlets wait in one queue, still encoded, with the gaps in their places between them. `recv`
+decodes one batch at a time. An inlet grants its producer credit only for what has left the queue. So the
+queue is bounded, and the producer learns how fast the application reads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+from collections import deque
+from collections.abc import Iterable
+from types import GenericAlias
+from typing import Any, Final
+
+from mosaik._util.pacing import Backoff, jittered
+from mosaik.errors import (
+    CodecError,
+    DialCause,
+    DialError,
+    LinkClosed,
+    MosaikError,
+    ProtocolViolation,
+)
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.peer import PeerEntry
+from mosaik.streams import wire
+from mosaik.streams.endpoint import Channel, Endpoint, StreamNode, close_reason, log
+from mosaik.streams.settings import Settings
+from mosaik.streams.stats import Gap
+from mosaik.transport import CloseReason, Link
+
+#: Seconds before the first and before later attempts to reconnect.
+_FIRST_PAUSE: Final = 0.05
+_LONGEST_PAUSE: Final = 5.0
+#: Seconds after which a consumer that has found no producer logs a hint.
+_HINT_AFTER: Final = 10.0
+_MAX_GAPS: Final = 64
+#: Seconds of the loop's time that a dial is assumed to take.
+_DIAL_COST: Final = 0.005
+
+
+class Subscriber(Endpoint):
+    """The state behind a `Consumer`.
+
+    Attributes:
+        ready: The decoded items that are next.
+        arrived: Set when `queue` gains an element, and on closing.
+    """
+
+    role = "consumer"
+
+    def __init__(self, node: StreamNode, settings: Settings) -> None:
+        self._codec = Codec[list[Any]](GenericAlias(list, (settings.of,)))
+        super().__init__(node, settings)
+        self.ready: Final = deque[Any]()
+        self.queue: Final = deque[tuple[_Inlet, wire.Batch | None]]()
+        self.arrived: Final = asyncio.Event()
+        self._inlets: dict[PeerId, _Inlet] = {}
+        self._decoded = 0
+        self._hint = node.loop.call_later(_HINT_AFTER, self._log_hint)
+        for signed in node.discovery.catalog().iter():
+            self._follow(signed.entry.peer)
+
+    def channels(self) -> Iterable[Channel]:
+        return [each for each in self._inlets.values() if each.task is not None]
+
+    def totals(self) -> tuple[int, int]:
+        buffered = sum(each.queued_size for each in self._inlets.values())
+        return self._decoded - len(self.ready), buffered
+
+    def announcer(self, peer: PeerId) -> PeerEntry | None:
+        """Return a peer's entry if it announces the stream."""
+        entry = self.node.discovery.catalog().get(peer)
+        if entry is None or not entry.streams:
+            return None
+        announcement = self.settings.key.announcement(self.settings.name, peer)
+        return entry if announcement in entry.streams else None
+
+    def on_peer_changed(self, peer: PeerId) -> None:
+        super().on_peer_changed(peer)
+        self._follow(peer)
+
+    def _follow(self, peer: PeerId) -> None:
+        if (entry := self.announcer(peer)) is None:
+            return
+        self._hint.cancel()
+        if peer not in self._inlets and self._make_room():
+            self._inlets[peer] = _Inlet(self, entry)
+        if (inlet := self._inlets.get(peer)) is not None and inlet.task is None:
+            inlet.task = self.node.spawn(inlet.run())
+
+    def _make_room(self) -> bool:
+        """Forget a former producer if necessary. An ignored one is tried again when it renews its entry."""
+        if len(self._inlets) < self.settings.max_channels:
+            return True
+        for peer, inlet in self._inlets.items():
+            if inlet.task is None and not inlet.queued_items and not inlet.gaps:
+                del self._inlets[peer]
+                return True
+        self.log.warning("%s ignores a producer; raise with_max_producers()", self)
+        return False
+
+    def _log_hint(self) -> None:
+        log.warning("%s has found no producer yet; both ends need the same name and key", self)
+
+    def advance(self) -> None:
+        """Take the next element of the queue: decode a batch into `ready`, or report a gap."""
+        inlet, batch = self.queue.popleft()
+        if batch is None:
+            self._report(inlet.gaps.popleft())
+            return
+        inlet.on_taken(batch)
+        try:
+            items = self._codec.decode(batch.items)
+            if len(items) != batch.count:
+                raise CodecError(f"a batch of {batch.count} items holds {len(items)}")
+        except CodecError as error:
+            inlet.on_undecodable(batch, error)
+            self._report(Gap(inlet.entry.peer, batch.count))
+            return
+        self.ready.extend(items)
+        self._decoded += batch.count
+        self.size += len(batch.items)
+
+    def _report(self, gap: Gap) -> None:
+        if self.settings.on_gap is not None:
+            self.settings.on_gap(gap)
+        elif gap.is_exact:
+            template = "%s missed %d items of %s; read faster, or see on_gap()"
+            self.log.warning(template, self, gap.count, gap.producer.short)
+        else:
+            template = "%s missed at least %d items of %s, which vanished without closing"
+            self.log.warning(template, self, gap.count, gap.producer.short)
+
+    async def close(self) -> None:
+        self.is_closed = True
+        self._hint.cancel()
+        self.release()
+        self._decoded -= len(self.ready)
+        self.ready.clear()
+        self.queue.clear()
+        self.arrived.set()
+        tasks = [each.task for each in self._inlets.values() if each.task is not None]
+        self._inlets.clear()
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+class _Inlet(Channel):
+    """The channel from one producer's node.
+
+    Attributes:
+        task: The task that connects and serves it, or None while the node does not announce the stream.
+        gaps: Its gaps that wait in the queue.
+    """
+
+    def __init__(self, subscriber: Subscriber, entry: PeerEntry) -> None:
+        super().__init__(subscriber, entry)
+        self.task: asyncio.Task[None] | None = None
+        self.gaps: Final = deque[Gap]()
+        self.queued_items = self.queued_size = 0
+        self._subscriber = subscriber
+        self._settings = subscriber.settings
+        self._incarnation = b""
+        self._head = 0
+        #: True while the producer may have sent items that are neither received nor reported as a gap.
+        self._is_open = False
+        self._ends_with_gap = False
+        #: The credit that the producer has left, once it has received every grant.
+        self._item_credit = self._byte_credit = 0
+
+    @property
+    def lag(self) -> int:
+        return max(self._head - self.position, 0)
+
+    async def run(self) -> None:
+        backoff, loop = Backoff(_FIRST_PAUSE, _LONGEST_PAUSE), self._subscriber.node.loop
+        while self._subscriber.announcer(self.entry.peer) is not None:
+            started_at = loop.time()
+            try:
+                await self._connect()
+            except (MosaikError, TimeoutError) as error:
+                self.record_error(error)
+                if _shows_producer_is_gone(error):
+                    self._on_vanished()
+            if loop.time() - started_at > _LONGEST_PAUSE:
+                backoff.reset()
+            await self.sleep(jittered(backoff.next()))
+        self._on_vanished()
+        self.task = None
+
+    async def _connect(self) -> None:
+        if self._settings.key.is_public:
+            budget = self._subscriber.node.budget
+            budget.charge(_DIAL_COST)
+            await asyncio.sleep(budget.delay())
+        await self.authorize()
+        link = await self._dial()
+        try:
+            link.limit_frames(wire.FROM_PRODUCER.limit)
+            await self._subscribe(link)
+            await self.serve(link)
+        except (MosaikError, TimeoutError) as error:
+            link.close(*close_reason(error))
+            raise
+        finally:
+            link.close(CloseReason.SUCCESS, "the consumer has closed")
+
+    async def _dial(self) -> Link:
+        node, peer = self._subscriber.node, self.entry.peer
+        if peer == node.peer:
+            return await node.loopback.dial(node.loopback.address, wire.PROTOCOL)
+        errors: list[DialError] = []
+        for address in self.entry.addresses:
+            try:
+                return await node.discovery.dial_logged(
+                    address, wire.PROTOCOL, peer, timeout=wire.HANDSHAKE_TIMEOUT
+                )
+            except DialError as error:
+                errors.append(error)
+        # Prefer an error that leaves open whether the producer still runs.
+        raise min(errors, key=_shows_producer_is_gone, default=DialError("it has no address"))
+
+    async def _subscribe(self, link: Link) -> None:
+        name, key = self._settings.name, self._settings.key
+        self._item_credit = self._byte_credit = 0
+        request = wire.Subscribe(
+            announcement=key.announcement(name, link.remote),
+            proof=key.proof(name, link.binding, by_producer=False),
+            entry=self._subscriber.node.discovery.catalog().local().raw,
+            shape=b"" if self._settings.of in (object, Any) else self._subscriber.shape,
+            incarnation=self._incarnation,
+            credit=self._grant(),
+        )
+        link.send(wire.SUBSCRIBE.encode(request))
+        accept = wire.ACCEPT.decode(await link.receive(wire.HANDSHAKE_TIMEOUT))
+        if not hmac.compare_digest(accept.proof, key.proof(name, link.binding, by_producer=True)):
+            raise LinkClosed(CloseReason.INVALID_PROOF, "the producer lacks the stream's key")
+        await self.authorize()  # The entry may have changed during the handshake.
+        if accept.incarnation != self._incarnation:
+            self._on_vanished()
+            self._incarnation = accept.incarnation
+            self.position = self._head = accept.position
+        self._is_open = True
+
+    def on_frame(self, frame: bytes) -> None:
+        if self._subscriber.is_closed:
+            return
+        message = wire.FROM_PRODUCER.decode(frame)
+        if isinstance(message, wire.Progress):
+            self._skip_to(message.position)
+            self._head, self._is_open = message.head, not message.is_last
+            self.send_heartbeat()
+            return
+        if self._item_credit <= 0 or self._byte_credit <= 0:
+            raise ProtocolViolation("the producer sent a batch without credit")
+        self._skip_to(message.first)
+        count, size = message.count, len(message.items)
+        self.position += count
+        self.items += count
+        self.size += size
+        self.queued_items += count
+        self.queued_size += size
+        self._item_credit -= count
+        self._byte_credit -= size
+        self._enqueue(message)
+
+    def _skip_to(self, position: int) -> None:
+        if position < self.position:
+            raise ProtocolViolation(
+                f"the producer went back from item {self.position} to {position}"
+            )
+        if position > self.position:
+            self._add_gap(position - self.position, is_exact=True)
+
+    def _on_vanished(self) -> None:
+        if self._is_open:
+            self._is_open = False
+            self._add_gap(self.lag, is_exact=False)
+
+    def _add_gap(self, count: int, *, is_exact: bool) -> None:
+        self.position += count
+        self.skip(count)
+        last = self.gaps[-1] if self._ends_with_gap and self.gaps else None
+        # Adjacent gaps are merged to bound the queue. An exact one is kept apart while there is room.
+        if last is not None and (last.is_exact == is_exact or len(self.gaps) >= _MAX_GAPS):
+            self.gaps.pop()
+            count, is_exact = last.count + count, last.is_exact and is_exact
+        else:
+            self._enqueue(None)
+        self.gaps.append(Gap(self.entry.peer, count, is_exact))
+
+    def _enqueue(self, batch: wire.Batch | None) -> None:
+        self._ends_with_gap = batch is None
+        self._subscriber.queue.append((self, batch))
+        self._subscriber.arrived.set()
+
+    def on_taken(self, batch: wire.Batch) -> None:
+        """Free a batch's room. Credit is granted in quarters of the buffer, to save messages."""
+        self.queued_items -= batch.count
+        self.queued_size -= len(batch.items)
+        items, size = self._ungranted()
+        if 4 * items >= self._settings.buffer_items or 4 * size >= self._settings.buffer_bytes:
+            self.send_heartbeat()
+
+    def on_undecodable(self, batch: wire.Batch, error: CodecError) -> None:
+        """Close the link. The next one continues after the batch, which counts as a gap."""
+        self.skip(batch.count)
+        if self.link is None:
+            self.record_error(error)
+        else:
+            self.link.close(*close_reason(error))
+
+    def send_heartbeat(self) -> None:
+        if self.link is not None:
+            self.link.send(wire.FROM_CONSUMER.encode(self._grant()))
+
+    def _ungranted(self) -> tuple[int, int]:
+        return (
+            max(self._settings.buffer_items - self.queued_items - self._item_credit, 0),
+            max(self._settings.buffer_bytes - self.queued_size - self._byte_credit, 0),
+        )
+
+    def _grant(self) -> wire.Credit:
+        items, size = self._ungranted()
+        self._item_credit += items
+        self._byte_credit += size
+        return wire.Credit(self.position, items, size)
+
+
+def _shows_producer_is_gone(error: BaseException) -> bool:
+    """Return True if the producer has ended. After a timeout, it may only be unreachable."""
+    if isinstance(error, DialError):
+        return error.cause in (DialCause.REFUSED, DialCause.WRONG_PEER)
+    return isinstance(error, LinkClosed) and error.code == CloseReason.STREAM_NOT_FOUND

@@ -1,0 +1,87 @@
+"""Awaitable conditions on the channels of a producer or consumer."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Generator, Iterable
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from mosaik._util.logging import RateLimitedLog
+from mosaik.groups.results import Watch
+from mosaik.primitives.ids import Digest
+from mosaik.primitives.peer import PeerEntry
+
+Predicate = Callable[[PeerEntry], bool]
+
+_quiet: Final = RateLimitedLog(logging.getLogger("mosaik.streams"))
+
+
+def satisfies(entry: PeerEntry, predicates: Iterable[Predicate]) -> bool:
+    """Return True if all predicates accept a peer. One that raises does not."""
+    try:
+        return all(predicate(entry) for predicate in predicates)
+    except Exception:  # noqa: BLE001 - user code: fail closed
+        _quiet.warning("a predicate raised, so %s does not match", entry.label, exc_info=True)
+        return False
+
+
+@dataclass(frozen=True, repr=False)
+class Subscribed:
+    """The condition that enough matching peers are connected. Each method returns a new condition.
+
+    Awaiting it returns as soon as it holds, and raises `StreamClosed` if the handle is closed first.
+    """
+
+    _peers: Watch[tuple[PeerEntry, ...]]
+    _minimum: int = 1
+    _predicates: tuple[Predicate, ...] = ()
+    _is_negated: bool = False
+
+    def minimum_of(self, count: int) -> Subscribed:
+        """Require this many channels instead of one."""
+        return replace(self, _minimum=count)
+
+    def with_tags(self, *tags: str | Digest) -> Subscribed:
+        """Count only peers that have all of these tags. A peer chooses its own tags."""
+        wanted = {tag if isinstance(tag, Digest) else Digest(tag) for tag in tags}
+        return self.with_predicate(lambda entry: wanted <= entry.tags)
+
+    def with_predicate(self, predicate: Predicate) -> Subscribed:
+        """Count only peers whose entry ``predicate`` accepts."""
+        return replace(self, _predicates=(*self._predicates, predicate))
+
+    def unmet(self) -> Subscribed:
+        """Return the opposite condition."""
+        return replace(self, _is_negated=not self._is_negated)
+
+    def is_condition_met(self) -> bool:
+        """Return True if the condition holds now."""
+        count = sum(satisfies(entry, self._predicates) for entry in self._peers.value)
+        return (count >= self._minimum) != self._is_negated
+
+    def __await__(self) -> Generator[Any, None, None]:
+        yield from self._peers.until(lambda _: self.is_condition_met()).__await__()
+
+
+class StreamWhen:
+    """The conditions of a producer or consumer, as in ``await producer.when().subscribed()``."""
+
+    def __init__(self, subscribed: Subscribed, online: Subscribed) -> None:
+        self._subscribed, self._online = subscribed, online
+
+    def online(self) -> Subscribed:
+        """Wait until the condition of ``online_when`` holds."""
+        return self._online
+
+    def offline(self) -> Subscribed:
+        """Wait until the condition of ``online_when`` does not hold."""
+        return self._online.unmet()
+
+    def subscribed(self) -> Subscribed:
+        """Wait until a channel is connected. Refine it, as in ``subscribed().minimum_of(2)``."""
+        return self._subscribed
+
+    def unsubscribed(self) -> Subscribed:
+        """Wait until no channel is connected."""
+        return self._subscribed.unmet()

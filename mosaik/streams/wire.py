@@ -1,0 +1,87 @@
+"""The messages of a channel.
+
+The consumer dials and sends `Subscribe`. The producer answers with `Accept`, or closes the link with the
+reason. Then the producer sends `Batch` and `Progress`, and the consumer sends `Credit`.
+
+A producer numbers its items from 0. A *position* is the number of the next item. Positions are valid
+within one *incarnation*: a random id that each new producer chooses.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.peer import MAX_ENTRY_SIZE
+
+PROTOCOL: Final = "mosaik/streams/1"
+#: Seconds allowed for a dial, and for each message of the handshake.
+HANDSHAKE_TIMEOUT: Final = 5.0
+#: The maximum size of an encoded item, in bytes.
+MAX_ITEM: Final = 1024 * 1024
+#: A batch ends with the item that reaches one of these limits.
+BATCH_ITEMS: Final = 1024
+BATCH_BYTES: Final = 64 * 1024
+#: The most bytes that a consumer may buffer per producer.
+MAX_CREDIT: Final = 8 * 1024 * 1024
+
+_Count = Annotated[int, Meta(ge=0)]
+_Token = Annotated[bytes, Meta(max_length=128)]
+
+
+class _Message(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    pass
+
+
+class Credit(_Message, frozen=True):
+    """The consumer has received everything before ``position``, and has room for this much more."""
+
+    position: _Count
+    items: _Count
+    size: _Count
+
+
+class Subscribe(_Message, frozen=True):
+    """A request for a stream. ``incarnation`` is empty on the consumer's first channel to the node."""
+
+    announcement: _Token
+    proof: _Token
+    #: The consumer's signed entry, which gossip may not have delivered yet.
+    entry: bytes
+    #: A digest of the item type's encoding, or empty to accept any type.
+    shape: _Token
+    incarnation: _Token
+    credit: Credit
+
+
+class Accept(_Message, frozen=True):
+    """The producer's proof, and the position at which the channel starts."""
+
+    proof: _Token
+    incarnation: _Token
+    position: _Count
+
+
+class Batch(_Message, frozen=True, tag=0):
+    """Consecutive items, as one MessagePack array. If ``first`` is beyond the position, there is a gap."""
+
+    first: _Count
+    count: Annotated[int, Meta(ge=1, le=BATCH_ITEMS)]
+    items: bytes
+
+
+class Progress(_Message, frozen=True, tag=1):
+    """The channel's position and the producer's. It is the heartbeat, and asks for a `Credit`."""
+
+    position: _Count
+    head: _Count
+    is_last: bool = False
+
+
+SUBSCRIBE: Final = Codec[Subscribe](Subscribe, limit=MAX_ENTRY_SIZE + 1024)
+ACCEPT: Final = Codec[Accept](Accept, limit=512)
+FROM_CONSUMER: Final = Codec[Credit](Credit, limit=64)
+FROM_PRODUCER: Final = Codec[Batch | Progress](Batch | Progress, limit=MAX_ITEM + BATCH_BYTES + 64)
