@@ -60,6 +60,7 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
     parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
     parser.add_argument("--puts", type=int, default=3_000_000, help="length of the snapshot runs")
+    parser.add_argument("--items", type=int, default=10_000_000, help="length of the stream runs")
     parser.add_argument("--keys", type=int, default=1_000_000, help="size of the clients' group")
     parser.add_argument("--clients", type=int, default=1000, help="clients connected at once")
     parser.add_argument("--processes", type=int, default=20, help="client processes in a failover")
@@ -188,6 +189,12 @@ def _encryption(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(measured))
 
 
+def _streams(options: argparse.Namespace) -> Report:
+    from bench.streams.compare import run  # It needs the rivals' libraries.
+
+    return Report.of_tables(run_async(run(options.items, min(options.runs, 3))))
+
+
 PARTS = {
     "storage": _storage,
     "groups": _groups,
@@ -200,6 +207,7 @@ PARTS = {
     "failover": _failover,
     "many-groups": _many_groups,
     "monitoring": _monitoring,
+    "streams": _streams,
     "flood": _flood,
     "encryption": _encryption,
 }
