@@ -658,7 +658,6 @@ class _Running:
         self.streams: Streams | None = None
         self.monitor: Monitor | None = None
         self.etcd: EtcdServer | None = None
-        self.configured_validators = [tickets.validator] if tickets and tickets.validator else []
         discovery.validators = self._validators_in_use
         self.resources = resources
         self.claims: set[tuple[Digest, object]] = set()
@@ -673,6 +672,10 @@ class _Running:
         from mosaik.groups.status.roster import Roster
 
         return Roster()
+
+    @property
+    def configured_validators(self) -> list[TicketValidator]:
+        return [self.tickets.validator] if self.tickets and self.tickets.validator else []
 
     def stream_stats(self) -> tuple[StreamStats, ...]:
         return () if self.streams is None else self.streams.stats()

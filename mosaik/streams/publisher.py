@@ -27,7 +27,7 @@ from time import monotonic
 from typing import Any, Final, NamedTuple
 
 from mosaik._util.loops import require_loop
-from mosaik.errors import ConfigError, LinkClosed, MosaikError, ProtocolViolation
+from mosaik.errors import CodecError, ConfigError, LinkClosed, MosaikError, ProtocolViolation
 from mosaik.primitives.encoding.canonical import container_header
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.peer import MAX_STREAMS, PeerEntry, SignedPeerEntry
@@ -82,7 +82,11 @@ class Publisher(Endpoint):
         self._batch_size = 0
         self._max_batch = min(wire.BATCH_ITEMS, settings.buffer_items)
         self._max_batch_size = min(wire.BATCH_BYTES, settings.buffer_bytes)
-        node.discovery.set_streams(announced | {self.announcement})
+        try:
+            node.discovery.set_streams(announced | {self.announcement})
+        except CodecError:  # The node's entry is full.
+            self.release()
+            raise
         node.on_peer_changed(node.peer)
 
     def channels(self) -> Iterable[Channel]:

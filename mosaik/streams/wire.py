@@ -28,7 +28,7 @@ BATCH_BYTES: Final = 64 * 1024
 #: The most bytes that a consumer may buffer per producer.
 MAX_CREDIT: Final = 8 * 1024 * 1024
 
-_Count = Annotated[int, Meta(ge=0)]
+_Count = Annotated[int, Meta(ge=0, le=2**62)]
 _Token = Annotated[bytes, Meta(max_length=128)]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -10,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from mosaik import GroupKey, Network
+from mosaik.config import Config, GroupSection
 from mosaik.errors import LinkClosed
 from mosaik.streams import Gap, wire
 from mosaik.streams.key import StreamKey
@@ -241,6 +243,19 @@ async def test_refreshed_ticket_keeps_the_channel_past_the_old_expiry(
     advance_clock(monkeypatch, 40)
     await leave_time(0.1)
     assert (producer.is_online, consumer.stats().errors) == (True, 0)
+
+
+async def test_private_stream_requires_the_tickets_of_the_configuration(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    ISSUER.verifying_key().write_file(tmp_path / "issuer.pub")
+    config = Config(group=GroupSection(issuer_keys=(str(tmp_path / "issuer.pub"),)))
+    first, second = await nodes.start(config=config), await nodes.start()
+    producer, consumer = producer_of(first).build(), consumer_of(second).build()
+    await until(lambda: consumer.stats().errors or producer.is_online)
+    assert "valid ticket" in consumer.producers()[0].error
+    give_ticket(second)
+    await producer.when().online()
 
 
 async def test_predicate_that_raises_refuses_the_peer(nodes: Nodes) -> None:
