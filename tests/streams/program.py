@@ -22,7 +22,8 @@ def say(*words: object) -> None:
 
 
 async def command() -> list[str]:
-    return (await asyncio.to_thread(sys.stdin.readline)).split()
+    line: str = await asyncio.to_thread(sys.stdin.readline)
+    return line.split()
 
 
 async def produce(node: Network, staff: Es256SigningKey, guests: Es256SigningKey) -> None:

@@ -203,20 +203,18 @@ async def test_revocation_closes_an_open_channel_until_access_is_back(
     else:
         consuming = consuming.require_ticket(validator).require(lambda it: it.peer not in banned)
     holder = second if by_producer else first
-    give_ticket(holder, 10)
+    give_ticket(holder, 30)
     producer, consumer = producing.build(), consuming.build()
     await consumer.when().subscribed()
     if how == "withdrawn":
         holder.discovery().remove_tickets_of(validator.class_)
     elif how == "expired":
-        advance_clock(monkeypatch, 20)
+        advance_clock(monkeypatch, 40)
     elif how == "issuer":
         validator.replace_keys(Es256SigningKey.random().verifying_key())
     else:
         banned.add(holder.peer)
-    await until(
-        lambda: consumer.stats().errors > 1, within=8
-    )  # It is also refused when it retries.
+    await until(lambda: consumer.stats().errors > 1)  # It is also refused when it retries.
     assert not producer.try_send(1)
     banned.clear()
     validator.replace_keys(ISSUER.verifying_key())

@@ -170,13 +170,13 @@ async def test_price_feed_example_keeps_recording_after_its_leader_is_killed(
 
         async def start(*arguments: str) -> Process:
             process = await asyncio.create_subprocess_exec(
-                *(sys.executable, example / "prices.py", *arguments),
+                *(sys.executable, str(example / "prices.py"), *arguments),
                 cwd=tmp_path,
                 stdout=asyncio.subprocess.PIPE,
             )
             stack.push_async_callback(asyncio.wait, [asyncio.create_task(follow(process))])
             stack.push_async_callback(process.wait)
-            stack.callback(lambda: process.returncode is None and process.kill())
+            stack.callback(lambda: process.kill() if process.returncode is None else None)
             return process
 
         for arguments in (*(("desk", it) for it in addresses), ("feed", "EURUSD"), ("board", "a")):
