@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Literal, TypeVar
 
 from mosaik.coordination.ranges import finish_outcome, finish_page
 from mosaik.etcd.call import Call
@@ -24,6 +24,8 @@ from mosaik.machines.key_value import (
     Transaction,
 )
 from mosaik.machines.key_value.keys import key_from_bytes, key_to_bytes
+from mosaik.machines.key_value.ranges import Field
+from mosaik.machines.key_value.requests import Operator
 
 T = TypeVar("T")
 
@@ -37,11 +39,12 @@ _STEP_ELEMENTS: Final = 200
 _STEP_BYTES: Final = 128 << 10
 
 #: What etcd's enums mean, in the order of their numbers.
-_SORT_TARGETS: Final = ("key", "version", "create_revision", "revision", "value")
+_SortBy = Literal["key"] | Field
+_SORT_TARGETS: Final[Sequence[_SortBy]] = ("key", "version", "create_revision", "revision", "value")
 _DESCENDING: Final = (False, False, True)
-_OPERATORS: Final = ("==", ">", "<", "!=")
+_OPERATORS: Final[Sequence[Operator]] = ("==", ">", "<", "!=")
 #: The field of an `Item`, and the field of etcd's comparison that holds the operand.
-_COMPARE_TARGETS: Final = (
+_COMPARE_TARGETS: Final[Sequence[tuple[Field, str]]] = (
     ("version", "version"),
     ("create_revision", "create_revision"),
     ("revision", "mod_revision"),

@@ -143,9 +143,10 @@ class EtcdServer:
         while delay := self._handshakes.delay():  # noqa: ASYNC110 - only time repays the budget
             await asyncio.sleep(delay)
         reader = asyncio.StreamReader(READ_BYTES)
+        protocol = asyncio.StreamReaderProtocol(reader)
         # The transport gets an object of its own, so that `_on_closed` cannot close its descriptor.
-        transport, protocol = await loop.connect_accepted_socket(
-            lambda: asyncio.StreamReaderProtocol(reader), _take_over(accepted), ssl=self._tls
+        transport, _ = await loop.connect_accepted_socket(
+            lambda: protocol, _take_over(accepted), ssl=self._tls
         )
         return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 

@@ -122,8 +122,8 @@ class _Watch(Subscription):
         #: The query that needs the same rights as this watch.
         self.range: Final = Range(key_from_bytes(key), key_from_bytes(end))
         # The history selects by a prefix of text. An ASCII prefix is the same in text and in bytes.
-        shared = key if not end else b"" if self.end is None else commonprefix([key, end])  # noqa: RUF071
-        self.prefix: Final = shared.decode("ascii", "replace").partition("\ufffd")[0]
+        bounds: list[str] = [each.decode("ascii", "replace") for each in (key, self.end or b"")]
+        self.prefix: Final = commonprefix(bounds).partition("\ufffd")[0]  # noqa: RUF071 - not a path
         self.filters: Final = {_NO_PUT, _NO_DELETE}.intersection(request.filters)
         self.has_been_quiet = True
 

@@ -20,7 +20,7 @@ CLIENTS = {
 
 
 class Authority:
-    """Issues certificates. Each file holds a certificate and its key."""
+    """Issues certificates. Each client's or server's file holds a certificate and its key."""
 
     def __init__(self, directory: Path, name: str = "authority") -> None:
         self._directory, self._name, self._key = (
@@ -54,7 +54,7 @@ class Authority:
         secret = key.private_bytes(
             pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
-        path.write_bytes(certificate.public_bytes(pem) + secret)
+        path.write_bytes(certificate.public_bytes(pem) + (b"" if is_own else secret))
         return str(path)
 
     def settings(self) -> dict[str, Any]:

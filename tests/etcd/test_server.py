@@ -34,28 +34,36 @@ async def exchange(address: str, request: bytes) -> bytes:
         writer.close()
 
 
-async def test_one_port_serves_grpc_json_and_the_native_keys(member: Member, client: GrpcClient):
+async def test_one_port_serves_grpc_json_and_the_native_keys(
+    member: Member, client: GrpcClient
+) -> None:
     async with gateway(member.address) as http:
         assert (await http.post("/v3/kv/put", json=PUT)).json()["header"]["revision"] == "2"
         assert (await http.get("/version")).json()["etcdcluster"] == "3.4.0"
         assert (await http.get("/health")).json() == {"health": "true"}
     assert (await client.call("Range", key=b"a")).kvs[0].value == b"b"
-    assert (await member.group.query(Get("a"))).value == b"b"
+    item = await member.group.query(Get("a"))
+    assert item is not None
+    assert item.value == b"b"
 
 
 @pytest.mark.parametrize("headers", [{"Origin": "http://localhost"}, {"Host": "www.example.com"}])
-async def test_gateway_refuses_a_request_from_a_web_page(member: Member, headers: dict[str, str]):
+async def test_gateway_refuses_a_request_from_a_web_page(
+    member: Member, headers: dict[str, str]
+) -> None:
     async with gateway(member.address) as http:
         assert (await http.post("/v3/kv/put", json=PUT, headers=headers)).status_code == 403
         assert "kvs" not in (await http.post("/v3/kv/range", json=PUT)).json()
 
 
-async def test_grpc_refuses_a_request_with_an_origin(client: GrpcClient):
+async def test_grpc_refuses_a_request_with_an_origin(client: GrpcClient) -> None:
     with pytest.raises(Failed, match=r"^7 .*web pages"):
         await client.open("Put", origin="null").receive()
 
 
-async def test_unknown_method_is_unimplemented_with_a_sentence(member: Member, client: GrpcClient):
+async def test_unknown_method_is_unimplemented_with_a_sentence(
+    member: Member, client: GrpcClient
+) -> None:
     with pytest.raises(Failed, match=r"^12 mosaik does not serve /etcdserverpb\.Maintenance/Hash"):
         await client.open("/etcdserverpb.Maintenance/Hash").receive()
     async with gateway(member.address) as http:
@@ -76,7 +84,7 @@ async def test_unknown_method_is_unimplemented_with_a_sentence(member: Member, c
 )
 async def test_bad_grpc_message_fails_only_its_call(
     client: GrpcClient, monkeypatch: pytest.MonkeyPatch, data: bytes, expected: str
-):
+) -> None:
     await client.call("Status")
     stream = client.open("Put")
     await stream.send_bytes(data)
@@ -88,7 +96,7 @@ async def test_bad_grpc_message_fails_only_its_call(
     assert (await client.call("Put", key=b"a")).header.revision == 2
 
 
-async def test_bad_json_fails_only_its_request(member: Member):
+async def test_bad_json_fails_only_its_request(member: Member) -> None:
     bodies = [
         "{",
         "[1]",
@@ -105,7 +113,7 @@ async def test_bad_json_fails_only_its_request(member: Member):
         assert (await http.post("/v3/kv/put", json=PUT)).is_success
 
 
-async def test_gateway_answers_pipelined_requests_in_order(member: Member):
+async def test_gateway_answers_pipelined_requests_in_order(member: Member) -> None:
     body = json.dumps(PUT).encode()
     put = b"POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n" % len(body)
     last = put + b"Connection: close\r\n\r\n" + body
@@ -116,7 +124,7 @@ async def test_gateway_answers_pipelined_requests_in_order(member: Member):
 
 async def test_stream_beyond_the_limit_is_refused(
     client: GrpcClient, monkeypatch: pytest.MonkeyPatch
-):
+) -> None:
     first = await client.watch(key=b"a")
     monkeypatch.setattr(grpc, "MAX_STREAMS", 1)
     with pytest.raises(Failed, match="reset"):
@@ -127,7 +135,7 @@ async def test_stream_beyond_the_limit_is_refused(
 
 async def test_connection_beyond_the_limit_is_closed(
     member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch
-):
+) -> None:
     monkeypatch.setattr(server, "MAX_CONNECTIONS", 1)
     await client.call("Status")
     assert await exchange(member.address, b"GET /version HTTP/1.0\r\n\r\n") == b""
@@ -136,7 +144,7 @@ async def test_connection_beyond_the_limit_is_closed(
 
 async def test_silent_connection_makes_room_for_a_client(
     member: Member, monkeypatch: pytest.MonkeyPatch
-):
+) -> None:
     monkeypatch.setattr(server, "MAX_OPENING", 1)
     reader, writer = await asyncio.open_connection(*HostPort.parse(member.address))
     async with connect(member.address) as client:
@@ -147,7 +155,7 @@ async def test_silent_connection_makes_room_for_a_client(
 
 async def test_budget_ends_the_call_that_holds_the_most(
     member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch
-):
+) -> None:
     monkeypatch.setattr(call, "MAX_HELD_BYTES", 1 << 20)
     await member.group.execute_many([Put("large", bytes(800_000)), Put("small", bytes(300_000))])
     unread = client.open("Range")
@@ -160,7 +168,7 @@ async def test_budget_ends_the_call_that_holds_the_most(
     await until(lambda: member.front.budget.held == 0)
 
 
-async def test_closed_connections_release_their_calls(member: Member):
+async def test_closed_connections_release_their_calls(member: Member) -> None:
     async with connect(member.address) as client, gateway(member.address) as http:
         await client.watch(key=b"a")
         async with http.stream("POST", "/v3/watch", json={"create_request": PUT}):
@@ -171,7 +179,7 @@ async def test_closed_connections_release_their_calls(member: Member):
     await until(lambda: not hub.count and not hub.idle)
 
 
-async def test_watch_that_offers_an_upgrade_ends_with_its_connection(member: Member):
+async def test_watch_that_offers_an_upgrade_ends_with_its_connection(member: Member) -> None:
     upgrade, body = {"Connection": "Upgrade", "Upgrade": "h2c"}, {"create_request": PUT}
     async with (
         gateway(member.address) as http,
@@ -181,18 +189,18 @@ async def test_watch_that_offers_an_upgrade_ends_with_its_connection(member: Mem
     await until(lambda: member.front.budget.held == 0)
 
 
-def test_cached_headers_follow_the_dynamic_table():
+def test_cached_headers_follow_the_dynamic_table() -> None:
     encoder, decoder = hpack.Encoder(), grpc._Decoder()
     for path in "aaabbbaab":
         assert decoder.decode(encoder.encode([("path", path)])) == [("path", path)]
 
 
-async def test_front_without_tls_refuses_to_listen_beyond_loopback():
+async def test_front_without_tls_refuses_to_listen_beyond_loopback() -> None:
     with pytest.raises(ConfigError, match=r"listen on 127\.0\.0\.1, or set"):
         await Network("front", etcd="0.0.0.0:0").start()
 
 
-async def test_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch):
+async def test_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, "mosaik.etcd.server")
     monkeypatch.delitem(sys.modules, "mosaik.etcd.grpc")
     monkeypatch.setitem(sys.modules, "h2", None)
@@ -200,7 +208,7 @@ async def test_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch):
         await Network("front", etcd="127.0.0.1:0").start()
 
 
-async def test_front_does_not_guess_among_several_groups(monkeypatch: pytest.MonkeyPatch):
+async def test_front_does_not_guess_among_several_groups(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(front, "START_TIMEOUT", 0.01)
     async with Network("front", etcd="127.0.0.1:0") as network:
         stages = [network.groups().with_key(GroupKey.generate()) for _ in range(2)]
@@ -211,7 +219,7 @@ async def test_front_does_not_guess_among_several_groups(monkeypatch: pytest.Mon
                 await client.call("Status")
 
 
-async def test_front_serves_the_named_group_and_ends_its_calls_with_it(tmp_path: Path):
+async def test_front_serves_the_named_group_and_ends_its_calls_with_it(tmp_path: Path) -> None:
     settings: dict[str, object] = {"etcd.group": "b", "consensus.bootstrap_delay": 0.01}
     for name in "ab":
         GroupKey.generate().write_file(tmp_path / name)

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import time
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -17,7 +18,7 @@ from tests.etcd.support import Failed, GrpcClient, Member, connect, gateway, mem
 from tests.waiting import until
 
 
-async def test_members_list_each_others_urls(tmp_path: Path):
+async def test_members_list_each_others_urls(tmp_path: Path) -> None:
     async with members(tmp_path, 3) as nodes, connect(nodes[2].address) as client:
         reply = await client.call("MemberList", linearizable=True)
         assert {(each.ID, *each.clientURLs) for each in reply.members} == {
@@ -25,7 +26,7 @@ async def test_members_list_each_others_urls(tmp_path: Path):
         }
 
 
-async def test_isolated_member_serves_only_what_needs_no_leader(tmp_path: Path):
+async def test_isolated_member_serves_only_what_needs_no_leader(tmp_path: Path) -> None:
     hub = MemoryHub()
     async with members(tmp_path, 3, hub) as nodes, connect(nodes[0].address) as client:
         await client.call("Put", key=b"a", value=b"old")
@@ -50,35 +51,35 @@ async def test_isolated_member_serves_only_what_needs_no_leader(tmp_path: Path):
 
 
 @pytest.mark.parametrize("has_tls", [False, True])
-async def test_write_in_flight_at_a_failover_is_applied_once(tmp_path: Path, has_tls: bool):
+async def test_write_in_flight_at_a_failover_is_applied_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_tls: bool
+) -> None:
     hub, authority = MemoryHub(), Authority(tmp_path)
     settings, tls = (authority.settings(), authority.context("writer")) if has_tls else ({}, None)
     async with members(tmp_path, 3, hub, **settings) as nodes:
         await until(lambda: any(node.group.is_leader for node in nodes))
         follower, other, leader = sorted(nodes, key=lambda node: node.group.is_leader)
-        async with connect(follower.address, tls) as client:
-            acknowledged: list[int] = []
 
-            async def write() -> None:
-                for _ in range(20):
-                    reply = await client.call("Put", key=b"a")
-                    acknowledged.append(reply.header.revision)
-
-            writers = asyncio.gather(*(write() for _ in range(8)))
-            await until(lambda: len(acknowledged) > 16)
-            # Fail while the follower has commands in its log whose outcome it does not know.
-            while (
-                not writers.done() and follower.group.log_position.index <= follower.group.applied
-            ):
-                await asyncio.sleep(0)
+        def fail_instead_of_replying(*_: object) -> None:
+            monkeypatch.undo()
             hub.isolate(leader.network.peer)
-            await writers
+
+        async with connect(follower.address, tls) as client:
+            await client.call("Put", key=b"a")
+            # The leader has appended the commands, but the follower never learns where.
+            requests = follower.group._running.requests
+            monkeypatch.setattr(requests, "_on_accepted", fail_instead_of_replying)
+            replies = await asyncio.gather(*(client.call("Put", key=b"a") for _ in range(8)))
         hub.heal()
-        assert sorted(acknowledged) == [*range(2, 162)]
-        assert (await other.group.query(Get("a"))).version == 160
+        assert sorted(each.header.revision for each in replies) == [*range(3, 11)]
+        item = await other.group.query(Get("a"))
+        assert item is not None
+        assert item.version == 9
 
 
-async def test_lock_waits_for_a_holder_that_used_the_key_recipe(member: Member, client: GrpcClient):
+async def test_lock_waits_for_a_holder_that_used_the_key_recipe(
+    member: Member, client: GrpcClient
+) -> None:
     for id in (1, 2, 3):
         await client.call("LeaseGrant", ID=id, TTL=600)
     await client.call("Put", key=b"job/1", lease=1)
@@ -96,7 +97,7 @@ async def test_lock_waits_for_a_holder_that_used_the_key_recipe(member: Member, 
     assert (await member.group.query(Range("job/", "job0"))).count == 0
 
 
-async def test_lock_is_not_granted_after_its_lease_has_ended(client: GrpcClient):
+async def test_lock_is_not_granted_after_its_lease_has_ended(client: GrpcClient) -> None:
     held = await client.call("Lock", name=b"job")
     await client.call("LeaseGrant", ID=2, TTL=600)
     watch, waiting = await client.watch(key=b"job/2"), client.open("Lock")
@@ -108,7 +109,7 @@ async def test_lock_is_not_granted_after_its_lease_has_ended(client: GrpcClient)
         await waiting.receive()
 
 
-async def test_abandoned_lock_call_keeps_the_place_of_its_repeat(client: GrpcClient):
+async def test_abandoned_lock_call_keeps_the_place_of_its_repeat(client: GrpcClient) -> None:
     held = await client.call("Lock", name=b"job")
     await client.call("LeaseGrant", ID=2, TTL=600)
     watch, first, repeat = (
@@ -125,7 +126,7 @@ async def test_abandoned_lock_call_keeps_the_place_of_its_repeat(client: GrpcCli
     assert (await repeat.receive()).key == b"job/2"
 
 
-async def longest_turn(work: asyncio.Future[object]) -> float:
+async def longest_turn(work: asyncio.Future[Any]) -> float:
     """Return the most CPU seconds that one turn of the event loop takes until some work is done."""
     longest = 0.0
     gc.disable()  # A full collection is the application's concern, and depends on earlier tests.
@@ -140,7 +141,9 @@ async def longest_turn(work: asyncio.Future[object]) -> float:
 
 
 @pytest.mark.slow
-async def test_range_of_100_000_keys_never_stalls_the_loop(member: Member, client: GrpcClient):
+async def test_range_of_100_000_keys_never_stalls_the_loop(
+    member: Member, client: GrpcClient
+) -> None:
     puts = [Put(f"key{n:06}", bytes(100)) for n in range(100_000)]
     batches = [Transaction(then=tuple(puts[n : n + 100])) for n in range(0, len(puts), 100)]
     await member.group.execute_many(batches, timeout=50)

@@ -24,7 +24,7 @@ async def revisions(stream: Stream, last: int) -> list[int]:
 
 async def test_watch_that_is_not_read_holds_one_reply_and_loses_nothing(
     member: Member, client: GrpcClient
-):
+) -> None:
     slow, fast = await client.watch(**ALL), await client.watch(**ALL)
     slow.is_reading = False
     await member.group.execute_many([Put(f"k{n}", bytes(30_000)) for n in range(100)])
@@ -35,7 +35,9 @@ async def test_watch_that_is_not_read_holds_one_reply_and_loses_nothing(
     assert await revisions(slow, 101) == [*range(2, 102)]
 
 
-async def test_watch_that_falls_behind_a_compaction_is_canceled(member: Member, client: GrpcClient):
+async def test_watch_that_falls_behind_a_compaction_is_canceled(
+    member: Member, client: GrpcClient
+) -> None:
     slow = await client.watch(**ALL)
     slow.is_reading = False
     await member.group.execute(Put("large", bytes(100_000)))
@@ -47,7 +49,7 @@ async def test_watch_that_falls_behind_a_compaction_is_canceled(member: Member, 
     assert (reply.canceled, reply.compact_revision) == (True, 4)
 
 
-async def test_reply_holds_a_whole_revision(member: Member, client: GrpcClient):
+async def test_reply_holds_a_whole_revision(member: Member, client: GrpcClient) -> None:
     await member.group.execute_many([Put(f"k{n}", b"") for n in range(2500)])
     live = await client.watch(**ALL)
     await member.group.execute(Delete("k", "l"))
@@ -58,7 +60,7 @@ async def test_reply_holds_a_whole_revision(member: Member, client: GrpcClient):
 
 async def test_watch_is_not_scanned_for_other_keys(
     member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch
-):
+) -> None:
     watches = [await client.watch(key=b"%d/" % n, range_end=b"%d0" % n) for n in range(20)]
     scans, events = list[str](), Store.events
 
@@ -72,7 +74,7 @@ async def test_watch_is_not_scanned_for_other_keys(
     assert scans == ["", "7"]
 
 
-async def test_progress_follows_all_earlier_events(member: Member, client: GrpcClient):
+async def test_progress_follows_all_earlier_events(member: Member, client: GrpcClient) -> None:
     await member.group.execute_many([Put(f"k{n}", b"") for n in range(2500)])
     stream = client.open("Watch")
     await stream.send(create_request={**ALL, "start_revision": 1})
@@ -85,7 +87,7 @@ async def test_progress_follows_all_earlier_events(member: Member, client: GrpcC
 
 async def test_idle_watch_is_notified_of_progress(
     client: GrpcClient, monkeypatch: pytest.MonkeyPatch
-):
+) -> None:
     monkeypatch.setattr(watch_module, "PROGRESS_INTERVAL", 0.01)
     stream = await client.watch(key=b"a", progress_notify=True)
     await client.call("Put", key=b"b")
@@ -96,7 +98,7 @@ async def test_idle_watch_is_notified_of_progress(
 
 async def test_watch_beyond_the_limit_is_refused(
     client: GrpcClient, monkeypatch: pytest.MonkeyPatch
-):
+) -> None:
     monkeypatch.setattr(watch_module, "MAX_WATCHES", 1)
     stream = await client.watch(key=b"a")
     await stream.send(create_request={"key": b"b"})

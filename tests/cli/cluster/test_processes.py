@@ -143,7 +143,7 @@ async def test_cluster_up_serves_the_commands_and_cleans_up(
     async def run(*arguments: str) -> int:
         return await asyncio.to_thread(main, [*arguments, "--config", str(config)])
 
-    async with mosaik("cluster", "up") as up:
+    async with mosaik("cluster", "up", "--etcd") as up:
         lines = [await read_line(up)]
         while "Ctrl-C" not in lines[-1]:
             lines.append(await read_line(up))
@@ -157,6 +157,11 @@ async def test_cluster_up_serves_the_commands_and_cleans_up(
         with await asyncio.to_thread(urlopen, dashboard) as page:
             assert page.headers.get_content_type() == "text/html"
         assert await run("kv", "put", "greeting", "hello") == 0
+        endpoints = re.findall(r"export ETCDCTL_ENDPOINTS=(\S+)", text)[0].split(",")
+        assert len(endpoints) == 3
+        url, key = f"http://{endpoints[0]}/v3/kv/range", b'{"key": "Z3JlZXRpbmc="}'
+        with await asyncio.to_thread(urlopen, url, key) as reply:
+            assert json.load(reply)["kvs"][0]["value"] == "aGVsbG8="
 
         async with mosaik("status", "--watch", "--json", "--config", str(config)) as watch:
             assert json.loads(await read_line(watch))["has_quorum"]

@@ -1,0 +1,166 @@
+"""TLS with client certificates, whose names have the rights of `[etcd.clients]`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+import pytest_asyncio
+
+from mosaik import ConfigError, Network
+from mosaik.config import Config
+from mosaik.machines.key_value import Get
+from mosaik.primitives.access import Access
+from tests.etcd.certificates import Authority
+from tests.etcd.support import Failed, Member, connect, members
+from tests.waiting import until
+
+DENIED = "^7 etcdserver: permission denied"
+
+
+@pytest.fixture
+def authority(tmp_path: Path) -> Authority:
+    return Authority(tmp_path)
+
+
+@pytest_asyncio.fixture
+async def member(tmp_path: Path, authority: Authority) -> AsyncIterator[Member]:
+    async with members(tmp_path, **authority.settings()) as (member,):
+        yield member
+
+
+async def test_client_needs_a_certificate_of_the_authority(
+    member: Member, authority: Authority, tmp_path: Path
+) -> None:
+    foreign = authority.context("writer", Authority(tmp_path, "foreign"))
+    for context in (None, authority.context(None), foreign):
+        with pytest.raises((Failed, OSError)):
+            async with connect(member.address, context) as client:
+                await client.call("Put", key=b"a")
+    assert await member.group.query(Get("a")) is None
+
+
+async def test_certificate_without_a_role_can_do_nothing(
+    member: Member, authority: Authority
+) -> None:
+    async with connect(member.address, authority.context("unknown")) as client:
+        for method in ("Status", "MemberList", "Alarm", "LeaseLeases", "LeaseGrant", "Compact"):
+            with pytest.raises(Failed, match=DENIED):
+                await client.call(method)
+        with pytest.raises(Failed, match=DENIED):
+            await client.call("Range", key=b"a")
+
+
+async def test_reader_cannot_write_in_either_protocol(member: Member, authority: Authority) -> None:
+    async with connect(member.address, authority.context("reader")) as client:
+        assert (await client.call("Range", key=b"a")).count == 0
+        assert (await client.call("MemberList")).members[0].clientURLs == [
+            f"https://{member.address}"
+        ]
+        assert (await client.call("Status")).leader
+        with pytest.raises(Failed, match=DENIED):
+            await client.call("Put", key=b"a")
+    for name, status in (("reader", 403), ("writer", 200)):
+        async with httpx.AsyncClient(verify=authority.context(name), trust_env=False) as http:
+            reply = await http.post(f"https://{member.address}/v3/kv/put", json={"key": "YQ=="})
+            assert reply.status_code == status
+
+
+async def test_prefixes_bind_keys_transactions_locks_and_watches(
+    member: Member, authority: Authority
+) -> None:
+    async with connect(member.address, authority.context("app")) as client:
+        watch = await client.watch(key=b"app/", range_end=b"app0")
+        await client.call("Put", key=b"app/a")
+        assert (await watch.receive()).events[0].kv.key == b"app/a"
+        assert (await client.call("Lock", name=b"app/lock")).key
+        assert (await client.call("MemberList")).members
+        outside: list[tuple[str, dict[str, Any]]] = [
+            ("Put", {"key": b"other"}),
+            ("Range", {"key": b"app/", "range_end": b"\0"}),
+            ("DeleteRange", {"key": b"app/", "range_end": b"b"}),
+            ("Txn", {"failure": [{"request_txn": {"compare": [{"key": b"other"}]}}]}),
+            ("Lock", {"name": b"other"}),
+            ("Compact", {"revision": 1}),
+        ]
+        for method, fields in outside:
+            with pytest.raises(Failed, match=DENIED):
+                await client.call(method, **fields)
+        refused = client.open("Watch")
+        await refused.send(create_request={"key": b"other"})
+        assert (await refused.receive()).cancel_reason == "etcdserver: permission denied"
+
+
+async def test_lease_belongs_to_the_name_that_granted_it(
+    member: Member, authority: Authority
+) -> None:
+    async with (
+        connect(member.address, authority.context("writer")) as owner,
+        connect(member.address, authority.context("app")) as other,
+    ):
+        await owner.call("LeaseGrant", ID=7, TTL=60)
+        for method in ("LeaseRevoke", "LeaseKeepAlive"):
+            with pytest.raises(Failed, match=DENIED):
+                await other.call(method, ID=7)
+        assert (await owner.call("LeaseKeepAlive", ID=7)).TTL == 60
+        await owner.call("LeaseRevoke", ID=7)
+
+
+async def test_revoked_name_gets_no_further_events(member: Member, authority: Authority) -> None:
+    async with (
+        connect(member.address, authority.context("writer")) as writer,
+        connect(member.address, authority.context("reader")) as reader,
+    ):
+        watch = await reader.watch(key=b"a")
+        await member.group._running.requests.change_access(Access(revoked=frozenset(["reader"])))
+        await writer.call("Put", key=b"a")
+        with pytest.raises(Failed, match=DENIED):
+            await watch.receive()
+
+
+def test_large_reply_passes_through_tls_on_uvloop(tmp_path: Path, authority: Authority) -> None:
+    async def run() -> None:
+        async with (
+            members(tmp_path, **authority.settings()) as (member,),
+            connect(member.address, authority.context("writer")) as client,
+        ):
+            await client.call("Put", key=b"a", value=bytes(1 << 20))
+            assert (await client.call("Range", key=b"a")).kvs[0].value == bytes(1 << 20)
+
+    with asyncio.Runner(loop_factory=pytest.importorskip("uvloop").new_event_loop) as runner:
+        runner.run(run())
+
+
+async def test_handshakes_wait_for_their_budget(
+    member: Member, authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = member.network._started().etcd
+    assert server is not None
+    charged, delays = list[float](), [0.0, 0.001, 0.001]
+    monkeypatch.setattr(server._handshakes, "charge", charged.append)
+    monkeypatch.setattr(server._handshakes, "delay", delays.pop)
+    async with connect(member.address, authority.context("reader")):
+        assert not delays
+        await until(lambda: charged)
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ({"client_ca_file": None}, "needs .etcd. cert_file, key_file and client_ca_file"),
+        ({"clients": None}, "NAME = "),
+        ({"key_file": "missing.pem"}, "key_file missing.pem cannot be loaded"),
+        ({"clients": {"": {"role": "read"}}}, "a name of 1 to 64 bytes"),
+        ({"clients": {"a": {"role": "write", "prefix": ["a"]}}}, "unknown field `prefix`"),
+    ],
+)
+async def test_incomplete_tls_settings_are_refused(
+    authority: Authority, change: dict[str, Any], expected: str
+) -> None:
+    settings = {f"etcd.{name}": value for name, value in (authority.settings() | change).items()}
+    with pytest.raises(ConfigError, match=expected):
+        await Network("front", etcd="127.0.0.1:0", config=Config.load(arguments=settings)).start()
