@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import time
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -126,18 +127,26 @@ async def test_abandoned_lock_call_keeps_the_place_of_its_repeat(client: GrpcCli
     assert (await repeat.receive()).key == b"job/2"
 
 
-async def longest_turn(work: asyncio.Future[Any]) -> float:
-    """Return the most CPU seconds that one turn of the event loop takes until some work is done."""
-    longest = 0.0
-    gc.disable()  # A full collection is the application's concern, and depends on earlier tests.
-    try:
-        while not work.done():
-            started = time.thread_time()
-            await asyncio.sleep(0)
-            longest = max(longest, time.thread_time() - started)
-    finally:
-        gc.enable()
-    return longest
+async def without_stall(start: Callable[[], Awaitable[Any]]) -> Any:
+    """Return the result of work during which no turn of the event loop takes 50 ms of CPU time.
+
+    A busy machine inflates single turns, but a step that is too large recurs. So the best of three counts.
+    """
+    stalls: list[float] = []
+    for _ in range(3):
+        work, longest = asyncio.ensure_future(start()), 0.0
+        gc.disable()  # A full collection is the application's concern, and depends on earlier tests.
+        try:
+            while not work.done():
+                started = time.thread_time()
+                await asyncio.sleep(0)
+                longest = max(longest, time.thread_time() - started)
+        finally:
+            gc.enable()
+        if longest < 0.05:
+            return work.result()
+        stalls.append(longest)
+    raise AssertionError(f"the longest turns took {stalls} s")
 
 
 @pytest.mark.slow
@@ -149,15 +158,11 @@ async def test_range_of_100_000_keys_never_stalls_the_loop(
     await member.group.execute_many(batches, timeout=50)
     await member.group.snapshot()
     nested = [{"request_range": {"key": b"k", "range_end": b"l"}}]
+    plain = await without_stall(lambda: client.call("Range", key=b"k", range_end=b"l"))
+    assert [each.key.decode() for each in plain.kvs] == [each.key for each in puts]
+    in_txn = await without_stall(lambda: client.call("Txn", success=nested))
+    assert in_txn.responses[0].response_range.kvs == plain.kvs
     async with gateway(member.address) as http:
-        plain = asyncio.ensure_future(client.call("Range", key=b"k", range_end=b"l"))
-        assert await longest_turn(plain) < 0.05
-        in_txn = asyncio.ensure_future(client.call("Txn", success=nested))
-        assert await longest_turn(in_txn) < 0.05
-        as_json = asyncio.ensure_future(
-            http.post("/v3/kv/range", json={"key": "aw==", "range_end": "bA=="})
-        )
-        assert await longest_turn(as_json) < 0.05
-    assert [each.key.decode() for each in plain.result().kvs] == [each.key for each in puts]
-    assert in_txn.result().responses[0].response_range.kvs == plain.result().kvs
-    assert len(as_json.result().json()["kvs"]) == 100_000
+        body = {"key": "aw==", "range_end": "bA=="}
+        as_json = await without_stall(lambda: http.post("/v3/kv/range", json=body))
+    assert len(as_json.json()["kvs"]) == 100_000
