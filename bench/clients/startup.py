@@ -57,9 +57,9 @@ async def _fill(cluster: Cluster, keys: int) -> None:
             await store.transaction(then=[Put(_key(number), value) for number in numbers])
 
     async with cluster.client(timeout=120) as client:
-        before = await KV(client).revision()
+        before = await KV(client).count()
         await asyncio.gather(*(write(KV(client)) for _ in range(_WRITERS)))
-        assert await KV(client).revision() == before + keys
+        assert await KV(client).count() == before + keys
     applied = (await (await cluster.leader()).status())["applied"]
     await asyncio.gather(*(node.wait_applied(applied, timeout=120) for node in cluster))
 

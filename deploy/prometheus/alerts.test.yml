@@ -117,6 +117,42 @@ tests:
               summary: "A member is falling behind, as seen by a"
               description: "mosaik_member_lag_entries names it. Check its disk, its CPU and the network."
 
+  - name: MosaikQuotaReached
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="quota_reached",severity="critical"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="quota_reached",severity="critical"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MosaikQuotaReached
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: quota_reached, severity: critical}
+            exp_annotations:
+              summary: "The store on a refuses to grow"
+              description: "Delete keys, or raise the quota with `mosaik kv quota`."
+
+  - name: MosaikQuotaNearlyReached
+    interval: 15s
+    input_series:
+      - series: 'mosaik_group_state_bytes{job="mosaik",instance="a",group="g"}'
+        values: 90+0x100
+      - series: 'mosaik_group_quota_bytes{job="mosaik",instance="a",group="g"}'
+        values: 100+0x100
+      - series: 'mosaik_group_state_bytes{job="mosaik",instance="b",group="g"}'
+        values: 70+0x100
+      - series: 'mosaik_group_quota_bytes{job="mosaik",instance="b",group="g"}'
+        values: 0+0x100
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MosaikQuotaNearlyReached
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, group: g, severity: warning}
+            exp_annotations:
+              summary: "The store on a is above 80% of its quota"
+              description: "Delete keys, or raise the quota with `mosaik kv quota`."
+
   - name: MosaikSnapshotsFailing
     interval: 15s
     input_series:

@@ -66,6 +66,23 @@ groups:
           summary: "A member is falling behind, as seen by {{ $labels.instance }}"
           description: "mosaik_member_lag_entries names it. Check its disk, its CPU and the network."
 
+      - alert: MosaikQuotaReached
+        expr: mosaik_problems{code="quota_reached"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "The store on {{ $labels.instance }} refuses to grow"
+          description: "Delete keys, or raise the quota with `mosaik kv quota`."
+
+      - alert: MosaikQuotaNearlyReached
+        expr: mosaik_group_state_bytes / (mosaik_group_quota_bytes > 0) > 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The store on {{ $labels.instance }} is above 80% of its quota"
+          description: "Delete keys, or raise the quota with `mosaik kv quota`."
+
       - alert: MosaikSnapshotsFailing
         expr: mosaik_problems{code="snapshot_failed"} > 0
         for: 15m

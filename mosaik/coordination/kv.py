@@ -91,7 +91,14 @@ class KV:
         check_prefix(after)
         request = Range.prefix(prefix, limit=limit, revision=revision)
         first = max(request.key, after + "\0", key=key_to_bytes)
-        return await self._step(replace(request, key=first))
+        page = await self._step(replace(request, key=first))
+        while page.rest is not None and not page.items:  # The step found only later keys.
+            await asyncio.sleep(0)
+            step = await self._step(page.rest)
+            page = replace(
+                page, items=step.items, more=len(step.items) < page.count, rest=step.rest
+            )
+        return page
 
     async def items(self, prefix: str = "", *, revision: int = 0) -> AsyncGenerator[Item]:
         """Yield all items with a prefix in the order of their keys, reading one `page` at a time.

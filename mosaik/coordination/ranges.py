@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from heapq import merge
+from itertools import chain, islice
 
 from msgspec.structs import replace
 
@@ -18,28 +20,23 @@ async def finish_page(read: Read, page: Page) -> Page:
     """Read the rest of a page, and return the whole result."""
     if (request := page.rest) is None:
         return page
-    items, count, more, step = list(page.items), page.count, page.more, page
-    while step.rest is not None:
+    steps = [page]
+    while (rest := steps[-1].rest) is not None:
         await asyncio.sleep(0)  # A member may answer without yielding to its event loop.
-        step = await read(step.rest)
-        items += step.items
-        count = count or step.count  # A page that has read nothing has not counted either.
-        more = step.more or (more and not request.is_in_key_order)
-        if not request.is_in_key_order and 0 < request.limit < len(items):
-            items, more = request.sort(items)[: request.limit], True
-    if not request.is_in_key_order:
-        items = request.sort(items)
-    if request.keys_only and request.sort_by == "value":
-        items = await _without_values(items)
-    return Page(tuple(items), page.revision, more, count)
-
-
-async def _without_values(items: list[Item]) -> list[Item]:
-    stripped: list[Item] = []
-    for start in range(0, len(items), MAX_PAGE_ITEMS):
-        stripped += without_values(items[start : start + MAX_PAGE_ITEMS])
+        steps.append(await read(rest))
+    count, runs = page.count or steps[1].count, [step.items for step in steps]
+    if request.is_in_key_order:
+        whole = tuple(chain.from_iterable(runs))
+        return Page(whole, page.revision, len(whole) < count and not request.count_only, count)
+    merged = islice(
+        merge(*runs, key=request.order, reverse=request.descending), request.limit or None
+    )
+    items: list[Item] = []
+    while part := list(islice(merged, MAX_PAGE_ITEMS)):
+        items += without_values(part) if request.keys_only else part
         await asyncio.sleep(0)
-    return stripped
+    more = len(items) < sum(map(len, runs)) or any(step.more for step in steps)
+    return Page(tuple(items), page.revision, more, count)
 
 
 async def finish_outcome(read: Read, outcome: Outcome) -> Outcome:

@@ -18,7 +18,7 @@ So does a revision of an earlier cluster, because `EventHistory.start_at` contin
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain, groupby, islice
+from itertools import chain, groupby
 from operator import attrgetter
 from typing import Final, Generic, TypeVar
 
@@ -282,10 +282,10 @@ class EventHistory:
             )
         return range(since + 1, self.revision + 1)
 
-    def after(self, since: int, skip: int = 0) -> Iterator[StoredEvent]:
-        """Return the events after a position, in order. Raise `Compacted` if some were dropped."""
+    def after(self, since: int) -> Iterator[StoredEvent]:
+        """Return the events after revision ``since``, in order. Raise `Compacted` if some were dropped."""
         revisions = map(self._revisions.__getitem__, self._revisions_after(since))
-        return islice(chain.from_iterable(map(_events_of, revisions)), skip, None)
+        return chain.from_iterable(map(_events_of, revisions))
 
     def read(self, request: EventRequest, since: int) -> EventPage:
         """Return one page of the matching events after ``since``. Raise `Compacted` as `after` does."""

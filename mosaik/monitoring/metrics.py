@@ -85,6 +85,8 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
     "clients": ("Clients connected to this node.", lambda group: group.clients),
     "watchers": ("Watch requests waiting on this node.", lambda group: group.watchers),
     "leases": ("Leases of a KeyValue machine.", lambda group: group.leases),
+    "state_bytes": ("Size of a KeyValue store.", lambda group: group.state_bytes),
+    "quota_bytes": ("Size from which it refuses to grow.", lambda group: group.quota_bytes),
 }
 
 #: The metrics of streams: their help and their value. Those that end in ``_total`` are counters.

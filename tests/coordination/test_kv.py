@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.coordination import KV, Delete, Item, Key, LeaseIsAlive, Put
+from mosaik.coordination import KV, Delete, Item, Key, LeaseIsAlive, Put, Range
 from mosaik.errors import Offline, OutcomeUnknown, Rejected
 from mosaik.groups.runtime.machine import session_table
 from mosaik.machines.key_value import Transaction
@@ -41,8 +41,29 @@ def test_items_and_delete_prefix_continue_past_one_page() -> None:
             await kv.transaction(then=[Put(key, b"") for key in keys[start : start + 100]])
         await kv.put("l", b"")
         assert [item.key async for item in kv.items("k/")] == keys
+        assert [item.key for item in (await kv.read(Range.prefix("k/"))).items] == keys
+        before = await kv.revision()
+        await kv.put("l", b"new")
+        assert [item.key async for item in kv.items(revision=2)] == keys[:100]
         assert await kv.delete_prefix("k/") == len(keys)
+        assert [item.key async for item in kv.items("k/", revision=before)] == keys
         assert [item.key async for item in kv.items()] == ["l"]
+
+    with simulated() as cluster:
+        cluster.run(cluster.leader, scenario(KV(cluster.group(cluster.leader))))
+
+
+def test_page_of_the_past_continues_behind_a_step_of_later_keys() -> None:
+    async def scenario(kv: KV) -> None:
+        revision = await kv.put("z", b"", ttl=60)
+        for batch in range(9):
+            await kv.transaction(then=[Put(f"{batch}/{n}", b"") for n in range(128)])
+        (item,) = [each async for each in kv.items(revision=revision)]
+        await asyncio.sleep(2)
+        info = await kv.lease_info(item.lease)
+        assert info is not None
+        assert (info.keys, info.ttl) == (("z",), 60)
+        assert 50 < info.remaining < 58.1
 
     with simulated() as cluster:
         cluster.run(cluster.leader, scenario(KV(cluster.group(cluster.leader))))
@@ -54,6 +75,7 @@ def test_released_lease_deletes_its_keys_and_fails_later_writes() -> None:
             await kv.put("a", b"", lease=lease)
             await asyncio.sleep(3)
             assert await kv.get("a") == Item("a", b"", 2, lease.id, 2, 1)
+            assert await kv.lease_ids() == [lease.id]
         assert await kv.get("a") is None
         assert not await kv.transaction(when=[LeaseIsAlive(lease.id)], then=[Put("a", b"")])
         with pytest.raises(Rejected, match="has ended"):

@@ -227,3 +227,33 @@ def test_emit_accepts_any_key_and_size_and_watchers_miss_nothing() -> None:
         assert cluster.run(node, execute(group, Notes.write("huge", 19 << 20))) == 2
         with pytest.raises(Compacted):
             cluster.run(node, take(events, 1))
+
+
+def test_waiting_watch_gets_a_later_event_of_a_revision_with_its_details() -> None:
+    async def scenario(kv: KV) -> None:
+        await kv.put("b", b"1")
+        old, step = await kv.get("b"), asyncio.ensure_future(anext(kv.watch("b", details=True)))
+        await asyncio.sleep(0.5)
+        await kv.transaction(then=[Put("a", b""), Put("b", b"2")])
+        event = await asyncio.wait_for(step, 1)
+        assert (event.previous, event.item) == (old, await kv.get("b"))
+
+    with simulated() as cluster:
+        cluster.run(cluster.leader, scenario(KV(cluster.group(cluster.leader))))
+
+
+def test_lock_is_handed_over_after_more_events_than_one_request_scans(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario(group: AnyGroup) -> None:
+        async with Lock(group, "job") as first:
+            await KV(group).transaction(then=[Put(key, b"", lease=first.id) for key in "abcde"])
+            waiter = asyncio.create_task(Lock(group, "job", timeout=2).acquire())
+            await asyncio.sleep(0.5)
+        async with await waiter as second:
+            assert second.token > first.token
+            assert len(await take(KV(group).watch(since=first.token), 10)) == 10
+
+    monkeypatch.setattr("mosaik.machines.events.MAX_SCANNED", 2)
+    with simulated() as cluster:
+        cluster.run(cluster.leader, scenario(cluster.group(cluster.leader)))

@@ -23,7 +23,7 @@ import pytest
 
 import mosaik
 from mosaik import Applied, ConsensusConfig, Digest, GroupKey, SnapshotPolicy, tickets
-from mosaik.coordination import Put
+from mosaik.coordination import Key, Put, Range, Transaction
 from mosaik.discovery import Catalog, DiscoveryConfig
 from mosaik.groups import AppliedRange
 from mosaik.primitives.encoding.records import Since
@@ -61,6 +61,7 @@ SAMPLES: dict[Any, Any] = {
         ConsensusConfig(heartbeat_interval=0.25, bootstrap_expect=3).deprioritize_leadership(),
         DiscoveryConfig(),
         Put("key", b"value", ttl=3),
+        Transaction((Key("key").exists,), (Range("key"),)),
         Since(2),
         GroupKey.from_secret("secret"),
         StorageURL.parse("sqlite:///log.db?mode=fast"),

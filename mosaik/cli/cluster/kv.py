@@ -5,16 +5,25 @@ from __future__ import annotations
 import base64
 import json
 import os
+import re
 import sys
 from typing import Any, Final
 
 import click
+from msgspec.structs import asdict
 
 from mosaik.cli.cluster.connection import Exit, with_client
 from mosaik.cli.options import json_option
-from mosaik.cli.output import format_table, print_lines, print_result, print_warning, printable
+from mosaik.cli.output import (
+    format_size,
+    format_table,
+    print_lines,
+    print_result,
+    print_warning,
+    printable,
+)
 from mosaik.client import Client
-from mosaik.coordination import KV
+from mosaik.coordination import KV, Item
 from mosaik.errors import QueryOffline
 from mosaik.machines.key_value.limits import MAX_VALUE_BYTES
 from mosaik.machines.key_value.requests import GetClaimants
@@ -37,26 +46,31 @@ def kv() -> None:
 @with_client
 @click.argument("key")
 @_prefix_option
+@click.option(
+    "--revision", type=click.IntRange(0), default=0, help="Read the state as it was then."
+)
 @json_option
-async def get(client: Client[Any, Any, Any], key: str, prefix: bool, as_json: bool) -> int:
+async def get(
+    client: Client[Any, Any, Any], key: str, prefix: bool, revision: int, as_json: bool
+) -> int:
     """Print the value of KEY.
 
     A file or a pipe gets the exact bytes. With --prefix, each line holds a key, a tab and the escaped
     value. Without it, the exit status is 5 if the key does not exist.
     """
     if prefix:
-        async for each in KV(client).items(key):
+        async for each in KV(client).items(key, revision=revision):
             if as_json:
-                _print_json_line(each.value, key=each.key, revision=each.revision)
+                _print_item(each)
             else:
                 click.echo(f"{printable(each.key)}\t{_escape(each.value)}")
         return Exit.OK
-    item = await KV(client).get(key)
+    item = await KV(client).get(key, revision=revision)
     if item is None:
         print_warning(f"there is no key {key!r}; `mosaik kv get --prefix ''` lists all keys")
         return Exit.NOT_FOUND
     if as_json:
-        _print_json_line(item.value, key=item.key, revision=item.revision)
+        _print_item(item)
     elif sys.stdout.isatty():
         click.echo("\n".join(map(_escape, item.value.splitlines())))
     else:
@@ -135,6 +149,31 @@ async def watch(
             click.echo(f"{event.revision}\tput\t{printable(event.key)}\t{_escape(event.value)}")
 
 
+def _parse_size(_context: click.Context, _argument: object, text: str | None) -> int | None:
+    if text is None:
+        return None
+    if not (match := re.fullmatch(r"(\d{1,15}) ?(?:([KMG])iB)?", text)):
+        raise click.BadParameter("expected a number of bytes, or a size such as 512MiB or 2GiB")
+    return int(match[1]) << 10 * " KMG".index(match[2] or " ")
+
+
+@kv.command()
+@with_client
+@click.argument("size", required=False, callback=_parse_size)
+@json_option
+async def quota(client: Client[Any, Any, Any], size: int | None, as_json: bool) -> None:
+    """Print the store's size and quota. With SIZE, such as 2GiB, set the quota first.
+
+    A store that has reached its quota refuses to grow, but accepts deletes. 0 removes the limit.
+    """
+    if size is not None:
+        await KV(client).set_quota(size)
+    usage = await KV(client).usage()
+    limit = format_size(usage.quota) if usage.quota else "none"
+    text = f"{usage.keys:,} keys, size {format_size(usage.size)}, quota {limit}"
+    print_result(asdict(usage), text, as_json=as_json)
+
+
 @click.command()
 @with_client
 @click.argument("prefix", default="")
@@ -162,6 +201,10 @@ async def locks(client: Client[Any, Any, Any], prefix: str, as_json: bool) -> No
 
 def _escape(value: bytes) -> str:
     return printable(value.decode(errors="backslashreplace"))
+
+
+def _print_item(item: Item) -> None:
+    _print_json_line(**asdict(item))
 
 
 def _print_json_line(value: bytes | None, **fields: object) -> None:

@@ -58,6 +58,7 @@ def build_report(running: RunningGroup) -> GroupReport:
     members = _member_reports(running, view)
     inventory = running.snapshots.inventory
     snapshot_url = inventory.archive.store.url if inventory is not None else ""
+    usage = machine.usage if isinstance(machine, KeyValue) and not applier.is_suspended else None
     report = GroupReport(
         group=running.config.group_id.hex(),
         peer=running.node.peer.hex(),
@@ -100,6 +101,8 @@ def build_report(running: RunningGroup) -> GroupReport:
         old_key_clients=_count_clients(running, before=running.config.keys.accepted[0].generation),
         watchers=running.host.watchers.waiting,
         leases=machine.lease_count if isinstance(machine, KeyValue) else None,
+        state_bytes=usage.size if usage else None,
+        quota_bytes=usage.quota if usage else None,
         events=tuple(running.activity.events),
         activity=running.activity.report(),
     )

@@ -86,6 +86,11 @@ CATALOG: Final = {
         "An election should end within seconds. If it does not, check the other members' status "
         "and the network between them.",
     ),
+    "quota_reached": (
+        "critical",
+        "The store has {size:,} bytes and its quota is {quota:,}, so it refuses to grow.",
+        "Delete keys, or raise the quota with `mosaik kv quota`. Writes then continue by themselves.",
+    ),
     "suspect_tail": (
         "warning",
         "The end of this node's log is unreadable, so the node does not count towards the quorum.",
@@ -241,6 +246,8 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
             yield problem("catching_up", progress=_catch_up_progress(report))
         if len(available) == needed < len(voters):
             yield problem("quorum_at_risk", None, **counts)
+    if report.quota_bytes and (report.state_bytes or 0) >= report.quota_bytes:
+        yield problem("quota_reached", size=report.state_bytes, quota=report.quota_bytes)
     for member in report.members:
         yield from _member_problems(running, member, report)
 

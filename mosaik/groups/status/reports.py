@@ -179,6 +179,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
             that key, by name as in ``client_names``.
         watchers: The number of watch requests that wait on this node.
         leases: The number of leases, or None unless the machine is a `KeyValue`.
+        state_bytes: The size of a `KeyValue` store, or None for another machine.
+        quota_bytes: The size from which that store refuses to grow, or 0 if there is no limit.
         events: The newest events, oldest first.
         activity: Cumulative counters and latencies.
         problems: What is wrong, the critical problems first. Empty if the group is healthy.
@@ -221,6 +223,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     old_key_clients: Mapping[str, int] = {}
     watchers: int = 0
     leases: int | None = None
+    state_bytes: int | None = None
+    quota_bytes: int | None = None
     events: tuple[EventReport, ...] = ()
     activity: ActivityReport = ActivityReport()
     problems: tuple[Problem, ...] = ()

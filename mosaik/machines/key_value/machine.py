@@ -9,6 +9,7 @@ from typing import Any, Final, assert_never
 from mosaik.machines.events import MIN_HISTORY_BYTES, EventHistory, Item
 from mosaik.machines.key_value.permissions import authorize, require_owner
 from mosaik.machines.key_value.ranges import Page, Range
+from mosaik.machines.key_value.reads import read
 from mosaik.machines.key_value.requests import (
     Acquire,
     Checkpoint,
@@ -193,7 +194,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
             case Get():
                 return store.items.get(query.key)
             case Range():
-                return store.read(query)
+                return read(store, query)
             case GetUsage():
                 return store.usage()
             case GetLease():

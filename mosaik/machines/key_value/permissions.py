@@ -32,7 +32,9 @@ def authorize(caller: Caller, request: object) -> None:
     prefixes = list(map(key_from_bytes, caller.prefixes))
     allowed = [bounds_of(*prefix_range(prefix)) for prefix in prefixes]
     for part in _parts_of(request):
-        if isinstance(part, _KEYLESS) or (isinstance(part, requests.GetLease) and part.after is None):
+        if isinstance(part, _KEYLESS) or (
+            isinstance(part, requests.GetLease) and part.after is None
+        ):
             continue
         start, end = _range_of(part)
         low, high = bounds_of(start, end)

@@ -12,9 +12,9 @@ share the limits of one step, and the caller reads their rest afterwards.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from operator import attrgetter
-from typing import Literal, get_args
+from typing import Any, Literal, get_args
 
 import msgspec
 
@@ -77,11 +77,11 @@ class Range(Request, Query[Page], frozen=True):
     max_revision: int = 0
     min_create_revision: int = 0
     max_create_revision: int = 0
-    skip: int = 0
+    skip: int | None = None
 
     def __post_init__(self) -> None:
         check_range(self.key, self.end)
-        if self.revision < 0 or self.limit < 0 or not 0 <= self.skip < 1 << 31:
+        if self.revision < 0 or self.limit < 0 or not 0 <= (self.skip or 0) < 1 << 31:
             raise ConfigError("the revision, limit and skip of a range must be 0 or more")
         if self.sort_by not in (fields := ("key", *get_args(Field))):
             raise ConfigError(f"sort_by must be one of {', '.join(fields)}, not {self.sort_by!r}")
@@ -106,11 +106,15 @@ class Range(Request, Query[Page], frozen=True):
             self.min_create_revision <= created <= (self.max_create_revision or created)
         )
 
-    def sort(self, items: Iterable[Item]) -> list[Item]:
-        """Return items in the requested order. Equal ones keep theirs."""
-        if self.sort_by == "key":
-            return sorted(items, key=lambda item: sort_key(item.key), reverse=self.descending)
-        return sorted(items, key=attrgetter(self.sort_by), reverse=self.descending)
+    @property
+    def order(self) -> Callable[[Item], Any]:
+        """The function by whose result the items are sorted. Equal ones are in the order of their keys."""
+        return place_of if self.sort_by == "key" else attrgetter(self.sort_by)
+
+
+def place_of(item: Item) -> str:
+    """Return the `sort_key` of an item."""
+    return key if (key := item.key).isascii() else sort_key(key)
 
 
 def without_values(items: Iterable[Item]) -> list[Item]:

@@ -98,17 +98,24 @@ class SortedItems:
         inner = sum(map(len, self._segments[first + 1 : last]))
         return inner + sum(len(self._part(number, low, high)) for number in {first, last})
 
+    def pop(self, place: str) -> Item:
+        """Remove and return an item that exists."""
+        number = bisect_right(self._bounds, place) - 1
+        segment = self._writable(number)
+        self._count -= 1
+        if number and len(segment) == 1:
+            self._drop(number, number + 1)
+        return segment.pop(place)
+
     def remove(self, low: str, high: str) -> list[Item]:
         """Remove the items within bounds, and return them in order."""
         removed = list(self.scan(low, high))
-        self._count -= len(removed)
-        first, last = self._number_of(low), self._number_of(high)
-        self._drop(first + 1, last)
-        for number in (first + 1, first) if last > first else (first,):
-            for item in self._part(number, low, high):
-                del self._writable(number)[sort_key(item.key)]
-            if number and not self._segments[number]:
-                self._drop(number, number + 1)
+        first, last = self._number_of(low) + 1, self._number_of(high)
+        if first < last:
+            self._count -= sum(map(len, self._segments[first:last]))
+            self._drop(first, last)
+        for item in list(self.scan(low, high)):
+            self.pop(sort_key(item.key))
         return removed
 
     def _drop(self, start: int, stop: int) -> None:

@@ -1,23 +1,16 @@
-"""The keys of a `KeyValue` machine: their changes, their leases and their past.
-
-Only the current item of each key is stored. Every event holds the item that it replaced, so a read at an
-old revision undoes the later events. That keeps a put cheap, and the history's limits also bound the past.
-"""
+"""The keys of a `KeyValue` machine: their changes, their leases and their size."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from heapq import merge, nsmallest
+from heapq import nsmallest
 from itertools import chain
 from typing import Final
 
-from msgspec.structs import replace
-
-from mosaik.machines.events import INTERNAL, MAX_PAGE_BYTES, Event, EventHistory, Item
+from mosaik.machines.events import Event, EventHistory, Item
 from mosaik.machines.key_value.keys import bounds_of, sort_key
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
-from mosaik.machines.key_value.ranges import Page, Range, without_values
 from mosaik.machines.key_value.results import KeyValueRejected, LeaseInfo, LeaseRecord, Usage
 from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records, require_end
@@ -97,60 +90,6 @@ class Store:
         self.history.drop_before(revision)
         return self.history.revision
 
-    def pin(self, request: Range) -> Range:
-        """Return a request that reads later what this one reads now."""
-        if request.revision:
-            return request
-        return replace(request, revision=self.history.revision, skip=len(self.history.pending))
-
-    def _scan(self, request: Range) -> tuple[Iterator[Item], int]:
-        """Return the items of a range in order, at least one more than a page, and their number."""
-        low, high = bounds_of(request.key, request.end)
-        items, count = self.items.scan(low, high), self.items.count(low, high)
-        if not request.revision:
-            return items, count
-        self.check_revision(request.revision)
-        self.check_revision(request.revision + bool(request.skip))
-        #: The item that each key had before its first later change.
-        past: dict[str, Item | None] = {}
-        for event in self.history.after(request.revision, request.skip):
-            place = key if (key := event.key).isascii() else sort_key(key)
-            if low <= place < high and key[0] != INTERNAL:
-                past.setdefault(place, event.previous)
-                count += (event.value is None) - (event.previous is None)
-        first = nsmallest(MAX_PAGE_ITEMS + 1, filter(past.get, past))
-        restored = filter(None, map(past.get, first))
-        unchanged = (item for item in items if sort_key(item.key) not in past)
-        return merge(restored, unchanged, key=lambda item: sort_key(item.key)), count
-
-    def read(self, request: Range) -> Page:
-        """Return one step of a read; see `mosaik.machines.key_value.ranges`."""
-        items, count = self._scan(request)
-        revision, limit = self.history.revision_so_far, request.limit
-        if request.count_only:
-            return Page((), revision, count=count)
-        needs_values = not request.keys_only or request.sort_by == "value"
-        stops_early = request.is_in_key_order and limit > 0
-        found: list[Item] = []
-        size, most = 0, min(limit, MAX_PAGE_ITEMS) if stops_early else MAX_PAGE_ITEMS
-        for item in items:
-            found.append(item)
-            size += len(item.key) + needs_values * len(item.value)
-            if len(found) == most or size >= MAX_PAGE_BYTES:
-                break
-        more, rest = len(found) < count, None
-        if more and not (stops_early and len(found) == limit):
-            left = limit - len(found) if stops_early else limit
-            rest = replace(self.pin(request), key=found[-1].key + "\0", limit=left)
-        if not request.is_in_key_order:
-            found = request.sort(filter(request.selects, found))
-            more, found = 0 < limit < len(found), found[: limit or None]
-        # To sort by value, the caller needs the values of all steps.
-        is_only_step = rest is None and not request.revision
-        if request.keys_only and (is_only_step or not needs_values):
-            found = without_values(found)
-        return Page(tuple(found), revision, more, count, rest)
-
     def lease_info(self, lease: int, after: str | None, time_ms: int) -> LeaseInfo | None:
         record = self.leases.records.get(lease)
         if record is None:
@@ -198,7 +137,10 @@ class Store:
 
     def delete(self, key: str, end: str = "") -> int:
         """Delete a range of keys, and return how many there were."""
-        history, items = self.history, self.items.remove(*bounds_of(key, end))
+        return self._record_deletes(self.items.remove(*bounds_of(key, end)))
+
+    def _record_deletes(self, items: list[Item]) -> int:
+        history = self.history
         revision = history.revision + 1
         history.pending.extend([Event(revision, item.key, None, item) for item in items])
         for item in items:
@@ -215,8 +157,8 @@ class Store:
 
     def end_lease(self, lease: int) -> None:
         """Delete a lease's keys, and then the lease."""
-        for key in sorted(self._attached.get(lease, ()), key=sort_key):
-            self.delete(key)
+        places = sorted(map(sort_key, self._attached.get(lease, ())))
+        self._record_deletes([*map(self.items.pop, places)])
         if lease in self.leases.records:  # A private lease has ended with its key.
             self.leases.remove(lease)
 

@@ -14,6 +14,7 @@ from mosaik.machines.events import MAX_PAGE_BYTES, Item
 from mosaik.machines.key_value.keys import bounds_of
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
 from mosaik.machines.key_value.ranges import Page, Range
+from mosaik.machines.key_value.reads import count, pin, read
 from mosaik.machines.key_value.requests import (
     OPERATORS,
     Condition,
@@ -102,17 +103,20 @@ class _Execution:
         store, end = self._store, step.end if isinstance(step, Delete) else ""
         before = self._read(Range(step.key, end)) if step.with_previous else Page((), 0)
         if isinstance(step, Delete):
-            count = store.delete(step.key, end)
+            existed = store.delete(step.key, end)
         else:
-            count = int(apply_put(store, step, self._at) is not None)
-        return Page(before.items, store.history.revision_so_far, count=count, rest=before.rest)
+            existed = int(apply_put(store, step, self._at) is not None)
+        return Page(before.items, store.history.revision_so_far, count=existed, rest=before.rest)
 
     def _read(self, request: Range) -> Page:
         store = self._store
-        # A read of the past may scan the whole history, which only one member needs to do.
-        if request.revision or self._items >= MAX_PAGE_ITEMS or self._bytes >= MAX_PAGE_BYTES:
-            return Page((), store.history.revision_so_far, rest=store.pin(request))
-        page = store.read(request)
+        revision = store.history.revision_so_far
+        if request.revision:  # That may scan the whole history, which only one member needs to do.
+            return Page((), revision, rest=request)
+        is_full = self._items >= MAX_PAGE_ITEMS or self._bytes >= MAX_PAGE_BYTES
+        if is_full and not request.count_only:
+            return Page((), revision, count=count(store, request), rest=pin(store, request))
+        page = read(store, request)
         self._items += len(page.items) if request.is_in_key_order else page.count
         self._bytes += sum(len(item.key) + len(item.value) for item in page.items)
         return page

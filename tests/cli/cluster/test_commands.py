@@ -142,12 +142,33 @@ async def test_kv_keeps_bytes_exact_and_escapes_them_in_lists(
     assert await shell.run("kv put a/1") == f"revision {last - 1}\n"
     assert await shell.json("kv put a/2 größe") == {"revision": last}
     assert await shell.raw("kv get a/1") == binary
-    assert await shell.json("kv get a/2") == {"key": "a/2", "value": "größe", "revision": last}
+    assert await shell.json("kv get a/2") == {
+        "key": "a/2",
+        "value": "größe",
+        "revision": last,
+        "lease": 0,
+        "create_revision": last,
+        "version": 1,
+    }
+    assert await shell.run(f"kv get --prefix a/2 --revision {last - 1}") == ""
     assert (await shell.json("kv get a/1"))["value_base64"] == "/xtbMkoK"
     assert await shell.run("kv get --prefix a/") == "a/1\t\\xff\\x1b[2J\\n\na/2\tgröße\n"
     assert await asyncio.to_thread(main, ["kv", "delete", "--prefix", ""]) == 2
     assert await shell.run("kv delete a") == "deleted 0\n"
     assert await shell.run("kv delete --prefix a") == "deleted 2\n"
+
+
+async def test_kv_quota_is_set_shown_and_reported_as_a_problem(shell: Shell) -> None:
+    async def problems() -> list[str]:
+        return [each.code for each in (await shell.group.inspect()).problems]
+
+    assert await shell.run("kv quota") == "0 keys, size 0 B, quota none\n"
+    assert (await shell.json("kv quota 1KiB"))["quota"] == 1024
+    await KV(shell.group).put("a", bytes(1024))
+    assert "quota_reached" in await problems()
+    await KV(shell.group).delete("a")
+    assert "quota_reached" not in await problems()
+    assert await asyncio.to_thread(main, ["kv", "quota", "2GB"]) == 2
 
 
 async def test_locks_lists_each_holder_before_its_waiters_across_pages(shell: Shell) -> None:

@@ -1,0 +1,107 @@
+"""The store's side of a `Range`: one step of a read, of the current state or of an earlier one.
+
+Only the current item of each key is stored, and every event holds the item that it replaced. So the state
+at a revision is the current items and the replaced ones that were put no later. That keeps a put cheap, and
+the history's limits also bound the past. In return, each step scans all events since that revision.
+"""
+
+from __future__ import annotations
+
+from heapq import nsmallest
+from itertools import islice
+
+from msgspec.structs import replace
+
+from mosaik.machines.events import INTERNAL, MAX_PAGE_BYTES, MAX_SCANNED, Item
+from mosaik.machines.key_value.keys import bounds_of, sort_key
+from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
+from mosaik.machines.key_value.ranges import Page, Range, place_of, without_values
+from mosaik.machines.key_value.store import Store
+
+
+def pin(store: Store, request: Range) -> Range:
+    """Return a request that continues a read of what ``request`` sees now."""
+    if request.revision:
+        return replace(request, skip=request.skip or 0)
+    return replace(request, revision=store.history.revision, skip=len(store.history.pending))
+
+
+def count(store: Store, request: Range) -> int:
+    """Return the number of keys in a range."""
+    low, high = bounds_of(request.key, request.end)
+    total = store.items.count(low, high)
+    for event in store.history.after(request.revision) if request.revision else ():
+        if change := (event.value is None) - (event.previous is None):
+            place = key if (key := event.key).isascii() else sort_key(key)
+            if low <= place < high and key[0] != INTERNAL:
+                total += change
+    return total
+
+
+def _replaced(store: Store, revision: int, skip: int, low: str, high: str) -> list[Item]:
+    """Return the first items at a position that are not current ones from ``revision`` or before."""
+    events = store.history.after(revision)
+    skipped = {event.key: event.item for event in islice(events, skip)}
+    found = [item for item in skipped.values() if item and low <= place_of(item) < high]
+    while batch := list(islice(events, MAX_SCANNED)):
+        found += [
+            old
+            for event in batch
+            if low <= (key if (key := event.key).isascii() else sort_key(key)) < high
+            and (old := event.previous) is not None
+            and old.revision <= revision
+        ]
+        if len(found) > MAX_PAGE_ITEMS + 1:  # Later keys are not needed in this step.
+            found = nsmallest(MAX_PAGE_ITEMS + 1, found, key=place_of)
+            high = place_of(found[-1])
+    return found
+
+
+def _window(store: Store, request: Range, most: int) -> tuple[list[Item], str | None]:
+    """Return up to ``most`` first items of a range, and the key from which further ones may follow."""
+    low, high = bounds_of(request.key, request.end)
+    items = list(
+        islice(store.items.scan(low, high), (MAX_PAGE_ITEMS if request.revision else most) + 1)
+    )
+    following = None
+    if request.revision:
+        if len(items) > MAX_PAGE_ITEMS:  # They may all be too new, so the step ends here.
+            following = items.pop().key
+            high = sort_key(following)
+        items = [item for item in items if item.revision <= request.revision]
+        items += _replaced(store, request.revision, request.skip or 0, low, high)
+        items = nsmallest(most + 1, items, key=place_of)
+    needs_values, size = not request.keys_only or request.sort_by == "value", 0
+    for number, item in enumerate(items):
+        if number == most or size >= MAX_PAGE_BYTES:
+            return items[:number], item.key
+        size += len(item.key) + needs_values * len(item.value)
+    return items, following
+
+
+def read(store: Store, request: Range) -> Page:
+    """Return one step of a read; see `mosaik.machines.key_value.ranges`. Only the first one counts."""
+    if request.revision:
+        store.check_revision(request.revision)
+        store.check_revision(request.revision + bool(request.skip))
+    revision, limit, is_first = store.history.revision_so_far, request.limit, request.skip is None
+    total = count(store, request) if is_first else 0
+    if request.count_only:
+        return Page((), revision, count=total)
+    stops_early = request.is_in_key_order and limit > 0
+    most = min(limit, MAX_PAGE_ITEMS) if stops_early else MAX_PAGE_ITEMS
+    items, following = _window(store, request, most)
+    rest = None
+    if following is not None and not (stops_early and len(items) == limit):
+        left = limit - len(items) if stops_early else limit
+        rest = replace(pin(store, request), key=following, limit=left)
+    more = len(items) < total
+    if not request.is_in_key_order:
+        items = sorted(
+            filter(request.selects, items), key=request.order, reverse=request.descending
+        )
+        more, items = 0 < limit < len(items), items[: limit or None]
+    # To merge several steps by value, the caller needs the values.
+    if request.keys_only and (request.sort_by != "value" or (is_first and rest is None)):
+        items = without_values(items)
+    return Page(tuple(items), revision, more, total, rest)
