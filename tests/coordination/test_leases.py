@@ -14,6 +14,7 @@ from mosaik.coordination import lease as lease_module
 from mosaik.errors import LeaseLost
 from mosaik.groups.runtime.machine import host as host_module
 from mosaik.groups.runtime.machine.host import LeaderClock, MachineHost
+from mosaik.machines import ApplyContext
 from mosaik.machines.key_value import Delete, Get, Grant, Put, Renew, Transaction
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire
@@ -46,6 +47,7 @@ def renewal_races_with_expiry(cluster: Cluster) -> None:
     cluster.run_until(lambda: cluster.group(leader).log_position.index == last + 2)
     heal()
     assert cluster.finish(renewal)
+    cluster.run_for(0.1)  # Until the expiry behind it has been applied too.
     assert exists(cluster, leader, "a"), "violation: a renewed lease was revoked"
 
 
@@ -69,8 +71,9 @@ def paused_leader_resumes(cluster: Cluster) -> None:
     cluster.run_for(granted + 1.55 - cluster.now)
     cluster.loop(old).resume()
     cluster.run_for(0.05)
+    assert cluster.execute(new, Renew(lease))  # So that the old leader has time to reconnect.
     heal()
-    cluster.run_for(0.4)
+    cluster.run_for(1.3)
     assert exists(cluster, new, "a"), "violation: a renewed lease was revoked"
 
 
@@ -221,8 +224,8 @@ def leader_makes_no_checkpoints(patch: pytest.MonkeyPatch) -> None:
 
 
 def renewal_keeps_the_counted_time(patch: pytest.MonkeyPatch) -> None:
-    def renew(self: Any, id: int, at: Cursor) -> bool:
-        self._start(replace(self.records[id], renewed=int(at.index)))
+    def renew(self: Any, id: int, at: ApplyContext) -> bool:
+        self._start(replace(self.records[id], renewed=int(at.cursor.index)))
         return True
 
     patch.setattr(LeaseTable, "renew", renew)
