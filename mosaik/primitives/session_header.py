@@ -89,7 +89,8 @@ class SessionHeader(NamedTuple):
             return "changes the access record"
         if self.op is SessionOp.CLOSE:
             return f"closes session {self.session}"
-        return f"session {self.session}, number {self.sequence}"
+        sender = f" of {self.caller!r}" if self.caller else ""
+        return f"session {self.session}{sender}, number {self.sequence}"
 
 
 class SessionId(NamedTuple):

@@ -96,6 +96,10 @@ def in_session(node: Member, sequence: int, first_unanswered: int = 1) -> bytes:
     return wrap(SessionHeader(SessionOp.COMMAND, 42, epoch, first_unanswered, sequence), VISIT)
 
 
+async def settled(node: Member) -> int:
+    return await node.group._running.requests.catch_up()
+
+
 async def revoke(node: Member, name: str) -> None:
     async with operator_of(node) as operator:
         await operator.revoke(name)
@@ -125,7 +129,7 @@ async def test_command_sees_the_name_of_its_credential_and_not_the_node_name() -
 @pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
 async def test_reader_cannot_append_to_the_log(kind: Kind) -> None:
     async with member(Audit()) as node:
-        link, before = await raw_link(node, Audit(), READER), node.group.applied
+        link, before = await raw_link(node, Audit(), READER), await settled(node)
         for payload in (VISIT, in_session(node, 1), wrap(SessionHeader(SessionOp.CLOSE, 42))):
             assert is_denial(await ask(link, kind, payload))
         async with node.client(Audit(), key=READER) as client:
@@ -140,7 +144,7 @@ async def test_client_cannot_submit_an_internal_command_or_a_stamp(
 ) -> None:
     change = access_codec.encode(Access(frozenset(["other"])))
     async with member(Audit()) as node:
-        link, before = await raw_link(node, Audit(), key), node.group.applied
+        link, before = await raw_link(node, Audit(), key), await settled(node)
         for payload in (
             CODEC.encode(FireTimer("visit")),
             stamp("other") + VISIT,

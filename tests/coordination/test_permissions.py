@@ -124,7 +124,8 @@ async def test_credential_cannot_renew_end_or_use_the_lease_or_lock_of_another()
         node.client(KeyValue(), key=OPS) as other,
     ):
         link = await raw_link(node, KeyValue(), OTHER)
-        for nonce, owner in enumerate((web, node.group), 1):
+        owners: list[Any] = [web, node.group]
+        for nonce, owner in enumerate(owners, 1):
             name = f"lock {nonce}"
             claim = (await owner.execute(kv.Acquire(name, 1000, nonce=nonce))).result
             assert claim is not None
@@ -161,3 +162,10 @@ async def test_writer_cannot_expire_a_lease_advance_its_clock_or_set_the_quota()
         for command in (kv.Expire(1, 1, 1), kv.Checkpoint(1e9, 10**9, 1), kv.SetQuota(1)):
             with pytest.raises(PermissionDenied):
                 await client.execute(command)
+
+
+async def test_client_within_its_prefixes_closes_its_session_without_a_refusal() -> None:
+    async with member(KeyValue()) as node:
+        async with node.client(KeyValue(), key=LIMITED) as client:
+            await KV(client).put("a/1", b"")
+        assert not (await node.group.inspect()).activity.counters.denied_insufficient

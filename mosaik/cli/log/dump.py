@@ -101,6 +101,7 @@ def entry_fields(item: Entry[Any] | Finding | PrunedRange) -> dict[str, Any]:
                 **header._asdict(),
                 "op": header.op.name.lower(),
                 "key": header.key.hex(),
+                "change": header.change.hex(),
             }
         return {**fields, "payload": decode_payload(item.payload)}
     except ValueError:

@@ -64,12 +64,12 @@ def identify(
                 return Pass(key, prove(key, link, me, network, by_client=False))
         return None
     claims, signed = claims_codec.decode(hello.claims), transcript(link, me, network)
-    key = next((each for each in keys if each.fingerprint == claims.issuer), None)
-    if key is None or key.is_public:
+    issuer = next((each for each in keys if each.fingerprint == claims.issuer), None)
+    if issuer is None or issuer.is_public:
         return None
-    if not hmac.compare_digest(hello.proof, key.credential_for(hello.claims).proof(signed)):
+    if not hmac.compare_digest(hello.proof, issuer.credential_for(hello.claims).proof(signed)):
         return None
-    return Pass(key, key.member_key().sign(signed), claims.caller, claims.expires or inf)
+    return Pass(issuer, issuer.member_key().sign(signed), claims.caller, claims.expires or inf)
 
 
 def authorize(

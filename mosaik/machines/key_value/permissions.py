@@ -16,8 +16,9 @@ from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.ranges import Range
 from mosaik.primitives.access import Caller
 
-#: The requests that neither name nor return a key.
+#: The requests that neither name nor return a key. None stands for the closing of a session.
 _KEYLESS: Final = (
+    type(None),
     *(requests.Grant, requests.Renew, requests.Revoke, requests.Withdraw, requests.LeaseIsAlive),
     *(requests.GetClaim, requests.GetRevision, requests.GetUsage, requests.Transaction),
 )

@@ -42,6 +42,8 @@ def test_entry_fields_separate_session_from_command() -> None:
         "session": 7,
         "epoch": 5,
         "key": "",
+        "caller": "",
+        "change": "",
         "sequence": 3,
         "first_unanswered": 2,
     }

@@ -19,7 +19,7 @@ from mosaik.groups.runtime.machine.session_table import (
     Skipped,
 )
 from mosaik.groups.runtime.machine.versions.code import MachineCode
-from mosaik.machines import Machine, command
+from mosaik.machines import Counter, Machine, command
 from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind, seal
@@ -193,3 +193,12 @@ def test_header_round_trips_and_an_invalid_one_is_refused(key: bytes) -> None:
     for broken in (b"\xc1", wrap(header)[:-1], b"\xc1\x09" + wrap(header)[2:]):
         with pytest.raises(CodecError):
             unwrap(broken)
+
+
+def test_observer_gets_no_results_of_another_caller_with_its_session_id() -> None:
+    table, seen = SessionTable(Counter()), list[object]()
+    table.observers[7, ""] = lambda *results: seen.append(results)
+    header = SessionHeader(SessionOp.COMMAND, 7, 0, 1, 1, caller="web")
+    assert table.admit(header, 1, 0) is None
+    table.record(header, 1, 0, [5], {})
+    assert not seen
