@@ -273,10 +273,16 @@ CASES: list[tuple[Scenario, Bug]] = [
 ]
 
 
+def run_on_several_schedules(scenario: Scenario) -> None:
+    """A scenario that needs a race does not get it with every seed."""
+    for seed in (1, 2, 3):
+        with simulated(seed=seed) as cluster:
+            scenario(cluster)
+
+
 @pytest.mark.parametrize("scenario", [scenario for scenario, _ in CASES])
 def test_lease_rule_holds(scenario: Scenario) -> None:
-    with simulated() as cluster:
-        scenario(cluster)
+    run_on_several_schedules(scenario)
 
 
 @pytest.mark.slow
@@ -285,8 +291,8 @@ def test_planted_bug_violates_the_rule(
     scenario: Scenario, bug: Bug, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bug(monkeypatch)
-    with pytest.raises(AssertionError, match="violation"), simulated() as cluster:
-        scenario(cluster)
+    with pytest.raises(AssertionError, match="violation"):
+        run_on_several_schedules(scenario)
 
 
 def test_checkpoints_thin_out_for_long_ttls_and_stop_with_the_last_lease() -> None:

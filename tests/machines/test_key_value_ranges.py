@@ -196,11 +196,12 @@ def test_condition_holds_for_every_key_and_never_for_a_missing_value() -> None:
 
 def test_impossible_operation_rejects_the_whole_transaction() -> None:
     machine = KeyValue()
-    for operation, reason in [
+    cases: list[tuple[Put | Range, str]] = [
         (Put("b", b"", lease=7), "lease_not_found"),
         (Put("b", b"", keep_value=True), "key_not_found"),
         (Range("a", revision=2), "future_revision"),
-    ]:
+    ]
+    for operation, reason in cases:
         nested = Transaction(then=(operation,))
         assert refusal(machine, Transaction(then=(Put("a", b""), nested))) == reason
 
@@ -245,7 +246,8 @@ def test_large_revision_has_a_small_result_and_outlives_later_writes() -> None:
     machine = KeyValue(history_events=10)
     lease = apply(machine, Grant(5))
     for number in range(1500):
-        since = apply(machine, Put(f"k{number:04}", bytes(500), lease=lease))
+        apply(machine, Put(f"k{number:04}", bytes(500), lease=lease))
+    since = machine.usage.revision
     outcome = apply(machine, Transaction(then=(Range.prefix("k"),) * 128))
     assert sum(len(page.items) for page in outcome.results) * 500 < MAX_PAGE_BYTES
     apply(machine, Revoke(lease))
