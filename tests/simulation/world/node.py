@@ -341,6 +341,7 @@ class SimNode(MonitoredNode):
             acceptor: Any = groups._clients  # pyright: ignore[reportPrivateUsage]
             running, state = acceptor._groups, SimpleNamespace(online=SimpleNamespace(value=True))
             first = SimpleNamespace(config=_FIRST_GROUP, has_ended=False, state=state)
+            first.activity = SimpleNamespace(counters=SimpleNamespace(denied_foreign=0))
             acceptor._groups = lambda: [first, *running()]
             await asyncio.sleep(gap)  # virtual time
 
