@@ -60,29 +60,33 @@ class ClientSession:
 
     def __init__(self, epoch: int) -> None:
         self._id = SessionId.generate(epoch, is_member=False)
-        self._first_unanswered = 1
+        self._first_unanswered = self._next_sequence = 1
+        #: The header of a command without a key, up to its sequence number.
+        self._prefix = self._id.prefix(1)
         #: The id of the call with each sequence number, from `_first_unanswered` on.
         self._calls: deque[int] = deque()
 
     def close(self) -> bytes:
         """Return the payload of the entry that lets the replicas discard all results."""
-        return wrap(
-            SessionHeader(SessionOp.CLOSE, *self._id, self._first_unanswered + len(self._calls))
-        )
+        return wrap(SessionHeader(SessionOp.CLOSE, *self._id, self._next_sequence))
 
     def acknowledge(self, unfinished: Container[int]) -> None:
         """Let the replicas discard the results below the first command whose id is in ``unfinished``."""
-        calls, before = self._calls, len(self._calls)
+        calls = self._calls
         while calls and calls[0] not in unfinished:
             calls.popleft()
-        self._first_unanswered += before - len(calls)
+        self._first_unanswered = self._next_sequence - len(calls)
+        self._prefix = self._id.prefix(self._first_unanswered)
 
     def wrap(self, call: Call) -> bytes:
         """Return a command's payload with its header. The first attempt takes the next sequence number."""
         if call.session is not self:
-            call.session, call.sequence = self, self._first_unanswered + len(self._calls)
+            call.session, call.sequence = self, self._next_sequence
+            self._next_sequence += 1
             self._calls.append(call.id)
-        return self._id.header(self._first_unanswered, call.sequence, call.key) + call.payload
+        if call.key:
+            return self._id.header(self._first_unanswered, call.sequence, call.key) + call.payload
+        return self._prefix + call.sequence.to_bytes(8) + call.payload
 
 
 class Deadlines:

@@ -36,6 +36,7 @@ from contextlib import suppress
 from copy import copy
 from functools import partial
 from itertools import chain, count, islice
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
@@ -72,7 +73,7 @@ from mosaik.groups.clients.wire import (
 )
 from mosaik.groups.results import Pending, QueryResultAt, Watch, result_unavailable
 from mosaik.machines.events import INTERNAL
-from mosaik.primitives.position import Applied, Index
+from mosaik.primitives.position import Applied, Index, applied_from
 
 #: Limits on a client's unfinished calls. Further calls are refused.
 MAX_CALLS: Final = 256 * 1024
@@ -87,6 +88,9 @@ _COMMAND: Final = Kind.COMMAND
 _EVENTS: Final = Kind.EVENTS
 _URGENT: Final = Kind.URGENT
 _RESULT: Final = Outcome.RESULT
+_RESULTS: Final = Outcome.RESULTS
+
+_payload: Final = attrgetter("payload")
 
 
 class Dispatcher:
@@ -356,6 +360,10 @@ class Dispatcher:
         sent, calls, seen = self._sent, self._calls, 0
         try:
             for reply in replies.items:
+                if reply.outcome is _RESULTS:
+                    seen = max(seen, reply.index + len(reply.others))
+                    self._on_results(reply)
+                    continue
                 request = sent.pop(reply.id, None)
                 if request is None:
                     raise ProtocolViolation(f"a reply to the unknown request {reply.id}")
@@ -378,6 +386,25 @@ class Dispatcher:
         if self._commands or self._reads or self._urgent:
             self._flush_soon()
         self._notify()
+
+    def _on_results(self, reply: Reply) -> None:
+        """Finish commands that were applied together. This is the usual case, so it has one loop."""
+        ids, self._reason = (reply.id, *reply.others), ""
+        calls = list(map(self._calls.get, ids))
+        version = self.connection.welcome.version if self.connection else 1
+        results = self._outcomes.decode_small(
+            reply.data, (it and it.value for it in calls), version
+        )
+        if len(results) != len(ids) or len(self._sent.keys() & ids) != len(ids):
+            raise ProtocolViolation(f"results that do not match the requests from {reply.id} on")
+        self._sent_bytes -= sum(map(len, map(_payload, map(self._sent.pop, ids))))
+        for call, applied, result in zip(calls, applied_from(reply.index), results, strict=False):
+            if call is not None:
+                del self._calls[call.id]
+                self._call_bytes -= len(call.payload)
+                if not call.pending.done():
+                    applied.result = result
+                    call.pending.set_result(applied)
 
     def _on_result(self, call: Call, reply: Reply) -> None:
         self._reason, kind = "", call.kind

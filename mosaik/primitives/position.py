@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
+from itertools import count, repeat
 from typing import Annotated, Any, Final, Generic, NamedTuple, Self, TypeVar
 
 import msgspec
@@ -141,3 +142,9 @@ class IndexRange(_Ends):
 
     def __str__(self) -> str:
         return f"[{self.start}..{self.end}]"
+
+
+def applied_from(first: int) -> Iterator[Applied[Any]]:
+    """Return consecutive indices whose ``result`` is yet to be set, at half the cost of the constructor."""
+    new: Callable[..., Applied[Any]] = int.__new__
+    return map(new, repeat(Applied), count(first))

@@ -109,6 +109,10 @@ class SessionId(NamedTuple):
         op = _KEYED if key else _COMMAND
         return _HEAD.pack(SESSION_MARK, op, *self, first_unanswered, sequence) + key
 
+    def prefix(self, first_unanswered: int) -> bytes:
+        """Return the header of a command without a key, except for its sequence number."""
+        return self.header(first_unanswered, 0)[:-8]
+
     def wrap(self, first_unanswered: int, sequence: int, commands: Sequence[bytes]) -> list[bytes]:
         """Return the payloads of commands without keys, numbered from ``sequence`` on."""
         payloads: list[bytes] = []
@@ -141,9 +145,9 @@ def stamp_of(payload: bytes) -> bytes:
     return payload[: 3 + payload[2]] if payload[:2] == _STAMP and len(payload) > 2 else b""
 
 
-def is_reserved(payload: bytes) -> bool:
-    """Return True if only a member may build this payload, such as one with a stamp."""
-    return has_session(payload) and payload[:2] not in _FROM_CLIENTS
+def has_reserved(payloads: Sequence[bytes]) -> bool:
+    """Return True if only a member may build one of these payloads, such as one with a stamp."""
+    return any(map(has_session, {*map(_operation, payloads)} - _FROM_CLIENTS))
 
 
 def caller_of(payload: bytes) -> str:

@@ -154,6 +154,21 @@ async def test_client_cannot_submit_an_internal_command_or_a_stamp(
         assert node.group.applied == before
 
 
+@pytest.mark.parametrize(("key", "caller"), [(WEB, "web"), (KEY, None)], ids=["write", "key"])
+async def test_each_command_of_a_frame_is_authorized_and_stamped(
+    key: Credential | GroupKey, caller: str | None
+) -> None:
+    async with member(Audit()) as node:
+        link = await raw_link(node, Audit(), key)
+        payloads = VISIT, stamp("other") + VISIT, VISIT, VISIT
+        link.send(frame(*(Request(n, Kind.COMMAND, each) for n, each in enumerate(payloads))))
+        replies: dict[int, Reply] = {}
+        while len(replies) < len(payloads):
+            replies |= {id_: it for it in await receive(link) for id_ in (it.id, *it.others)}
+        assert [n for n, reply in replies.items() if is_denial(reply)] == [1]
+        assert await node.group.query(Audit.visitors()) == [caller] * 3
+
+
 @pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
 async def test_command_without_a_session_has_its_caller(kind: Kind) -> None:
     async with member(Audit()) as node:

@@ -14,7 +14,7 @@ from mosaik.client import connection as client_connection
 from mosaik.client.connection import connect
 from mosaik.config import ClientsSection, Config
 from mosaik.coordination import KV
-from mosaik.errors import ConfigError, DialError, LinkClosed, Offline
+from mosaik.errors import CodecError, ConfigError, DialError, LinkClosed, Offline
 from mosaik.groups.clients import connection, lanes
 from mosaik.groups.clients.wire import (
     PROTOCOL,
@@ -28,7 +28,9 @@ from mosaik.groups.clients.wire import (
 )
 from mosaik.machines import Counter, KeyValue, Map, StateMachine
 from mosaik.machines.events import EventRequest
+from mosaik.machines.key_value import Put, Transaction
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.depth import MAX_NESTING
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 from mosaik.transport import CloseReason, Link, tls
@@ -249,3 +251,19 @@ async def test_transport_limits_per_peer_do_not_apply_to_clients_of_one_host() -
                     for _ in range(max(tls.MAX_LINKS_PER_PEER, tls.MAX_HALF_OPEN) + 1)
                 ]
             )
+
+
+async def test_deep_command_among_flat_ones_never_enters_the_log() -> None:
+    deep = Transaction()
+    for _ in range(MAX_NESTING // 2 + 1):
+        deep = Transaction(then=(deep,))
+    payloads = Codec[object](KeyValue().command_type).encode_all([Put("k", b"v"), deep])
+    async with member(KeyValue()) as node:
+        with pytest.raises(CodecError, match="levels deep"):
+            await node.group.execute(deep)
+        link = await raw_link(node, KeyValue())
+        link.send(frame(*(Request(n, Kind.COMMAND, each) for n, each in enumerate(payloads))))
+        outcomes: dict[int, Outcome] = {}
+        while len(outcomes) < 2:
+            outcomes |= {it.id: it.outcome for it in await receive(link)}
+        assert outcomes == {0: Outcome.RESULT, 1: Outcome.ERROR}

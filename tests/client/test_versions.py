@@ -89,8 +89,9 @@ def test_result_class_may_differ_in_fields_with_defaults() -> None:
     assert old.decode_result(new.encode_result(Receipt(3, "gift"))) == older(3)
 
 
-def test_small_results_have_their_usual_encoding_or_none() -> None:
+def test_small_results_keep_their_types_when_encoded_together() -> None:
     codec, small = OutcomeCodec(Counter()), [None, True, -(2**63), 2**64 - 1, 0.5]
-    assert codec.encode_small(small) == [codec.encode_result(each) for each in small]
+    decoded = codec.decode_small(codec.encode_small(small) or b"", (), 1)
+    assert list(map(repr, decoded)) == list(map(repr, small))
     assert codec.encode_small([1, 2**64]) is None
     assert codec.encode_small([1, (2,)]) is None

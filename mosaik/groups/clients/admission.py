@@ -15,6 +15,7 @@ from __future__ import annotations
 import hmac
 import logging
 import time
+from collections.abc import Iterable
 from math import inf
 from typing import Final, NamedTuple
 
@@ -70,6 +71,11 @@ def identify(
     if not hmac.compare_digest(hello.proof, issuer.credential_for(hello.claims).proof(signed)):
         return None
     return Pass(issuer, issuer.member_key().sign(signed), claims.caller, claims.expires or inf)
+
+
+def has_internal(commands: Iterable[object]) -> bool:
+    """Return True if `authorize` refuses one of these commands even to a client with the group key."""
+    return any(issubclass(cls, InternalCommand) for cls in {*map(type, commands)})
 
 
 def authorize(

@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-Receiving a frame queues *steps*: short functions that check a command, run a query or encode a result.
+Receiving a frame queues *steps*: short functions that check commands, run a query or encode results.
 The service runs the steps of all its clients in turn, in time slices, so that no client can delay
 heartbeats or starve the others. Steps run in order. The commands that one slice has checked are
 proposed together and in that order, and its replies are sent in one frame.
@@ -45,7 +45,7 @@ from mosaik.errors import (
     VersionNotInForce,
 )
 from mosaik.groups.bonds.admission import NO_TICKET
-from mosaik.groups.clients.admission import Pass, authorize, report_denial
+from mosaik.groups.clients.admission import Pass, authorize, has_internal, report_denial
 from mosaik.groups.clients.lanes import Lanes
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import (
@@ -78,7 +78,7 @@ from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.peer import PeerEntry
-from mosaik.primitives.session_header import is_reserved, stamp
+from mosaik.primitives.session_header import has_reserved, stamp
 from mosaik.transport.contract import CloseReason, Link
 
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
@@ -87,6 +87,8 @@ _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 _MAX_BACKLOG: Final = 1024 * 1024
 #: Seconds between checks whether the client has read them.
 _BACKLOG_POLL: Final = 0.005
+#: The most commands that one step checks.
+_MAX_CHECKED: Final = 128
 #: The most frames without a request between two calls of `ClientConnection.supervise`.
 _MAX_EMPTY_FRAMES: Final = 1000
 # Python 3.11 is slow to look up the member of an enum.
@@ -94,6 +96,7 @@ _CANCEL: Final = Kind.CANCEL
 _LOCK_WAIT: Final = Kind.LOCK_WAIT
 _URGENT: Final = Kind.URGENT
 _RESULT: Final = Outcome.RESULT
+_RESULTS: Final = Outcome.RESULTS
 _PONG: Final = replies_codec.encode(Replies(b"", []))
 
 _id, _kind, _payload, _version = map(attrgetter, ("id", "kind", "payload", "version"))
@@ -177,7 +180,8 @@ class ClientConnection:
                 self._queue(self._refuse_version, [it for it in items if it.version > version])
                 items = [it for it in items if it.version <= version]
             if kind is Kind.COMMAND:
-                self._queue(self._check, items)
+                starts = range(0, len(items), _MAX_CHECKED)
+                self._queue(self._check, [items[at : at + _MAX_CHECKED] for at in starts])
             elif kind is Kind.EVENTS or kind is _LOCK_WAIT:
                 self._polls.update(dict.fromkeys(map(_id, items)))
                 self._queue(self._start_poll, items)
@@ -249,21 +253,44 @@ class ClientConnection:
 
     # -- commands -----------------------------------------------------------------------------------
 
-    def _check(self, request: Request) -> None:
+    def _check(self, requests: list[Request]) -> None:
         try:
-            self._validate(request)
-        except (CodecError, PermissionDenied) as error:
-            self._fail(request.id, error)
-        else:
-            self._checked.append(request)
+            permitted, denied = self._validate(requests)
+        except CodecError as error:
+            if len(requests) == 1:
+                self._fail(requests[0].id, error)
+            else:  # The next steps find the culprit.
+                self._steps.extendleft((self._check, ([each],)) for each in reversed(requests))
+            return
+        self._checked += permitted
+        for id_, denial in denied.items():
+            self._fail(id_, denial)
 
-    def _validate(self, request: Request) -> None:
-        """Check that a command is valid and permitted, and stamp it. Every command passes here."""
-        command = self._requests.codec.check(request.payload)
-        if is_reserved(request.payload):
-            command = InternalCommand()
-        authorize(self._group.running, self._caller, command, is_command=True)
-        request.payload = self._stamp + request.payload
+    def _validate(
+        self, requests: list[Request]
+    ) -> tuple[list[Request], dict[int, PermissionDenied]]:
+        """Return the permitted commands with their stamps, and the refusals of the others by id.
+
+        Every command passes here. If one is invalid, raise `CodecError` and change nothing.
+        """
+        payloads = list(map(_payload, requests))
+        commands = self._requests.codec.check_all(payloads)
+        if has_reserved(payloads):
+            pairs = zip(commands, payloads, strict=True)
+            commands = [InternalCommand() if has_reserved([it]) else each for each, it in pairs]
+        if self._caller is None and not has_internal(commands):
+            return requests, {}
+        permitted: list[Request] = []
+        denied: dict[int, PermissionDenied] = {}
+        for request, command in zip(requests, commands, strict=True):
+            try:
+                authorize(self._group.running, self._caller, command, is_command=True)
+            except PermissionDenied as error:
+                denied[request.id] = error
+            else:
+                request.payload = self._stamp + request.payload
+                permitted.append(request)
+        return permitted, denied
 
     def _propose_checked(self) -> None:
         requests, self._checked = self._checked, []
@@ -289,12 +316,15 @@ class ClientConnection:
         self._group.schedule(self)
 
     def _finish_commands(self, ids: list[int], results: Sequence[Any], first: int) -> None:
-        """Reply to all commands in this step if their results are small, and otherwise one by one."""
-        if (encoded := self._group.outcomes.encode_small(results)) is None:
+        """Answer all commands with one reply if their results are small, and otherwise one by one."""
+        if len(ids) == 1:
+            self._finish_command(ids[0], results[0], first)
+        elif (encoded := OutcomeCodec.encode_small(results)) is None:
             self._queue(self._finish_command, ids, results, count(first))
-            return
-        self._unanswered_bytes -= sum(map(self._unanswered.pop, ids))
-        self._replies += map(Reply, ids, repeat(_RESULT), encoded, count(first))
+        else:
+            self._unanswered_bytes -= sum(map(self._unanswered.pop, ids))
+            self._replies.append(Reply(ids[0], _RESULTS, encoded, first, tuple(ids[1:])))
+            self._reply_bytes += len(encoded)
 
     def _finish_command(self, id_: int, result: Any, index: int) -> None:
         if isinstance(result, CachedResult):
@@ -324,19 +354,14 @@ class ClientConnection:
             raise ProtocolViolation("the client sent too many or too large urgent commands")
         if not self._is_authorized():
             return
-        permitted: list[Request] = []
-        denied: list[Reply] = []
-        for request in requests:
-            try:
-                self._validate(request)
-                permitted.append(request)
-            except PermissionDenied as error:
-                denied.append(Reply(request.id, Outcome.ERROR, OutcomeCodec.encode_error(error)))
+        permitted, denied = self._validate(requests)
         if denied:
             if self.link.backlog >= _MAX_BACKLOG:
                 raise ProtocolViolation("the client does not read the refusals of its commands")
-            self._unanswered_urgent -= len(denied)
-            self._lanes.send_urgent(self._encode(denied))
+            self._unanswered_urgent -= len(requests) - len(permitted)
+            errors = map(OutcomeCodec.encode_error, denied.values())
+            replies = list(map(Reply, denied, repeat(Outcome.ERROR), errors))
+            self._lanes.send_urgent(self._encode(replies))
         report = partial(self._finish_urgent, list(map(_id, permitted)))
         self._requests.submit_each(list(map(_payload, permitted)), report, is_urgent=True)
 
@@ -351,8 +376,8 @@ class ClientConnection:
         self._lanes.send_urgent(self._encode(replies))
 
     def _urgent_reply(self, id_: int, result: Any, index: int) -> Reply:
-        if (encoded := self._group.outcomes.encode_small([result])) is not None:
-            return Reply(id_, _RESULT, encoded[0], index)
+        if (encoded := OutcomeCodec.encode_small([result])) is not None:
+            return Reply(id_, _RESULTS, encoded, index)
         if self._report_if_denied(result):
             return Reply(id_, Outcome.ERROR, OutcomeCodec.encode_error(result), index)
         return Reply(id_, Outcome.NO_RESULT, b"", index)

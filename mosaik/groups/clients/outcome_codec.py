@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, Final
-
-import msgspec
 
 from mosaik import errors
 from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError
@@ -20,6 +18,7 @@ _MAX_MESSAGE: Final = 4096
 _SMALL: Final = frozenset((type(None), bool, int, float))
 
 _error_codec: Final[Codec[tuple[str, str]]] = Codec(tuple[str, str])
+_small_codec: Final[Codec[Sequence[Any]]] = Codec(list[bool | int | float | None])
 
 
 class OutcomeCodec:
@@ -46,23 +45,29 @@ class OutcomeCodec:
             )
         return data
 
-    def encode_small(self, results: Sequence[Any]) -> list[bytes] | None:
-        """Encode results quickly if all are None, booleans or 64-bit numbers. Otherwise return None."""
-        if not _SMALL.issuperset(map(type, results)):
-            return None
+    @staticmethod
+    def encode_small(results: Sequence[Any]) -> bytes | None:
+        """Encode results together if all are None, booleans or 64-bit numbers. Otherwise return None."""
         try:
-            return list(map(msgspec.msgpack.encode, results))
-        except OverflowError:
+            return _small_codec.encode(results) if _SMALL.issuperset(map(type, results)) else None
+        except CodecError:
             return None
+
+    def decode_small(self, data: bytes, requests: Iterable[Any], version: int) -> Sequence[Any]:
+        """Do `decode_result` for the results of `encode_small`."""
+        results = _small_codec.decode(data)
+        return list(map(self._mark, results, requests)) if version > self._version else results
 
     def decode_result(self, data: bytes, request: Any = None, version: int = 1) -> Any:
         """Decode a request's result from a member that implements ``version``, or raise `CodecError`."""
         result = self._results.decode(data)
-        if isinstance(result, UnavailableResult):
+        if type(result) is UnavailableResult:
             raise CodecError("the client cannot decode the result; give it the members' classes")
-        if version > self._version:
-            with suppress(RecursionError):  # A result that is nested so deeply stays as it is.
-                return mark_literals(result, self._result_type(request), {})
+        return self._mark(result, request) if version > self._version else result
+
+    def _mark(self, result: Any, request: Any) -> Any:
+        with suppress(RecursionError):  # A result that is nested so deeply stays as it is.
+            return mark_literals(result, self._result_type(request), {})
         return result
 
     @staticmethod

@@ -33,8 +33,7 @@ from mosaik.primitives.position import MAX_COUNT
 from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
 
 PROTOCOL: Final = "mosaik/clients/1"
-#: A frame ends with the request or reply that takes it to this many bytes, or this many items. Small
-#: results of commands that were applied together stay together, so a `Replies` may have more.
+#: A frame ends with the request or reply that takes it to this many bytes, or this many items.
 BATCH_BYTES: Final = 256 * 1024
 MAX_BATCH: Final = 512
 #: The most locks that one client may wait for at once.
@@ -234,15 +233,23 @@ class Outcome(IntEnum):
     NO_SESSION = 4
     #: The command was applied, but its result was not kept.
     NO_RESULT = 5
+    #: The data is an array with the small results of commands that have consecutive indices.
+    RESULTS = 6
 
 
 class Reply(msgspec.Struct, array_like=True, gc=False):
-    """The answer to a request. ``index`` is that of the command, or of the state that the query read."""
+    """The answer to a request.
+
+    Attributes:
+        index: That of the command, or of the state that the query read.
+        others: With ``RESULTS``, the ids of the commands after the first.
+    """
 
     id: _Count
     outcome: Outcome
     data: bytes = b""
     index: _Count = 0
+    others: tuple[int, ...] = ()
 
 
 class Replies(msgspec.Struct, array_like=True):

@@ -122,6 +122,12 @@ def has_bounded_depth(of: Any) -> bool:
     return _is_bounded(type_info(of), ())
 
 
+def bounded_structs(of: Any) -> frozenset[type]:
+    """Return the structs in a union for which `has_bounded_depth` holds."""
+    structs = (each for each in members_of(type_info(of)) if isinstance(each, inspect.StructType))
+    return frozenset(class_of(each) for each in structs if _is_bounded(each, ()))
+
+
 def _is_bounded(part: inspect.Type, ancestors: tuple[int, ...]) -> bool:
     if isinstance(part, _UNTYPED) or id(part) in ancestors:
         return False

@@ -13,7 +13,7 @@ from mosaik.machines.machine import Machine
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
-from mosaik.primitives.encoding.type_info import has_bounded_depth
+from mosaik.primitives.encoding.type_info import bounded_structs, has_bounded_depth
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
 from mosaik.primitives.session_header import (
     FINGERPRINT_SIZE,
@@ -42,6 +42,8 @@ class CommandCodec:
         self._codec = codec
         #: True if the command type itself bounds the nesting depth.
         self._is_bounded = has_bounded_depth(machine.command_type)
+        #: The classes of commands that bound it, even if others do not.
+        self._bounded = bounded_structs(machine.command_type)
 
     def encode(self, commands: Sequence[Any]) -> list[bytes]:
         """Encode commands without checking that they can be decoded; see `validate`."""
@@ -54,7 +56,7 @@ class CommandCodec:
         """Do `encode` and `validate` for one command, at a lower cost. It raises their errors."""
         try:
             payload = self._codec.encode_checked(command)
-            if self._is_bounded or len(payload) <= MAX_NESTING or not is_too_deep(payload):
+            if type(command) in self._bounded or not self._is_too_deep(payload):
                 return payload
         except CodecError:
             pass  # The calls below describe the error.
@@ -90,7 +92,7 @@ class CommandCodec:
         except CodecError:
             for command, payload in zip(commands, payloads, strict=True):  # Raises for the culprit.
                 self._validate_one(command, payload)
-        if max(map(len, payloads)) > MAX_NESTING:
+        if not (self._is_bounded or self._bounded.issuperset(map(type, commands))):
             for command, payload in zip(commands, payloads, strict=True):
                 if self._is_too_deep(payload):
                     raise self._invalid_command(command, _TOO_DEEP)
@@ -110,17 +112,19 @@ class CommandCodec:
             reason = describe_misuse(command, Command) or reason
         return CodecError(f"{preview(command)} is not a command of {self._machine}: {reason}")
 
-    def check_all(self, payloads: Sequence[bytes]) -> None:
+    def check_all(self, payloads: Sequence[bytes]) -> list[Any]:
         """Do `check` for each payload, at a lower cost. It raises the first error."""
         try:
             commands = commands_of(payloads)
-            self._codec.decode_all(commands)
-            if self._is_bounded or not any(map(is_too_deep, commands)):
-                return
+            decoded = self._codec.decode_all(commands)
+            is_bounded = self._is_bounded or self._bounded.issuperset(map(type, decoded))
+            if len(decoded) == len(payloads) and (
+                is_bounded or not any(map(is_too_deep, commands))
+            ):
+                return decoded
         except CodecError:
-            pass  # The loop below describes the error.
-        for payload in payloads:
-            self.check(payload)
+            pass  # The calls below describe the error.
+        return list(map(self.check, payloads))
 
     def check(self, payload: bytes) -> Any:
         """Return the command in a forwarded payload, or None for a valid session entry; else `CodecError`."""

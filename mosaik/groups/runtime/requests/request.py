@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
-from itertools import accumulate, repeat
+from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
 from mosaik.errors import (
@@ -31,7 +31,7 @@ from mosaik.errors import (
 from mosaik.groups.results import Pending, resolve_batch
 from mosaik.groups.runtime.activity import Counters
 from mosaik.machines.values.shapes import ATOMS
-from mosaik.primitives.position import Applied, Index, IndexRange
+from mosaik.primitives.position import Index, IndexRange, applied_from
 
 #: The most commands in a batch. A leader can append this many in one turn without stalling its loop.
 MAX_BATCH_COMMANDS: Final = 512
@@ -220,10 +220,7 @@ def resolve_each(request: Request, outcomes: Outcomes) -> None:
             if not pending.done():
                 pending.set_exception(error([command]))
         return
-    # The constructor of `Applied` is Python code, and would take twice as long.
-    new: Callable[..., Applied[Any]] = int.__new__
-    indices = map(new, repeat(Applied), range(first, first + len(results)))
-    for pending, applied, result in zip(futures, indices, results, strict=True):
+    for pending, applied, result in zip(futures, applied_from(first), results, strict=False):
         if pending.done():
             continue
         if type(result) not in ATOMS and isinstance(result, _REFUSALS):
