@@ -10,13 +10,15 @@ from mosaik.coordination.ranges import finish_outcome, finish_page
 from mosaik.etcd.call import Call
 from mosaik.etcd.encoding import Fields, Nested, Steps
 from mosaik.etcd.messages import Message
-from mosaik.etcd.status import invalid, too_large
+from mosaik.etcd.status import invalid, rejection, too_large
 from mosaik.etcd.store import Store
 from mosaik.machines.key_value import (
     Compact,
     Compare,
     Delete,
+    GetLease,
     Item,
+    KeyValueRejected,
     Outcome,
     Page,
     Put,
@@ -61,9 +63,17 @@ async def serve_range(store: Store, call: Call, request: Message) -> Fields:
 
 async def serve_put(store: Store, call: Call, request: Message) -> Fields:
     """Serve Put."""
-    if request.prev_kv:
-        return await _execute_one(store, call, _put(request))
-    return {"header": store.header((await store.execute(call, _put(request))).result)}
+    put = _put(request)
+    try:
+        if put.with_previous:
+            return await _execute_one(store, call, put)
+        return {"header": store.header((await store.execute(call, put)).result)}
+    except KeyValueRejected as error:
+        # Outside a transaction, etcd reports a missing lease before a missing key.
+        is_in_doubt = error.reason == "key_not_found" and put.lease
+        if is_in_doubt and await store.read_local(GetLease(put.lease)) is None:
+            raise rejection("lease_not_found") from None
+        raise
 
 
 async def serve_delete(store: Store, call: Call, request: Message) -> Fields:

@@ -15,9 +15,12 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Callable
 from os.path import commonprefix
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from mosaik.errors import Compacted, FrameTooLarge, PermissionDenied
 from mosaik.etcd.call import Call
@@ -26,7 +29,7 @@ from mosaik.etcd.kv import in_steps, item_fields
 from mosaik.etcd.messages import Message
 from mosaik.etcd.status import status_of
 from mosaik.etcd.store import Store
-from mosaik.machines.events import Event, EventPage
+from mosaik.machines.events import Event, EventPage, Item
 from mosaik.machines.key_value import GetUsage, Range
 from mosaik.machines.key_value.keys import key_from_bytes, key_to_bytes
 
@@ -155,6 +158,8 @@ class WatchStream:
         self._call = call
         self._watches: dict[int, _Watch] = {}
         self._behind: dict[_Watch, None] = {}
+        #: The latest watches that a compaction has ended. As in etcd, a client may still cancel them.
+        self._compacted: deque[int] = deque(maxlen=100)
         self._next_id = 0
         self._is_progress_requested = self._is_notify_due = False
         self._timer = asyncio.get_running_loop().call_later(PROGRESS_INTERVAL, self._on_timer)
@@ -196,6 +201,9 @@ class WatchStream:
             case "cancel_request" if watch := self._watches.get(request.cancel_request.watch_id):
                 self._remove(watch)
                 await self._reply(watch.id, canceled=True)
+            case "cancel_request" if request.cancel_request.watch_id in self._compacted:
+                self._compacted.remove(request.cancel_request.watch_id)
+                await self._reply(request.cancel_request.watch_id, canceled=True)
             case "progress_request":
                 self._is_progress_requested = True
             case _:
@@ -245,6 +253,7 @@ class WatchStream:
             events, position = await self._read(watch)
         except Compacted:
             self._remove(watch)
+            self._compacted.append(watch.id)
             oldest = (await self._store.read_local(GetUsage())).oldest
             await self._reply(watch.id, 0, canceled=True, compact_revision=oldest)
             return
@@ -263,13 +272,13 @@ class WatchStream:
     async def _read(self, watch: _Watch) -> tuple[list[Event[Any]], int]:
         """Return the watch's events from one or more whole revisions, and the last of those."""
         store, events = self._store, list[Event[Any]]()
-        page = EventPage((), watch.position)
+        page, seen = EventPage((), watch.position), dict[tuple[int, str], Item | None]()
         while True:
             while not store.is_readable:
                 await store.read_local(GetUsage())  # This waits for the restore.
             if page.revision < store.revision:
                 page = store.events(watch.prefix, page.revision, page.skip, details=True)
-                events += filter(watch.wants, page.events)
+                events += filter(watch.wants, (_since_revision(e, seen) for e in page.events))
             if not page.skip:
                 return events, page.revision
             if page.revision > watch.position:  # The next read begins with the incomplete revision.
@@ -293,6 +302,13 @@ class WatchStream:
                     await self._reply(watch.id, hub.revision)
                     await self._call.budget.pause()
                 watch.has_been_quiet = True
+
+
+def _since_revision(event: Event[Any], seen: dict[tuple[int, str], Item | None]) -> Event[Any]:
+    """Give a deletion the item from before its revision, as etcd does, even if that revision put the key."""
+    previous = seen.setdefault((event.revision, event.key), event.previous)
+    is_stale = event.value is None and previous is not event.previous
+    return replace(event, previous=previous) if is_stale else event
 
 
 def _fragments(watch: _Watch, events: list[Event[Any]]) -> list[list[Event[Any]]]:
