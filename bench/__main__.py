@@ -25,7 +25,7 @@ from bench.clients import crowd, failover, locks, startup
 from bench.groups import flood
 from bench.groups.compare import Comparison, Failure, compare
 from bench.groups.on_etcd import Etcd
-from bench.groups.on_mosaik import Mosaik
+from bench.groups.on_mosaik import Mosaik, MosaikFront
 from bench.groups.on_pysyncobj import PySyncObj
 from bench.groups.system import System, Workload
 from bench.groups.tables import tables
@@ -115,7 +115,16 @@ def _delay(options: argparse.Namespace) -> Report:
     systems = [Mosaik(options.stores[-1]), *(RIVALS[name]() for name in options.rivals[:2])]
     workloads = [WORKLOADS[name] for name in ("put-1", "put-256", "get-1")]
     comparison = run_async(
-        compare(systems, workloads, runs=1, seconds=options.seconds, delay=DELAY)
+        compare(systems, workloads, runs=1, seconds=options.seconds, delay=DELAY, kill=False)
+    )
+    return Report(tables(comparison), comparison)
+
+
+def _etcd_protocol(options: argparse.Namespace) -> Report:
+    systems: list[System] = [MosaikFront(options.stores[-1]), Etcd()]
+    workloads = [WORKLOADS[name] for name in ("put-256", "get-256")]
+    comparison = run_async(
+        compare(systems, workloads, runs=min(options.runs, 3), seconds=options.seconds, kill=False)
     )
     return Report(tables(comparison), comparison)
 
@@ -199,6 +208,7 @@ PARTS = {
     "storage": _storage,
     "groups": _groups,
     "delay": _delay,
+    "etcd-protocol": _etcd_protocol,
     "baseline": _baseline,
     "machines": _machines,
     "snapshots": _snapshots,

@@ -83,6 +83,7 @@ async def compare(
     runs: int,
     seconds: float,
     delay: float = 0.0,
+    kill: bool = True,
 ) -> Comparison:
     """Start each system in turn, run the workloads in order and kill its leader, ``runs`` times.
 
@@ -93,7 +94,8 @@ async def compare(
         workloads: The workloads. Gets must follow puts that have written all keys.
         runs: The number of runs.
         seconds: The duration of each measurement.
-        delay: The one-way delay of every connection, in seconds. With one, no leader is killed.
+        delay: The one-way delay of every connection, in seconds.
+        kill: Whether each run ends with a failover.
     """
     measured: defaultdict[tuple[Workload, str], list[Measurement]] = defaultdict(list)
     comparison = Comparison([], {}, {})
@@ -109,7 +111,7 @@ async def compare(
 
     for number, system in ((n, each) for n in range(1, runs + 1) for each in systems):
         offered = [each for each in workloads if system.runs_all or each.is_small_put]
-        steps: list[Workload | None] = [*offered] if delay else [*offered, None]
+        steps: list[Workload | None] = [*offered, None] if kill else [*offered]
         while steps and system.name not in comparison.not_run:
             try:
                 async with running(system, delay):

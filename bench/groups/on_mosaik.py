@@ -11,6 +11,7 @@ from time import perf_counter
 from typing import Any, Final
 
 import mosaik
+from bench.groups import on_etcd
 from bench.groups.system import Done, Route, Send, Target, Workload
 from bench.load import KEYS, key_names
 from mosaik import Client, EncryptionKey, GroupKey
@@ -18,7 +19,7 @@ from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
 from mosaik.testing import Cluster, ClusterNode, free_ports
 
-__all__ = ["NETWORK", "Mosaik", "connect", "enable_monitoring", "monitoring_url"]
+__all__ = ["NETWORK", "Mosaik", "MosaikFront", "connect", "enable_monitoring", "monitoring_url"]
 
 NETWORK: Final = "mosaik-bench"
 
@@ -45,18 +46,23 @@ class Mosaik:
             network=NETWORK,
             machine="mosaik.machines:KeyValue",
         )
+        self._configure(routes)
+        await self.cluster.start()
+        await self.cluster.wait_online()
+        self.pids = [node.process.pid for node in self.cluster]
+
+    def _configure(self, routes: Sequence[Route]) -> None:
         if self._monitoring:
             enable_monitoring(self.cluster)
         if self._encrypted:
-            EncryptionKey.generate().write_file(key := directory.with_name("encryption.key"))
+            EncryptionKey.generate().write_file(
+                key := self.cluster.directory.with_name("encryption.key")
+            )
             for node in self.cluster:
                 node.settings["storage"]["encryption_key_file"] = str(key)
         self.addresses = [each.public for each in routes[:3]]
         for node, route in zip(self.cluster, routes, strict=False):
             node.settings["network"].update(_network_settings(route, self.addresses))
-        await self.cluster.start()
-        await self.cluster.wait_online()
-        self.pids = [node.process.pid for node in self.cluster]
 
     async def leader(self) -> int:
         """Return the leader's position."""
@@ -69,6 +75,24 @@ class Mosaik:
     async def stop(self) -> None:
         """Kill the nodes."""
         await self.cluster.kill()
+
+
+class MosaikFront(Mosaik):
+    """The same nodes, called through etcd's protocol by the client that measures etcd."""
+
+    def __init__(self, storage: str) -> None:
+        super().__init__(storage)
+        self.name += ", over gRPC"
+
+    def _configure(self, routes: Sequence[Route]) -> None:
+        super()._configure(routes)
+        self.addresses = [each.public for each in routes[3:]]
+        for node, route in zip(self.cluster, routes[3:], strict=True):
+            node.settings["etcd"] = {"listen": route.listen}
+
+    def target(self, addresses: list[str]) -> Target:
+        """Return the target of the gRPC client."""
+        return Target(on_etcd.__name__, addresses)
 
 
 def _network_settings(route: Route, addresses: list[str]) -> Mapping[str, Any]:
