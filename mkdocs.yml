@@ -66,6 +66,7 @@ nav:
           - how-to/watch-changes.md
           - how-to/use-streams.md
           - how-to/use-without-asyncio.md
+          - how-to/run-patroni.md
           - how-to/choose-storage.md
           - how-to/issue-credentials.md
           - how-to/require-tickets.md
@@ -100,6 +101,7 @@ nav:
       - reference/storage-rules.md
       - reference/storage-engines.md
       - reference/store-format.md
+      - reference/etcd.md
       - reference/network.md
       - reference/compatibility.md
       - reference/simulator.md
