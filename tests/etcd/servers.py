@@ -51,10 +51,10 @@ async def mosaik_members(
 
 @asynccontextmanager
 async def real_etcd(directory: Path) -> AsyncGenerator[str]:
-    """Run one empty etcd member with default limits, and yield its address."""
+    """Run one empty etcd member with default settings, and yield its address."""
     client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
     process = await asyncio.create_subprocess_exec(
-        *("etcd", f"--data-dir={directory}", "--heartbeat-interval=20", "--election-timeout=200"),
+        *("etcd", f"--data-dir={directory}"),
         *(f"--listen-client-urls={client}", f"--advertise-client-urls={client}"),
         *(f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"),
         f"--initial-cluster=default={peer}",

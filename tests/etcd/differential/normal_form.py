@@ -68,7 +68,7 @@ def _shorten(value: Any) -> Any:
             for name, each in cast("Json", value).items()
         }
     if isinstance(value, list):
-        items = [_shorten(each) for each in cast("list[Any]", value)]
+        items = [_shorten(each) for each in cast("list[object]", value)]
         return items if len(items) <= _MAX_LENGTH else _digest(items)
     return _digest(value) if isinstance(value, str) and len(value) > 2 * _MAX_LENGTH else value
 

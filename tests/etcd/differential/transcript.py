@@ -62,9 +62,15 @@ def differences(address: str, transcript: Transcript) -> Iterator[str]:
             if reply != expected:
                 lines = difflib.unified_diff(_lines(expected), _lines(reply), "etcd", "mosaik", n=4)
                 request = msgspec.json.encode(step).decode()
-                yield f"step {number}: {request[:2000]}\n{''.join(list(lines)[:60])}"
-                if "no reply" in reply:
+                yield f"step {number}: {request[:2000]}\n{''.join(list(lines)[:40])}"
+                if "no reply" in reply or _has_diverged(expected, reply):
                     return
+
+
+def _has_diverged(expected: Json, reply: Json) -> bool:
+    """Return True if the stores differ, so that further differences would say nothing new."""
+    revisions = {each["header"].get("revision") for each in (expected, reply) if "header" in each}
+    return len(revisions) > 1
 
 
 def _lines(reply: Json) -> list[str]:

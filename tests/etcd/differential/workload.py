@@ -145,18 +145,22 @@ class Workload:
             body["lease"] = str(self._random.choice(LEASES))
         return body
 
-    def _range(self, *, past: float = 0.3) -> Json:
+    def _range(self, *, in_txn: bool = False) -> Json:
         body = self._span(0.25) | self._flags(keys_only=0.15, count_only=0.1, serializable=0.2)
         if self._chance(0.4):
             body["limit"] = self._random.choice((-1, 1, 1, 2, 3, 5, 2**63 - 1))
-        if self._chance(past):
-            body["revision"] = self._some_revision()
+        if self._chance(0.15 if in_txn else 0.3):
+            revision = self._some_revision()
+            # A known difference: only in a transaction, etcd takes a negative revision as compacted.
+            body["revision"] = max(revision, 0) if in_txn else revision
         if self._chance(0.3):
             body["sort_order"] = self._random.choice(("ASCEND", "DESCEND"))
         if self._chance(0.7 if "sort_order" in body else 0.1):
             body["sort_target"] = self._random.choice(("VERSION", "CREATE", "MOD", "VALUE"))
             if body.get("range_end") == _TO_THE_END:
                 body["range_end"] = b64(EXTRA)
+            if "sort_order" not in body:
+                body.pop("limit", None)  # A known difference: etcd then limits before it sorts.
         for bound in ("min_mod", "max_mod", "min_create", "max_create"):
             if self._chance(0.06):
                 body[f"{bound}_revision"] = self._some_revision()
@@ -187,7 +191,7 @@ class Workload:
             if kind == "p":
                 return {"request_put": self._put(keeps=keeps)}
             if kind == "r":
-                return {"request_range": self._range(past=0.15)}
+                return {"request_range": self._range(in_txn=True)}
             if kind == "d":
                 return {"request_delete_range": self._delete()}
             return {"request_txn": self._txn(depth + 1, keeps=keeps)}

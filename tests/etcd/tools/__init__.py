@@ -1,0 +1,1 @@
+"""Tests with real etcd clients. Only ``make test-etcd`` collects the files named ``with_*.py``."""

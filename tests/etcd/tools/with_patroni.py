@@ -1,0 +1,101 @@
+"""Follows the Patroni guide: PostgreSQL fails over after the group has lost its own leader."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from asyncio.subprocess import Process
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import httpx
+import psycopg
+import pytest
+import yaml
+
+from mosaik.testing import Cluster, free_ports
+from tests.docs.pages import DOCS, files
+from tests.etcd.servers import address_of, mosaik_members
+from tests.etcd.tools.programs import eventually, needs, output_of, running
+
+pytestmark = [needs("patroni"), needs("initdb"), pytest.mark.timeout(600)]
+
+GUIDE = DOCS / "how-to" / "run-patroni.md"
+#: PostgreSQL refuses to run as root. This user must be able to run `patroni`.
+USER: dict[str, Any] = {"user": "nobody"} if os.geteuid() == 0 else {}
+
+
+class Database(NamedTuple):
+    patroni: Process
+    data: Path
+    rest_port: int
+    port: int
+
+    async def answers(self, check: str) -> bool:
+        """Return whether one of Patroni's health checks passes."""
+        async with httpx.AsyncClient(trust_env=False, verify=False) as http:
+            return (await http.get(f"http://127.0.0.1:{self.rest_port}/{check}")).is_success
+
+    async def run(self, statement: str) -> list[Any]:
+        address = f"postgresql://postgres:change-me@127.0.0.1:{self.port}"
+        async with await psycopg.AsyncConnection.connect(address) as connection:
+            cursor = await connection.execute(statement.encode())
+            return await cursor.fetchall() if cursor.description else []
+
+    async def crash(self) -> None:
+        with suppress(ProcessLookupError):
+            self.patroni.kill()
+        if (self.data / "postmaster.pid").exists():
+            stop = ("pg_ctl", "stop", "--mode=immediate", f"--pgdata={self.data}")
+            await output_of(*stop, cwd=self.data, **USER)
+
+
+@pytest.fixture
+def directory() -> Iterator[Path]:
+    """A directory that `USER` can reach, unlike pytest's."""
+    with tempfile.TemporaryDirectory() as name:
+        if USER:
+            shutil.chown(name, **USER)
+        yield Path(name)
+
+
+@asynccontextmanager
+async def database(directory: Path, name: str, cluster: Cluster) -> AsyncGenerator[Database]:
+    """Run Patroni with the guide's configuration, on free ports."""
+    rest_port, port = free_ports(2)
+    text = files(GUIDE)["pg1.yml"].replace("pg1", name)
+    config = yaml.safe_load(text.replace(":8008", f":{rest_port}").replace(":5441", f":{port}"))
+    config["etcd3"]["hosts"] = address_of(await cluster.leader())
+    (directory / f"{name}.yml").write_text(yaml.safe_dump(config))
+    async with running(directory / f"{name}.log", "patroni", f"{name}.yml", **USER) as process:
+        started = Database(process, directory / name, rest_port, port)
+        try:
+            yield started
+        finally:
+            await started.crash()
+
+
+async def test_replica_is_promoted_only_when_the_primary_fails(
+    tmp_path: Path, directory: Path
+) -> None:
+    async with mosaik_members(tmp_path, 3) as cluster, database(directory, "pg1", cluster) as first:
+        await eventually(lambda: first.answers("primary"))
+        await first.run("create table orders as select 42")
+        async with database(directory, "pg2", cluster) as second:
+            await eventually(lambda: second.answers("replica"))
+
+            await (await cluster.leader()).kill()
+            endpoint = f"http://{address_of(await cluster.leader())}/v3/lease"
+            async with httpx.AsyncClient(trust_env=False, verify=False) as http:
+                leases = (await http.post(f"{endpoint}/leases")).json()["leases"]
+            assert len(leases) == 2
+            await first.run("checkpoint")
+            assert await first.answers("primary")
+            assert not await second.answers("primary")
+
+            await first.crash()
+            await eventually(lambda: second.answers("primary"))
+            assert await second.run("select * from orders") == [(42,)]
