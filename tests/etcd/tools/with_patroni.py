@@ -6,6 +6,7 @@ import os
 import shutil
 import tempfile
 from asyncio.subprocess import Process
+from base64 import b64encode
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -39,6 +40,12 @@ class Database(NamedTuple):
         async with httpx.AsyncClient(trust_env=False, verify=False) as http:
             return (await http.get(f"http://127.0.0.1:{self.rest_port}/{check}")).is_success
 
+    async def changes_configuration(self) -> bool:
+        """Return whether Patroni can write to the group."""
+        async with httpx.AsyncClient(trust_env=False, verify=False) as http:
+            url = f"http://127.0.0.1:{self.rest_port}/config"
+            return (await http.patch(url, json={"loop_wait": 1})).is_success
+
     async def run(self, statement: str) -> list[Any]:
         address = f"postgresql://postgres:change-me@127.0.0.1:{self.port}"
         async with await psycopg.AsyncConnection.connect(address) as connection:
@@ -51,6 +58,14 @@ class Database(NamedTuple):
         if (self.data / "postmaster.pid").exists():
             stop = ("pg_ctl", "stop", "--mode=immediate", f"--pgdata={self.data}")
             await output_of(*stop, cwd=self.data, **USER)
+
+
+async def leader_key(cluster: Cluster) -> Any:
+    """Return Patroni's leader key, with its revisions and its lease."""
+    url = f"http://{address_of(await cluster.leader())}/v3/kv/range"
+    async with httpx.AsyncClient(trust_env=False, verify=False, timeout=30) as http:
+        reply = await http.post(url, json={"key": b64encode(b"/service/shop/leader").decode()})
+    return reply.json()["kvs"][0]
 
 
 @pytest.fixture
@@ -87,12 +102,10 @@ async def test_replica_is_promoted_only_when_the_primary_fails(
         async with database(directory, "pg2", cluster) as second:
             await eventually(lambda: second.answers("replica"))
 
+            held = await leader_key(cluster)
             await (await cluster.leader()).kill()
-            endpoint = f"http://{address_of(await cluster.leader())}/v3/lease"
-            async with httpx.AsyncClient(trust_env=False, verify=False) as http:
-                leases = (await http.post(f"{endpoint}/leases")).json()["leases"]
-            assert len(leases) == 2
-            await first.run("checkpoint")
+            await eventually(first.changes_configuration)
+            assert await leader_key(cluster) == held
             assert await first.answers("primary")
             assert not await second.answers("primary")
 
