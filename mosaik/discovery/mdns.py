@@ -139,7 +139,8 @@ class Mdns:
                     },
                 )
                 # The name is random, so there is no need to probe for a conflict.
-                await mdns.async_register_service(info, cooperating_responders=True)
+                # zeroconf leaves the result's type incomplete.
+                await mdns.async_register_service(info, cooperating_responders=True)  # pyright: ignore[reportUnknownMemberType]
             # A unicast answer would reach only one of the processes that share a host's port 5353.
             async with AsyncServiceBrowser(
                 mdns.zeroconf, SERVICE, [on_service], question_type=DNSQuestionType.QM

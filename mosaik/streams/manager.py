@@ -109,9 +109,8 @@ class Streams:
             self._settings(of, name, key, public),
             buffer_items=8192,
             buffer_bytes=1024 * 1024,
-            online_when=lambda subscribed: subscribed.minimum_of(0),
         )
-        return ConsumerBuilder(self._node, settings)
+        return ConsumerBuilder[T](self._node, settings).online_when(lambda it: it.minimum_of(0))
 
     def discover(self, key: GroupKey | None = None) -> dict[str, list[PeerEntry]]:
         """Return the known producers of each stream that has this key, or else of each public stream."""

@@ -171,7 +171,7 @@ class _Inlet(Channel):
         self.queued_items = self.queued_size = 0
         self._subscriber = subscriber
         self._settings = subscriber.settings
-        self._incarnation = b""
+        self._incarnation: bytes = b""
         self._head = 0
         #: True while the producer may have sent items that are neither received nor reported as a gap.
         self._is_open = False

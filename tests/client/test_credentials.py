@@ -266,7 +266,11 @@ async def test_holder_of_the_same_credential_cannot_pose_as_a_member() -> None:
         signed = wire.transcript(link, secret.peer, node.network.network_id)
         proof = SecretKey.from_bytes(WEB._secret).sign(signed)
         lie = wire.answer_codec.encode(wire.Refusal(proof, wire.RefusalCause.REVOKED, "a lie"))
-        link.on_frame = lambda _: link.send(lie)
+
+        def answer(frame: bytes) -> None:
+            link.send(lie)
+
+        link.on_frame = answer
 
     secret = SecretKey.generate()
     async with member(Counter()) as node:

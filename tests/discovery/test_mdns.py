@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -32,7 +33,7 @@ INTERFACES: Callable[[str], list[str]] = mdns._interfaces
 @pytest.fixture
 def name(monkeypatch: pytest.MonkeyPatch) -> str:
     """Confine clients to loopback too, and return a network name that no other test hears."""
-    monkeypatch.setattr(mdns, "_interfaces", lambda _: ["127.0.0.1"])
+    monkeypatch.setattr(mdns, "_interfaces", Mock(return_value=["127.0.0.1"]))
     return os.urandom(8).hex()
 
 
@@ -115,7 +116,7 @@ async def test_client_without_an_answer_names_mdns(
 
 
 async def test_unusable_interface_fails_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mdns, "_interfaces", lambda _: ["no address"])
+    monkeypatch.setattr(mdns, "_interfaces", Mock(return_value=["no address"]))
     with pytest.raises(NetworkError, match="cannot use mDNS"):
         await Network("n", mdns=True).start()
 
@@ -123,7 +124,7 @@ async def test_unusable_interface_fails_the_start(monkeypatch: pytest.MonkeyPatc
 def test_mdns_needs_its_extra_and_the_default_transport(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(ConfigError, match="default transport"):
         Network("n", mdns=True, transport=MemoryHub().bind)
-    monkeypatch.setattr(mdns, "find_spec", lambda _: None)
+    monkeypatch.setattr(mdns, "find_spec", Mock(return_value=None))
     with pytest.raises(ConfigError, match=r"mosaik-raft\[mdns\]"):
         Client("n", mdns=True, key=KEY, machine=KeyValue())
 

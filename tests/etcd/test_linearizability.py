@@ -8,7 +8,7 @@ import random
 from collections import Counter
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import httpx
 import pytest
@@ -67,9 +67,8 @@ class Clients:
             reply = await self.post(address, "range", key)
             return reply.get("kvs", [{}])[0].get("value"), None
         if isinstance(operation, Map.Insert):
-            reply = await self.post(
-                address, "put", key | {"value": operation.value, "prev_kv": True}
-            )
+            value = cast("str", operation.value)
+            reply = await self.post(address, "put", key | {"value": value, "prev_kv": True})
             return reply.get("prev_kv", {}).get("value"), int(reply["header"]["revision"])
         txn = {
             "compare": [key | {"target": "VALUE", "value": operation.expected}],

@@ -102,4 +102,5 @@ class EncryptedSnapshotStore:
     async def _list(self, prefix: str) -> list[tuple[str, str]]:
         """Return the name and the key id of each encrypted object."""
         stored = await self.inner.names(_PREFIX + prefix)
-        return [each.removeprefix(_PREFIX).rpartition(".")[::2] for each in stored]
+        parts = (each.removeprefix(_PREFIX).rpartition(".") for each in stored)
+        return [(name, key_id) for name, _, key_id in parts]

@@ -52,7 +52,7 @@ FORGERIES: dict[str, Callable[[bytes, bytes], bytes]] = {
     "extended": lambda own, _: own + b"x",
     "reordered": lambda own, _: own[STORED : 2 * STORED] + own[:STORED] + own[2 * STORED :],
     "other object": lambda _, other: other,
-    "plaintext": lambda *_: DATA,
+    "plaintext": lambda _own, _other: DATA,
 }
 
 

@@ -197,7 +197,11 @@ def test_header_round_trips_and_an_invalid_one_is_refused(key: bytes) -> None:
 
 def test_observer_gets_no_results_of_another_caller_with_its_session_id() -> None:
     table, seen = SessionTable(Counter()), list[object]()
-    table.observers[7, ""] = lambda *results: seen.append(results)
+
+    def observe(*results: object) -> None:
+        seen.append(results)
+
+    table.observers[7, ""] = observe
     header = SessionHeader(SessionOp.COMMAND, 7, 0, 1, 1, caller="web")
     assert table.admit(header, 1, 0) is None
     table.record(header, 1, 0, [5], {})
