@@ -161,7 +161,11 @@ class Mdns:
             )
         if len(self._by_name) > MAX_HINTS:
             del self._by_name[next(iter(self._by_name))]
-        self.hints = dict(self._by_name.values())
+        hints: dict[PeerId, tuple[str, ...]] = {}
+        for peer, announced in self._by_name.values():
+            # A restarted peer has several announcements. The last one heard may be the stale one.
+            hints[peer] = (*announced, *hints.get(peer, ()))
+        self.hints = hints
 
 
 def _interfaces(host: str) -> list[str]:

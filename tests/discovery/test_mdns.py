@@ -67,6 +67,13 @@ def test_hints_are_bounded_and_malformed_ones_are_dropped() -> None:
     assert list(search.hints) == peers[1:-1]
 
 
+def test_stale_announcement_does_not_hide_the_address_of_a_live_one() -> None:
+    search, peer = Mdns(Digest("n")), SecretKey.generate().peer
+    search.record("live", {"peer": peer.hex(), "a0": "10.0.0.1:2"})
+    search.record("stale", {"peer": peer.hex(), "a0": "10.0.0.1:1"})
+    assert set(search.hints[peer]) == {"10.0.0.1:1", "10.0.0.1:2"}
+
+
 async def test_nodes_and_a_client_find_each_other_without_addresses(name: str) -> None:
     config = Config.load(environ={"MOSAIK_NETWORK__MDNS": "true"})
     async with (
