@@ -60,6 +60,7 @@ async def test_commands_list_and_tail_what_their_key_opens(
 ) -> None:
     KEY.write_file(tmp_path / "key")
     with_key = ("--key-file", str(tmp_path / "key"))
+    warnings: list[str] = []
     async with (
         Network("streams") as node,
         node.streams().produce(Tick, name="ticks", key=KEY) as private,
@@ -69,7 +70,9 @@ async def test_commands_list_and_tail_what_their_key_opens(
         async def run(*arguments: str) -> tuple[int, str]:
             where = ("--network", "streams", "--bootstrap", node.addresses[0], "--timeout", "30")
             status = await asyncio.to_thread(main, ["stream", *arguments, *where])
-            return status, capsys.readouterr().out
+            printed = capsys.readouterr()
+            warnings.append(printed.err)
+            return status, printed.out
 
         assert [it["stream"] for it in json.loads((await run("list", "--json"))[1])] == ["news"]
         assert f"ticks   private  {node.peer.short}" in (await run("list", *with_key))[1]
@@ -78,5 +81,8 @@ async def test_commands_list_and_tail_what_their_key_opens(
             run("tail", "ticks", "-n", "1", *with_key), private.send(Tick("EURUSD", [1.5]))
         )
         assert tailed == (0, '{"pair": "EURUSD", "prices": [1.5]}\n')
-        tailed, _ = await asyncio.gather(run("tail", "news", "-n", "1"), public.send(b"\xff"))
+        tailed, _ = await asyncio.gather(
+            run("tail", "news", "-n", "1", *with_key), public.send(b"\xff")
+        )
         assert tailed == (0, '"/w=="\n')
+        assert "any node can feed" in warnings[-1]

@@ -52,7 +52,8 @@ async def tail(streams: Streams, key: GroupKey | None, name: str, count: int | N
 
     Gaps are reported on standard error. The exit status is 5 if no node produces the stream.
     """
-    if name not in streams.discover(key):
+    if key is not None and name not in streams.discover(key) and name in streams.discover():
+        print_warning(f"the key opens no stream {name!r}; any node can feed this public one")
         key = None
     if name not in streams.discover(key):
         print_warning(f"no node produces {name!r} with this key; see `mosaik stream list`")
