@@ -80,8 +80,9 @@ class Streams:
     ) -> Consumer[T]:
         """Return a new consumer with the default settings. The arguments are those of `produce`.
 
-        It receives what each producer sends after their channel has connected. Producers whose type is
-        encoded differently refuse it, unless ``of`` is `object`, which yields plain lists and dicts.
+        It joins a producer that has already sent items when their channel connects, and any other at
+        its first item. Producers whose type is encoded differently refuse it, unless ``of`` is
+        `object`, which yields plain lists and dicts.
         """
         return self.consumer(of, name=name, key=key, public=public).build()
 

@@ -21,9 +21,9 @@ import asyncio
 import hmac
 import math
 import os
+import time
 from collections.abc import Iterable
 from contextlib import suppress
-from time import monotonic
 from typing import Any, Final, NamedTuple
 
 from mosaik._util.loops import require_loop
@@ -76,6 +76,7 @@ class Publisher(Endpoint):
         self.changed: Final = asyncio.Event()
         self.is_ready = self.is_online
         self.yield_at = math.inf
+        self._first_sent_at = math.inf
         self._incarnation = os.urandom(16)
         self._outlets: list[_Outlet] = []
         self._batch: list[bytes] = []
@@ -98,7 +99,7 @@ class Publisher(Endpoint):
     def append(self, encoded: bytes) -> None:
         if self.yield_at == math.inf:
             require_loop(self.node.loop, str(self))
-            self.yield_at = monotonic() + SLICE
+            self.yield_at = time.monotonic() + SLICE
             self.node.loop.call_soon(self._end_turn)
         self._batch.append(encoded)
         self._batch_size += len(encoded)
@@ -113,6 +114,8 @@ class Publisher(Endpoint):
     def _seal(self) -> None:
         if not (count := len(self._batch)):
             return
+        if not self.head:
+            self._first_sent_at = time.monotonic()
         items = b"".join([container_header(0x90, 0xDC, count), *self._batch])
         self._batch, self._batch_size = [], 0
         encoded = wire.FROM_PRODUCER.encode(wire.Batch(self.head, count, items))
@@ -216,8 +219,11 @@ class Publisher(Endpoint):
     def _start_of(self, request: wire.Subscribe) -> int:
         self._seal()
         if request.incarnation != self._incarnation:
-            # A consumer of this node's previous producer misses nothing of the new one.
-            return 0 if request.incarnation else self.head
+            # A consumer that was waiting before the first item misses nothing unnoticed.
+            was_waiting = (
+                request.incarnation or request.age > time.monotonic() - self._first_sent_at
+            )
+            return 0 if was_waiting else self.head
         position = request.credit.position
         if position >= self.oldest and position != self.head and position not in self.ring:
             raise ProtocolViolation(f"no batch starts at the consumer's position {position}")
@@ -243,6 +249,11 @@ class _Outlet(Channel):
     def lag(self) -> int:
         return self._publisher.head - self.position
 
+    async def authorize(self) -> None:
+        await super().authorize()
+        if self.link is not None:
+            self._catch_up()
+
     def on_frame(self, frame: bytes) -> None:
         credit = wire.FROM_CONSUMER.decode(frame)
         self.confirmed = credit.position
@@ -264,6 +275,8 @@ class _Outlet(Channel):
         # The backlog bounds the memory if a consumer grants credit and does not read.
         if link is None or link.closed or link.backlog > 2 * wire.MAX_CREDIT:
             return
+        if publisher.settings.validators and time.time() >= self.valid_until:
+            return  # The ticket may just have been revoked; `authorize` continues if not.
         self._skip_to(publisher.oldest)
         sent = 0
         while self.position < publisher.head and self._item_credit > 0 and self._byte_credit > 0:

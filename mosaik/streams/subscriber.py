@@ -54,6 +54,7 @@ class Subscriber(Endpoint):
     Attributes:
         ready: The decoded items that are next.
         arrived: Set when `queue` gains an element, and on closing.
+        built_at: The loop's time at which the consumer was built.
     """
 
     role = "consumer"
@@ -62,7 +63,8 @@ class Subscriber(Endpoint):
         self._codec = Codec[list[Any]](GenericAlias(list, (settings.of,)))
         super().__init__(node, settings)
         self.ready: Final = deque[Any]()
-        self.queue: Final = deque[tuple[_Inlet, wire.Batch | None]]()
+        self.queue: Final = deque[tuple[_Inlet, wire.Batch | CodecError | None]]()
+        self.built_at: Final = node.loop.time()
         self.arrived: Final = asyncio.Event()
         self._inlets: dict[PeerId, _Inlet] = {}
         self._decoded = 0
@@ -112,9 +114,21 @@ class Subscriber(Endpoint):
     def _log_hint(self) -> None:
         log.warning("%s has found no producer yet; both ends need the same name and key", self)
 
+    def on_mismatch(self, inlet: _Inlet, reason: str) -> None:
+        """Make a waiting `recv` check whether any producer has its type."""
+        if not self.queue:
+            error = CodecError(f"{self} was refused by {inlet.entry.label}: {reason}")
+            self.queue.append((inlet, error))
+            self.arrived.set()
+
     def advance(self) -> None:
-        """Take the next element of the queue: decode a batch into `ready`, or report a gap."""
+        """Take the next element of the queue: decode a batch into `ready`, or report a gap or a mismatch."""
         inlet, batch = self.queue.popleft()
+        if isinstance(batch, CodecError):
+            running = [each for each in self._inlets.values() if each.task is not None]
+            if running and not self.queue and all(each.is_mismatched for each in running):
+                raise batch
+            return
         if batch is None:
             self._report(inlet.gaps.popleft())
             return
@@ -162,6 +176,7 @@ class _Inlet(Channel):
     Attributes:
         task: The task that connects and serves it, or None while the node does not announce the stream.
         gaps: Its gaps that wait in the queue.
+        is_mismatched: True if the producer refused the last attempt, because its type differs.
     """
 
     def __init__(self, subscriber: Subscriber, entry: PeerEntry) -> None:
@@ -169,6 +184,7 @@ class _Inlet(Channel):
         self.task: asyncio.Task[None] | None = None
         self.gaps: Final = deque[Gap]()
         self.queued_items = self.queued_size = 0
+        self.is_mismatched = False
         self._subscriber = subscriber
         self._settings = subscriber.settings
         self._incarnation: bytes = b""
@@ -191,8 +207,11 @@ class _Inlet(Channel):
                 await self._connect()
             except (MosaikError, TimeoutError) as error:
                 self.record_error(error)
-                if _shows_producer_is_gone(error):
+                self.is_mismatched = close_reason(error)[0] == CloseReason.SCHEMA_MISMATCH
+                if self.is_mismatched or _shows_producer_is_gone(error):
                     self._on_vanished()
+                if self.is_mismatched:
+                    self._subscriber.on_mismatch(self, self.error)
             if loop.time() - started_at > _LONGEST_PAUSE:
                 backoff.reset()
             await self.sleep(jittered(backoff.next()))
@@ -241,6 +260,7 @@ class _Inlet(Channel):
             shape=b"" if self._settings.of in (object, Any) else self._subscriber.shape,
             incarnation=self._incarnation,
             credit=self._grant(),
+            age=self._subscriber.node.loop.time() - self._subscriber.built_at,
         )
         link.send(wire.SUBSCRIBE.encode(request))
         accept = wire.ACCEPT.decode(await link.receive(wire.HANDSHAKE_TIMEOUT))
@@ -251,7 +271,7 @@ class _Inlet(Channel):
             self._on_vanished()
             self._incarnation = accept.incarnation
             self.position = self._head = accept.position
-        self._is_open = True
+        self._is_open, self.is_mismatched = True, False
 
     def on_frame(self, frame: bytes) -> None:
         if self._subscriber.is_closed:

@@ -55,6 +55,8 @@ class Subscribe(_Message, frozen=True):
     shape: _Token
     incarnation: _Token
     credit: Credit
+    #: Seconds since the consumer was built.
+    age: float = 0.0
 
 
 class Accept(_Message, frozen=True):

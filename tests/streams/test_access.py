@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from pathlib import Path
 from typing import Any
@@ -12,7 +13,7 @@ from msgspec.structs import replace
 
 from mosaik import GroupKey, Network
 from mosaik.config import Config, GroupSection
-from mosaik.errors import LinkClosed
+from mosaik.errors import CodecError, LinkClosed
 from mosaik.streams import Gap, wire
 from mosaik.streams.key import StreamKey
 from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
@@ -180,7 +181,8 @@ async def test_ends_with_different_types_are_both_told(
     first, second = await nodes.pair()
     producer = first.streams().produce(Tick, name="numbers", key=KEY)
     consumer = consumer_of(second).build()
-    await until(lambda: consumer.stats().errors or producer.is_online)
+    with pytest.raises(CodecError, match="type differs"):
+        await asyncio.wait_for(consumer.recv(), 30)
     told = {
         it.getMessage().split()[1] for it in caplog.records if "type differs" in it.getMessage()
     }
@@ -188,6 +190,11 @@ async def test_ends_with_different_types_are_both_told(
     untyped = second.streams().consume(object, name="numbers", key=KEY)
     await producer.send(Tick("EURUSD", []))
     assert await untyped.recv() == {"pair": "EURUSD", "prices": []}
+    # While a producer of its own type exists, the other one does not disturb the consumer.
+    fitting, errors = producer_of(second).build(), consumer.stats().errors
+    await until(lambda: consumer.stats().errors > errors)
+    await fitting.send(1)
+    assert await consumer.recv() == 1
 
 
 @pytest.mark.parametrize("by_producer", [True, False])
@@ -221,6 +228,22 @@ async def test_revocation_closes_an_open_channel_until_access_is_back(
     give_ticket(holder)
     await producer.send(2)
     assert await consumer.recv() == 2
+
+
+async def test_item_sent_right_after_a_revocation_reaches_only_the_others(nodes: Nodes) -> None:
+    first, second = await nodes.pair()
+    staff = Es256SigningKey.random()
+    first.discovery().add_ticket(JwtTicketBuilder(staff).expires_in(3600).build(first.peer))
+    give_ticket(second)
+    validator = Jwt.key_set("ops", ISSUER.verifying_key(), staff.verifying_key())
+    producer = producer_of(first).require_ticket(validator).build()
+    kept, revoked = consumer_of(first).build(), consumer_of(second).build()
+    await producer.when().subscribed().minimum_of(2)
+    await revoked.when().subscribed()
+    validator.replace_keys(staff.verifying_key())
+    assert producer.try_send(1)
+    await revoked.when().unsubscribed()
+    assert (await kept.recv(), revoked.try_recv()) == (1, None)
 
 
 def advance_clock(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:

@@ -159,6 +159,25 @@ async def test_killed_producer_leaves_an_inexact_gap_and_its_successor_none(node
     assert reader.gaps == [Gap(secret.peer, 0, is_exact=False)]
 
 
+async def test_waiting_consumer_gets_what_a_new_producer_sent_before_it_connected(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = await nodes.pair()
+    admitted = set[bytes]()
+    waiting = Reader(consumer_of(second).require(lambda it: it.peer in admitted))
+    subscriber = waiting.consumer._subscriber
+    monkeypatch.setattr(subscriber, "built_at", subscriber.built_at - 60)  # beyond any handshake
+    async with consumer_of(first).build(), producer_of(first).build() as producer:
+        await send_range(producer, 0, 10)
+        await producer.flush()
+        admitted.add(first.peer)
+        late = consumer_of(second).build()
+        await producer.when().subscribed().minimum_of(3)
+        await producer.send(10)
+        await waiting.read_to(11)
+        assert (waiting.gaps, await late.recv()) == ([], 10)
+
+
 async def test_flush_waits_until_the_consumer_has_everything(nodes: Nodes) -> None:
     first, second = await nodes.pair()
     producer, reader = producer_of(first).build(), Reader(consumer_of(second))
