@@ -16,7 +16,7 @@ DOCS_STAMP := $(VENV)/.docs-$(KEY)
 
 help:
 	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"
-	@echo "make test              test every feature once, in under four minutes"
+	@echo "make test              test every feature once, in under five minutes"
 	@echo "make test-slow         run the slow tests: simulation seeds, planted bugs, crash states"
 	@echo "make test-all          run both"
 	@echo "make test-etcd         test etcd's protocol with etcd, etcdctl, Patroni and kube-apiserver"

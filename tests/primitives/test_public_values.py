@@ -36,7 +36,7 @@ from mosaik.testing import StoredLog
 #: Packages that applications do not use.
 INTERNAL = {"cli", "consensus", "demo"}
 #: These classes define equality, but are handles of running objects.
-HANDLES = {"Group", "Dict", "DictReader", "Set", "SetReader"}
+HANDLES = {"Group", "Dict", "DictReader", "Set", "SetReader", "Subscribed"}
 
 SECRET = SecretKey.from_bytes(bytes(range(32)))
 TICKET = tickets.Ticket(Digest("class"), b"data")
