@@ -188,6 +188,14 @@ async def test_caller_cannot_read_advance_or_close_the_session_of_another() -> N
         assert await node.group.query(Audit.visitors()) == ["web", "web"]
 
 
+async def test_closing_a_session_carries_no_data_into_the_log() -> None:
+    async with member(Audit()) as node:
+        link, before = await raw_link(node, Audit(), WEB), await settled(node)
+        reply = await ask(link, Kind.COMMAND, wrap(SessionHeader(SessionOp.CLOSE, 42), b"data"))
+        assert reply.outcome is Outcome.ERROR
+        assert await settled(node) == before
+
+
 async def test_largest_sequence_number_does_not_break_snapshots() -> None:
     async with member(Audit()) as node:
         link, largest = await raw_link(node, Audit(), WEB), 2**64 - 1

@@ -21,6 +21,7 @@ from mosaik.primitives.session_header import (
     SESSION_OVERHEAD,
     command_of,
     commands_of,
+    unwrap,
 )
 
 _MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
@@ -130,6 +131,8 @@ class CommandCodec:
         """Return the command in a forwarded payload, or None for a valid session entry; else `CodecError`."""
         command = command_of(payload)
         if command is None:
+            if unwrap(payload)[1]:  # No limit and no permission would apply to these bytes.
+                raise CodecError("a session entry without a command is followed by data")
             return None
         try:
             decoded = self._codec.decode(command)
