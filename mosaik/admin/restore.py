@@ -53,6 +53,7 @@ from mosaik.admin.progress import (
 )
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, UnexpectedStore
+from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.ids import Digest, short
@@ -278,7 +279,9 @@ def restore_store(
     for header in with_snapshot:
         files.require_writable(header.identity)
     peer = contents.header.peer if data_dir is None else _load_peer_id(data_dir, allow_group_access)
-    with closing(open_storage(url, peer=peer, data_dir=data_dir)) as store:
+    with using_keys(files.keys[:1]):  # With more keys, opening would rewrite an existing store.
+        store = open_storage(url, peer=peer, data_dir=data_dir)
+    with closing(store):
         redacted = store.describe().url
         require_new_target(store)
         for header in with_snapshot:

@@ -285,6 +285,14 @@ async def test_operator_without_the_key_fetches_an_encrypted_backup(tmp_path: Pa
     assert leaks(tmp_path) == []
 
 
+async def test_refused_restore_leaves_an_existing_store_with_its_key(tmp_path: Path) -> None:
+    await fill(tmp_path, KEY)
+    keys = key_option(tmp_path, NEW_KEY), key_option(tmp_path, KEY)
+    backup = tmp_path / "app.backup"
+    await run("log", "restore", backup, "sqlite", "--data-dir", tmp_path, *keys, status=1)
+    await require_serves(tmp_path, KEY)
+
+
 async def test_backup_tells_a_wrong_key_from_corruption(tmp_path: Path) -> None:
     await fill(tmp_path, KEY)
     content = (path := tmp_path / "app.backup").read_bytes()
