@@ -37,8 +37,8 @@ class SnapshotArchive:
         self._has_previous_keys = len(keys) > 1
         self._group = bytes(group)
         self._prefix = f"{group[:8].hex()}-{peer[:8].hex()}-"
-        #: The files of other clusters that `retain` has found.
-        self._foreign: set[str] = set()
+        #: The files that `retain` has warned of.
+        self._warned: set[str] = set()
 
     async def apply_keys(self, needed: SnapshotRef | None) -> None:
         """Raise `StorageMismatch` if a snapshot's key is missing. Rewrite all that have a previous key."""
@@ -130,6 +130,15 @@ class SnapshotArchive:
         for name in sorted(await self.store.names(self._prefix)):
             if name not in kept and (clusters is None or await self._may_delete(name, clusters)):
                 await self.store.delete(name)
+        if isinstance(self.store, EncryptedSnapshotStore):
+            for name in await self.store.leftovers(self._prefix):
+                self._warn_once(name, "is not encrypted with the current key")
+
+    def _warn_once(self, name: str, problem: str) -> None:
+        if name not in self._warned:
+            self._warned.add(name)
+            message = "%s: the snapshot %s %s; delete it if no log needs it"
+            log.warning(message, self.store.url, name, problem)
 
     async def _may_delete(self, name: str, clusters: Container[bytes]) -> bool:
         try:
@@ -141,10 +150,7 @@ class SnapshotArchive:
             return False
         if header is None or header.metadata.cluster_id in clusters:
             return True
-        if name not in self._foreign:
-            self._foreign.add(name)
-            message = "%s: the snapshot %s belongs to another cluster; delete it if no log needs it"
-            log.warning(message, self.store.url, name)
+        self._warn_once(name, "belongs to another cluster")
         return False
 
     async def _read_header(self, name: str) -> Header | None:

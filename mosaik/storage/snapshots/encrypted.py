@@ -2,7 +2,7 @@
 
 The object ``NAME`` is stored as ``encrypted-NAME.KEY_ID``, as a stream (`mosaik.primitives.encryption`) that
 is bound to ``NAME``. Callers see only plaintext, so nodes with different keys exchange snapshots as usual.
-Objects that are not encrypted, or have a key that is not given, are never listed, read or deleted.
+Objects that are not encrypted, or have a key that is not given, are never read or deleted.
 """
 
 from __future__ import annotations
@@ -98,6 +98,11 @@ class EncryptedSnapshotStore:
                     ) as blocks:
                         await self.put(name, blocks)
                     await self.inner.delete(_stored_name(name, key))
+
+    async def leftovers(self, prefix: str) -> list[str]:
+        """Return the stored names of the objects that are not encrypted with the first key."""
+        stored = [*await self.inner.names(prefix), *await self.inner.names(_PREFIX + prefix)]
+        return [name for name in stored if not name.endswith(f".{self._keys[0].id}")]
 
     async def _list(self, prefix: str) -> list[tuple[str, str]]:
         """Return the name and the key id of each encrypted object."""

@@ -12,6 +12,7 @@ from mosaik import EncryptionKey
 from mosaik.errors import InvalidSnapshot, StorageMismatch
 from mosaik.primitives.encryption import BLOCK_SIZE, OVERHEAD
 from mosaik.storage.snapshots import open_snapshot_store
+from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.encrypted import EncryptedSnapshotStore
 
 KEY, NEW_KEY = EncryptionKey.generate(), EncryptionKey.generate()
@@ -83,3 +84,19 @@ async def test_rewrite_moves_intact_objects_to_the_first_key(tmp_path: Path) -> 
     await store_in(tmp_path, NEW_KEY, KEY).rewrite("")
     assert await get(store_in(tmp_path, NEW_KEY), "b") == DATA
     assert await store_in(tmp_path, KEY).names("") == ["a"]
+
+
+async def test_retain_warns_once_of_each_snapshot_without_the_first_key(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    prefix, store = f"{'0' * 16}-{'0' * 16}-", store_in(tmp_path, NEW_KEY)
+    await put(store, f"{prefix}latest")
+    await put(store_in(tmp_path, KEY), f"{prefix}old")
+    (plain := tmp_path / "snapshots" / f"{prefix}plain").write_bytes(b"data")
+    archive = SnapshotArchive(store.inner, group=bytes(32), peer=bytes(32), keys=(NEW_KEY,))
+    for _ in range(2):
+        await archive.retain([])
+    for path in (plain, file_of(tmp_path, f"{prefix}old")):
+        assert path.exists()
+        assert caplog.text.count(path.name) == 1
+    assert "latest" not in caplog.text
