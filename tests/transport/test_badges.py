@@ -84,6 +84,7 @@ async def test_flood_does_not_evict_a_handshake_with_a_badge(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls, "MAX_HALF_OPEN", 2)
+    monkeypatch.setattr(tls, "HANDSHAKE_TIMEOUT", 600.0)
     node.transport.badges.add(LINEAGE)
     member = await node.raw()
     name = holder(LINEAGE).server_name(None)
