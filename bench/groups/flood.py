@@ -17,22 +17,25 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from bench.groups.compare import Measurement, measure
-from bench.groups.on_mosaik import Mosaik
+from bench.groups.client import WARM_UP
+from bench.groups.compare import Measurement
+from bench.groups.on_mosaik import Mosaik, connect
 from bench.groups.relay import direct_routes
 from bench.groups.system import Workload
-from bench.processes import run_client
+from bench.load import ClosedLoop
+from bench.processes import cpu_seconds, run_client
 from mosaik.transport.address import HostPort
+from mosaik.transport.tls import STRANGER_BURST
 
 __all__ = ["run"]
 
 _WORKLOADS: Final = (Workload("put", 1), Workload("put", 256))
 #: The handshakes that are in progress with each member at any time.
 _AT_A_TIME: Final = 32
-#: Seconds of flood before a measurement, in which the members use up their allowance for bursts.
-_LEAD: Final = 2.5
-#: Seconds of flood beyond the measurement, which cover the start of its client.
-_MARGIN: Final = 1.5
+#: Each member's CPU seconds of flood before a measurement, in which it uses up its allowance for bursts.
+_LEAD: Final = 1.5 * STRANGER_BURST
+#: Seconds beyond the measurement after which a flood ends if nothing has stopped it.
+_MARGIN: Final = 60.0
 
 
 async def run(storage: str, *, runs: int, seconds: float) -> str:
@@ -45,12 +48,12 @@ async def run(storage: str, *, runs: int, seconds: float) -> str:
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as directory:
         try:
             await system.start(Path(directory), direct_routes())
-            await measure(system, _WORKLOADS[-1], 1.0)  # The first run grows the store.
+            await _measure(system, _WORKLOADS[-1], 1.0)  # The first run grows the store.
             for workload in _WORKLOADS:
                 quiet: list[Measurement] = []
                 flooded: list[Measurement] = []
                 for _ in range(runs):
-                    quiet.append(await measure(system, workload, seconds))
+                    quiet.append(await _measure(system, workload, seconds))
                     flooded.append(await _measure_flooded(system, workload, seconds))
                 before, during = _medians(quiet), _medians(flooded)
                 ratios = [one / other for one, other in zip(during, before, strict=True)]
@@ -62,13 +65,26 @@ async def run(storage: str, *, runs: int, seconds: float) -> str:
     return "\n".join(lines)
 
 
+async def _measure(system: Mosaik, workload: Workload, seconds: float) -> Measurement:
+    """Run the client in this process. While another one starts, a flood would count, but no put."""
+    target = system.target([system.addresses[await system.leader()]])
+    loop = ClosedLoop(seconds, WARM_UP)
+    async with connect(target, workload, loop.done) as send:
+        before = cpu_seconds(system.pids)
+        sample = await loop.run(send, workload.outstanding)
+        return Measurement(sample, cpu_seconds(system.pids) - before, 0.0)
+
+
 async def _measure_flooded(system: Mosaik, workload: Workload, seconds: float) -> Measurement:
-    duration = str(_LEAD + seconds + _MARGIN)
+    lead_ends_at = cpu_seconds(system.pids) + _LEAD * len(system.pids)
     async with asyncio.TaskGroup() as tasks:
+        duration = str(seconds + _MARGIN)
         flood = tasks.create_task(run_client(int, __name__, duration, *system.addresses))
-        await asyncio.sleep(_LEAD)
-        measured = await measure(system, workload, seconds)
-    assert flood.result(), "no member answered a handshake of the flood"
+        while cpu_seconds(system.pids) < lead_ends_at:
+            assert not flood.done(), "the flood did not use up the members' allowance"
+            await asyncio.sleep(0.1)
+        measured = await _measure(system, workload, seconds)
+        assert flood.cancel(), "the flood ended before the measurement"
     return measured
 
 
