@@ -235,10 +235,12 @@ def test_chosen_lease_id_never_matches_a_generated_one() -> None:
     apply(machine, Revoke(ended))
     machine = restored(machine)
     assert refusal(machine, Grant(5, ended)) == "lease_exists"
-    assert [apply(machine, Grant(5, id)) for id in (-1, 1, ended + 1)] == [-1, 1, ended + 1]
+    # Its chooser could revoke it late, when the id has gone to a lock.
+    assert refusal(machine, Grant(5, ended + 1)) == "lease_exists"
+    assert [apply(machine, Grant(5, id)) for id in (-1, 1, 1 << 62)] == [-1, 1, 1 << 62]
     assert refusal(machine, Grant(5, -1)) == "lease_exists"
-    assert apply(machine, Grant(5)) == ended + 2
-    assert query(machine, GetLeases(after=-1)).ids == (1, ended + 1, ended + 2)
+    assert apply(machine, Grant(5)) == ended + 1
+    assert query(machine, GetLeases(after=-1)).ids == (1, ended + 1, 1 << 62)
     assert apply(machine, Renew(-1)) == 5
 
 

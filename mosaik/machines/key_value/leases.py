@@ -26,8 +26,9 @@ renewed, used or revoked. It keeps its keys and its place in a queue until its t
 holder that has not reached the new cluster still trusts it. That holder may have renewed it after the
 backup, so its TTL starts again.
 
-A client may choose an id, but never one that the store has generated, even if that lease has ended.
-The holder of a generated id can therefore not renew, use or revoke a lease that is not its own.
+A client may choose an id, but never one that the store has generated, even if that lease has ended, nor
+one that it is about to generate. So a late request for an ended lease cannot reach a generated one, and
+the holder of a generated id cannot renew, use or revoke a lease that is not its own.
 
 A lock is a queue of leases, and the first one holds it. Each grant is an event whose revision is
 the fencing token. The event's key names the lease, so a handoff wakes only the next waiter.
@@ -61,6 +62,8 @@ from mosaik.primitives.position import Cursor
 
 #: About the bytes of memory that a lease takes besides its strings.
 _LEASE_OVERHEAD: Final = 400
+#: The next ids that the store will generate. No client can choose them.
+_RESERVED_IDS: Final = 1 << 32
 
 
 def lock_prefix(name: str) -> str:
@@ -131,7 +134,7 @@ class LeaseTable:
             while self.last_id in self.records:
                 self.last_id += 1
             id, self.first_id = self.last_id, self.first_id or self.last_id
-        elif id in self.records or 0 < self.first_id <= id <= self.last_id:
+        elif id in self.records or 0 < self.first_id <= id <= self.last_id + _RESERVED_IDS:
             raise KeyValueRejected("lease_exists", f"the lease id {id} is taken; choose another")
         index, caller = int(at.cursor.index), at.caller or ""
         self.add(LeaseRecord(id, float(ttl), index, at.time_ms, caller=caller, **fields))
