@@ -24,7 +24,8 @@ BUGS = [
     bug("the count respects the limit", edits(kv._range_reply, "page.count", "len(page.items)")),
     bug("a branch may put a key twice", skips(kv._written_by)),
     bug(
-        "a comparison tests one key of a range", edits(transactions._holds, " and all(", " or all(")
+        "a comparison tests one key of a range",
+        edits(transactions._holds, "return False", "return False\n        break"),
     ),
     bug("a lease may last one second", edits(leases.serve_grant, "_MIN_TTL", "1")),
     bug("events lack prev_kv", edits(watch._Watch.fields, "if self.with_previous", "if False")),

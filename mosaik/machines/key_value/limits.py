@@ -18,6 +18,8 @@ MAX_OPERATIONS: Final = 128
 #: The most of both with all nested transactions, and the most bytes of their keys and values.
 MAX_NESTED_OPERATIONS: Final = 1024
 MAX_TRANSACTION_BYTES: Final = 4 << 20
+#: The most keys that its conditions examine. Every replica takes about 50 ms for them, in one step.
+MAX_COMPARED_KEYS: Final = 200_000
 MAX_PAGE_ITEMS: Final = 1000
 #: The range of a time to live, in seconds.
 MIN_TTL: Final = 0.1

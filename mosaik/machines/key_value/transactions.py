@@ -10,9 +10,10 @@ from collections.abc import Iterator
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from mosaik.errors import Rejected
 from mosaik.machines.events import MAX_PAGE_BYTES, Item
 from mosaik.machines.key_value.keys import bounds_of
-from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
+from mosaik.machines.key_value.limits import MAX_COMPARED_KEYS, MAX_PAGE_ITEMS
 from mosaik.machines.key_value.ranges import Page, Range
 from mosaik.machines.key_value.reads import count, pin, read
 from mosaik.machines.key_value.requests import (
@@ -39,22 +40,27 @@ class _Branch(NamedTuple):
             yield from step.operations() if isinstance(step, _Branch) else [step]
 
 
-def _holds(store: Store, condition: Condition) -> bool:
+def _holds(store: Store, condition: Condition, room: Iterator[int]) -> bool:
+    """Evaluate a condition. Each key that it examines uses one element of ``room``."""
     if isinstance(condition, LeaseIsAlive):
         return store.leases.is_alive(condition.lease)
     compare, operand = OPERATORS[condition.operator], condition.operand
-    items = store.items.scan(*bounds_of(condition.key, condition.end))
-    values = map(attrgetter(condition.field), items)
-    if (first := next(values, None)) is None:
-        return condition.field != "value" and compare(0, operand)
-    return compare(first, operand) and all(compare(value, operand) for value in values)
+    items, value = store.items.scan(*bounds_of(condition.key, condition.end)), None
+    for value in map(attrgetter(condition.field), items):
+        if next(room, None) is None:
+            raise Rejected(
+                f"the conditions examine more than {MAX_COMPARED_KEYS:,} keys; compare smaller ranges"
+            )
+        if not compare(value, operand):
+            return False
+    return value is not None or (condition.field != "value" and compare(0, operand))
 
 
-def _choose(store: Store, transaction: Transaction) -> _Branch:
-    succeeded = all(_holds(store, condition) for condition in transaction.when)
+def _choose(store: Store, transaction: Transaction, room: Iterator[int]) -> _Branch:
+    succeeded = all(_holds(store, condition, room) for condition in transaction.when)
     steps = transaction.then if succeeded else transaction.otherwise
     return _Branch(
-        succeeded, [_choose(store, it) if isinstance(it, Transaction) else it for it in steps]
+        succeeded, [_choose(store, it, room) if isinstance(it, Transaction) else it for it in steps]
     )
 
 
@@ -123,8 +129,8 @@ class _Execution:
 
 
 def apply_transaction(store: Store, transaction: Transaction, at: ApplyContext) -> Outcome:
-    """Apply a transaction. Raise `KeyValueRejected` before any change if an operation is impossible."""
-    branch = _choose(store, transaction)
+    """Apply a transaction. Raise `Rejected` before any change if it is impossible."""
+    branch = _choose(store, transaction, iter(range(MAX_COMPARED_KEYS)))
     operations = list(branch.operations())
     for operation in operations:
         if isinstance(operation, Put):
