@@ -2,7 +2,7 @@
 FROM python:3.13-slim AS build
 
 # Add the extra of your storage backend, unless it is SQLite.
-ARG EXTRAS=cli,jwt,monitoring,sql,uvloop
+ARG EXTRAS=cli,etcd,jwt,monitoring,sql,uvloop
 WORKDIR /src
 COPY pyproject.toml README.md LICENSE ./
 COPY migrations migrations

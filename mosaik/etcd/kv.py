@@ -10,7 +10,7 @@ from mosaik.coordination.ranges import finish_outcome, finish_page
 from mosaik.etcd.call import Call
 from mosaik.etcd.encoding import Fields, Nested, Steps
 from mosaik.etcd.messages import Message
-from mosaik.etcd.status import invalid, rejection, too_large
+from mosaik.etcd.status import Code, Status, invalid, rejection, too_large
 from mosaik.etcd.store import Store
 from mosaik.machines.key_value import (
     Compact,
@@ -99,13 +99,19 @@ async def serve_compact(store: Store, call: Call, request: Message) -> Fields:
 
 async def read_range(store: Store, call: Call, query: Range, *, is_strong: bool = True) -> Page:
     """Return the whole result of a range, as of one revision."""
+    if not is_strong:  # It runs at once, where the group spreads strong reads over turns.
+        await call.budget.pause()
     page = await store.query(call, query, is_strong=is_strong)
     return await finish_page(partial(_read_rest, store, call), page)
 
 
 async def _transact(store: Store, call: Call, transaction: Transaction) -> Outcome:
     outcome = (await store.execute(call, transaction)).result
-    return await finish_outcome(partial(_read_rest, store, call), outcome)
+    try:
+        return await finish_outcome(partial(_read_rest, store, call), outcome)
+    except KeyValueRejected as error:  # etcd's own error would say that nothing has changed.
+        text = f"mosaik: the request was applied, but its results cannot be read: {error}"
+        raise Status(Code.UNKNOWN, text) from error
 
 
 async def _execute_one(store: Store, call: Call, operation: Put | Delete) -> Fields:

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from mosaik.etcd.store import member_id
-from mosaik.machines.key_value import Get, Put, Range, Transaction
+from mosaik.machines.key_value import Get, GetUsage, Page, Put, Range, Transaction
 from mosaik.transport.memory import MemoryHub
 from tests.etcd.certificates import Authority
 from tests.etcd.support import Failed, GrpcClient, Member, connect, gateway, members
@@ -125,6 +125,50 @@ async def test_abandoned_lock_call_keeps_the_place_of_its_repeat(client: GrpcCli
     await client.call("Status")
     await client.call("Unlock", key=held.key)
     assert (await repeat.receive()).key == b"job/2"
+
+
+async def test_applied_transaction_whose_read_is_lost_does_not_look_rejected(
+    member: Member, client: GrpcClient
+) -> None:
+    await member.group.execute_many([Put("a", bytes(1_000_000))] * 5)
+    oldest = (await member.group.query(GetUsage())).oldest - 1
+    read = {"request_range": {"key": b"a", "revision": oldest}}
+    put = {"request_put": {"key": b"a", "value": b"new" * 400_000}}  # It pushes that revision out.
+    with pytest.raises(Failed, match=r"^2 mosaik: the request was applied, but"):
+        await client.call("Txn", success=[read, put])
+    assert (await client.call("Range", key=b"a")).kvs[0].version == 6
+
+
+async def test_slow_serializable_reads_take_turns(
+    client: GrpcClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    loop, waiting, counts = asyncio.get_running_loop(), list[None](), list[int]()
+
+    def slow_query(*_: object) -> Page:
+        waiting.append(None)
+        loop.call_soon(waiting.clear)
+        counts.append(len(waiting))
+        time.sleep(0.003)  # Longer than a slice.
+        return Page((), 1)
+
+    await client.call("Status")
+    monkeypatch.setattr("mosaik.machines.key_value.machine.read", slow_query)
+    await asyncio.gather(*(client.call("Range", key=b"a", serializable=True) for _ in range(20)))
+    assert len(counts) == 20
+    assert max(counts) <= 2
+
+
+async def test_transaction_that_compares_too_many_keys_is_refused(
+    member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("mosaik.machines.key_value.transactions.MAX_COMPARED_KEYS", 5)
+    await member.group.execute_many([Put(key, b"") for key in "abc"])
+    exists = {"key": b"a", "range_end": b"d", "result": "GREATER", "version": 0}
+    nested = {"request_txn": {"compare": [exists]}}
+    assert (await client.call("Txn", compare=[exists])).succeeded
+    with pytest.raises(Failed, match=r"^3 mosaik: .* more than 5 keys"):
+        await client.call("Txn", compare=[exists], success=[{"request_put": {"key": b"z"}}, nested])
+    assert await member.group.query(Get("z")) is None
 
 
 async def without_stall(start: Callable[[], Awaitable[Any]]) -> Any:
