@@ -133,6 +133,9 @@ async def watch(
 
     A line holds the revision, put or delete, the key and the value, separated by tabs. In JSON, the
     value of a delete is null. The watch continues through outages without missing a change.
+
+    The changes of one command share a revision. To resume an interrupted watch without losing any, pass
+    the last printed revision minus 1 to --since.
     """
     events = KV(client).watch(key, exact=not prefix, since=since)
     while True:

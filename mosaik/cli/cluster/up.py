@@ -108,6 +108,7 @@ class _Node:
     async def start(self) -> asyncio.subprocess.Process:
         # The user's settings are meant for another cluster.
         environment = {k: v for k, v in os.environ.items() if not k.startswith("MOSAIK_")}
+        environment["MOSAIK_NETWORK__NODE_NAME"] = self.name
         with self.log.open("ab") as log:
             self.process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-m", "mosaik", "node", *self._arguments),

@@ -162,6 +162,9 @@ async def test_cluster_up_serves_the_commands_and_cleans_up(
         url, key = f"http://{endpoints[0]}/v3/kv/range", b'{"key": "Z3JlZXRpbmc="}'
         with await asyncio.to_thread(urlopen, url, key) as reply:
             assert json.load(reply)["kvs"][0]["value"] == "aGVsbG8="
+        url = f"http://{endpoints[0]}/v3/cluster/member/list"
+        with await asyncio.to_thread(urlopen, url, b"{}") as reply:
+            assert "node1" in [each.get("name") for each in json.load(reply)["members"]]
 
         async with mosaik("status", "--watch", "--json", "--config", str(config)) as watch:
             assert json.loads(await read_line(watch))["has_quorum"]
