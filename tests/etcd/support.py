@@ -33,7 +33,7 @@ class Stream:
 
     def __init__(self, client: GrpcClient, id: int, method: str) -> None:
         self.client, self.id, self._method = client, id, METHODS.get(method, METHODS["Range"])
-        self.replies: asyncio.Queue[Message | Failed] = asyncio.Queue()
+        self.replies: asyncio.Queue[bytearray | Failed] = asyncio.Queue()
         self.is_reading = True
         self.unacknowledged = 0
         self._buffer = bytearray()
@@ -57,7 +57,7 @@ class Stream:
         reply = await asyncio.wait_for(self.replies.get(), 30)
         if isinstance(reply, Failed):
             raise reply
-        return reply
+        return self._method.response.FromString(bytes(reply[5:]))
 
     def resume(self) -> None:
         self.is_reading = True
@@ -75,8 +75,9 @@ class Stream:
             self.client.h2.acknowledge_received_data(self.unacknowledged, self.id)
             self.unacknowledged = 0
         while len(self._buffer) >= (end := 5 + int.from_bytes(self._buffer[1:5])):
-            self.replies.put_nowait(self._method.response.FromString(bytes(self._buffer[5:end])))
-            del self._buffer[:end]
+            reply, self._buffer = self._buffer, self._buffer[end:]
+            del reply[end:]
+            self.replies.put_nowait(reply)
 
 
 class GrpcClient:
