@@ -198,8 +198,8 @@ class SetQuota(Request, Command[None], frozen=True):
     max_bytes: int
 
     def __post_init__(self) -> None:
-        if not 0 <= self.max_bytes < 1 << 63:
-            raise ConfigError(f"a quota must be a number of bytes or 0, not {self.max_bytes}")
+        if type(self.max_bytes) is not int or not 0 <= self.max_bytes < 1 << 63:
+            raise ConfigError(f"a quota must be an int of bytes or 0, not {self.max_bytes!r}")
 
 
 class Grant(Request, Command[int], frozen=True):
