@@ -13,6 +13,9 @@ continues where it was.
 
 With backpressure, the ring keeps the frames that a connected channel has not sent, and `send` waits while
 those fill it.
+
+Each channel encrypts its own copy on the event loop, so one turn sends only `_BYTES_PER_TURN`. The other
+channels continue in the next turns, and `send` waits for them.
 """
 
 from __future__ import annotations
@@ -40,6 +43,8 @@ from mosaik.transport import CloseReason, Link
 CLOSE_TIMEOUT: Final = 2.0
 #: The most frames that a channel sends in one turn of the event loop while it catches up.
 _FRAMES_PER_TURN: Final = 128
+#: The bytes after which all channels together send no more in one turn.
+_BYTES_PER_TURN: Final = 4 * 1024 * 1024
 
 
 class _Frame(NamedTuple):
@@ -55,6 +60,7 @@ class Publisher(Endpoint):
         is_ready: True if `append` may be called. `changed` is pulsed when that may have changed.
         yield_at: The monotonic time after which a sender must let the event loop run.
         ring: The frames from `oldest` to `head`, by the number of their first item.
+        postponed: The channels that continue in the next turn, in that order.
     """
 
     role = "producer"
@@ -80,7 +86,8 @@ class Publisher(Endpoint):
         self._incarnation = os.urandom(16)
         self._outlets: list[_Outlet] = []
         self._batch: list[bytes] = []
-        self._batch_size = 0
+        self._batch_size = self._sent_in_turn = 0
+        self.postponed: dict[_Outlet, None] = {}
         self._max_batch = min(wire.BATCH_ITEMS, settings.buffer_items)
         self._max_batch_size = min(wire.BATCH_BYTES, settings.buffer_bytes)
         try:
@@ -127,6 +134,22 @@ class Publisher(Endpoint):
             outlet.send_frames()
         self.trim()
 
+    def reserve(self, size: int) -> bool:
+        """Count bytes that a channel is about to send. Return False if they must wait for the next turn."""
+        if self._sent_in_turn >= _BYTES_PER_TURN:
+            return False
+        if not self._sent_in_turn:
+            self.node.loop.call_soon(self._resume)
+        self._sent_in_turn += size
+        return True
+
+    def _resume(self) -> None:
+        outlets, self.postponed, self._sent_in_turn = self.postponed, {}, 0
+        for outlet in outlets:
+            outlet.send_frames()
+        if outlets:
+            self.trim()
+
     def trim(self) -> None:
         """Drop the frames beyond the buffer's limits, and wake the senders and flushers."""
         settings, keep_from = self.settings, self.head
@@ -141,7 +164,7 @@ class Publisher(Endpoint):
             frame = self.ring.pop(self.oldest)
             self.oldest += frame.items
             self._ring_size -= frame.size
-        self.is_ready = self.is_online and not is_full
+        self.is_ready = self.is_online and not is_full and not self.postponed
         self.changed.set()
         self.changed.clear()
 
@@ -280,10 +303,13 @@ class _Outlet(Channel):
         self._skip_to(publisher.oldest)
         sent = 0
         while self.position < publisher.head and self._item_credit > 0 and self._byte_credit > 0:
+            frame = publisher.ring[self.position]
             if sent == _FRAMES_PER_TURN:
                 publisher.node.loop.call_soon(self._catch_up)
                 break
-            frame = publisher.ring[self.position]
+            if not publisher.reserve(frame.size):
+                publisher.postponed[self] = None
+                break
             link.send(frame.encoded)
             sent += 1
             self.position += frame.items

@@ -12,7 +12,7 @@ import pytest
 from mosaik import Digest
 from mosaik.errors import CodecError, ConfigError, FrameTooLarge, NetworkError, StreamClosed
 from mosaik.primitives.peer import SecretKey
-from mosaik.streams import Consumer, Gap, Producer, endpoint, wire
+from mosaik.streams import Consumer, Gap, Producer, endpoint, publisher, wire
 from tests.streams.support import KEY, Nodes, Reader, Tick, consumer_of, producer_of
 from tests.waiting import leave_time, turns, until
 
@@ -306,3 +306,28 @@ async def test_mistakes_raise_config_errors_with_a_remedy(nodes: Nodes) -> None:
             mistake()
     with pytest.raises(ConfigError, match="outside the event loop"):
         await asyncio.to_thread(consumer_of(node).build().try_recv)
+
+
+async def test_large_items_for_many_consumers_are_spread_over_turns_without_gaps(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(publisher, "_BYTES_PER_TURN", 3 * wire.BATCH_BYTES)
+    node = await nodes.start()
+    builder = node.streams().producer(bytes, name="blobs", key=KEY)
+    producer = builder.with_buffer_size(2).build()
+    consumers = [node.streams().consume(bytes, name="blobs", key=KEY) for _ in range(12)]
+    await producer.when().subscribed().minimum_of(12)
+    items = [bytes([number]) * wire.BATCH_BYTES for number in range(6)]
+
+    async def send() -> None:
+        for item in items:
+            await producer.send(item)
+
+    sending, sent = asyncio.create_task(send()), 0
+    while sent < len(items) * len(consumers):
+        await asyncio.sleep(0)
+        before, sent = sent, sum(each.position for each in producer._publisher._outlets)
+        assert sent - before <= 6  # This task's turn can overlap two of the producer's.
+    await sending
+    for consumer in consumers:
+        assert [await consumer.recv() for _ in items] == items
