@@ -17,6 +17,7 @@ import asyncio
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable
+from itertools import count, filterfalse
 from os.path import commonprefix
 from typing import Any, Final
 
@@ -129,13 +130,16 @@ class _Watch(Subscription):
         self.prefix: Final = commonprefix(bounds).partition("\ufffd")[0]  # noqa: RUF071 - not a path
         self.filters: Final = {_NO_PUT, _NO_DELETE}.intersection(request.filters)
         self.has_been_quiet = True
+        #: The compaction at its creation. As in etcd, the events of that revision lack ``prev_kv``.
+        self.compacted = 0
 
     def wants(self, event: Event[Any]) -> bool:
         kind = _NO_DELETE if event.value is None else _NO_PUT
         return kind not in self.filters and key_to_bytes(event.key) in self
 
     def fields(self, event: Event[Any]) -> Fields:
-        item, previous = event.item, event.previous if self.with_previous else None
+        has_previous = self.with_previous and event.revision > self.compacted
+        item, previous = event.item, event.previous if has_previous else None
         deleted = {"key": key_to_bytes(event.key), "mod_revision": event.revision}
         return {
             "type": "DELETE" if item is None else "PUT",
@@ -211,11 +215,10 @@ class WatchStream:
 
     async def _create(self, request: Message) -> None:
         revision, start = self._store.revision, request.start_revision
-        while not request.watch_id and self._next_id in self._watches:
-            self._next_id += 1
+        id_ = request.watch_id or next(filterfalse(self._watches.get, count(self._next_id)))
         try:
             position = max(start - 1, 0) if start else revision
-            watch = _Watch(request.watch_id or self._next_id, request, position, self)
+            watch = _Watch(id_, request, position, self)
             self._store.check(self._call, watch.range)
             refusal = self._refusal(watch)
         except (PermissionDenied, FrameTooLarge) as error:
@@ -223,7 +226,10 @@ class WatchStream:
         if watch is None or refusal:
             await self._reply(_NO_WATCH, created=True, canceled=True, cancel_reason=refusal)
             return
-        self._next_id += not request.watch_id
+        if not request.watch_id:
+            self._next_id = id_ + 1
+        if start and watch.with_previous:
+            watch.compacted = (await self._store.read_local(GetUsage())).compacted
         self._watches[watch.id] = watch
         self._hub.count += 1
         self._call.hold(watch.size)

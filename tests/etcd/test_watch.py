@@ -107,3 +107,20 @@ async def test_watch_beyond_the_limit_is_refused(
     assert (await stream.receive()).canceled
     await stream.send(create_request={"key": b"b"})
     assert not (await stream.receive()).canceled
+
+
+async def test_refused_watch_uses_up_no_id(client: GrpcClient) -> None:
+    stream = await client.watch(key=b"a")
+    await stream.send(create_request={"key": b"a", "watch_id": 1})
+    await stream.send(create_request={"key": b"b", "range_end": b"a"})
+    await stream.send(cancel_request={"watch_id": 1})
+    await stream.send(create_request={"key": b"a"})
+    assert [(await stream.receive()).watch_id for _ in range(4)] == [1, -1, 1, 1]
+
+
+async def test_event_at_the_compacted_revision_has_no_previous_item(
+    member: Member, client: GrpcClient
+) -> None:
+    await member.group.execute_many([Put("a", b"2"), Put("a", b"3"), Put("a", b"4"), Compact(3)])
+    stream = await client.watch(key=b"a", start_revision=3, prev_kv=True)
+    assert [event.prev_kv.value for event in (await stream.receive()).events] == [b"", b"3"]
