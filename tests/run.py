@@ -43,6 +43,7 @@ SIMULATIONS: Final = (
     "tests/simulation/core/test_simulation.py",
     "tests/consensus/test_mutants.py",
     "tests/consensus/test_rules.py",
+    "tests/consensus/test_steady.py",
 )
 
 WORKERS: Final = ("--dist", "worksteal", "-n")

@@ -50,9 +50,9 @@ def test_exit_releases_locks_except_those_of_running_daemon_threads(
 
 @pytest.mark.slow
 def test_exit_closes_a_node_that_outlived_the_main_thread(tmp_path: Path) -> None:
-    assert run("exit_with_open_node", tmp_path) == "1\n"
-    assert not list(tmp_path.rglob("*-wal"))  # SQLite deletes it when the store is closed.
     assert run("exit_with_open_node", tmp_path) == "2\n"
+    assert not list(tmp_path.rglob("*-wal"))  # SQLite deletes it when the store is closed.
+    assert run("exit_with_open_node", tmp_path) == "3\n"
 
 
 @pytest.mark.slow
