@@ -28,7 +28,7 @@ BUGS = [
         edits(transactions._holds, "return False", "return False\n        break"),
     ),
     bug("a lease may last one second", edits(leases.serve_grant, "_MIN_TTL", "1")),
-    bug("events lack prev_kv", edits(watch._Watch.fields, "if self.with_previous", "if False")),
+    bug("events lack prev_kv", edits(watch._Watch.fields, "if has_previous", "if False")),
     bug("replies are never split", edits(watch._fragments, "size > _FRAGMENT_BYTES", "False")),
 ]
 

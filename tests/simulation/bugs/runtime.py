@@ -139,7 +139,7 @@ def failure_does_not_cancel_later_commands(patch: pytest.MonkeyPatch) -> None:
         patch.setattr(InFlight, name, without_rejecting_queue(method))
 
 
-@bug(Property.ACKNOWLEDGED, seeds=20, faults={"connection reset": 0.3})
+@bug(Property.ACKNOWLEDGED, seeds=20, faults={"connection reset": 3.0}, clients=8)
 def forwarded_command_is_resent_after_disconnect(patch: pytest.MonkeyPatch) -> None:
     """A broken link is treated as a graceful shutdown, so a command is applied twice."""
     patch.setattr(InFlight, "on_disconnected", InFlight.on_goodbye)
