@@ -26,7 +26,7 @@ from mosaik.storage.backup import SNAPSHOT_ERRORS, no_snapshot_error
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.offline import require_file_owner
 from mosaik.storage.snapshots import open_snapshot_store
-from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive, shared_marker
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.url import StorageURL
@@ -298,7 +298,7 @@ async def _stream(pieces: Iterable[bytes]) -> AsyncGenerator[bytes, None]:
 
 
 def _marker(identity: LogIdentity) -> str:
-    return f"shared-{identity.group[:8].hex()}-{identity.peer[:8].hex()}"
+    return shared_marker(identity.group, identity.peer)
 
 
 def _require_owner(archive: SnapshotArchive) -> None:

@@ -21,6 +21,11 @@ from mosaik.storage.snapshots.format import Decoder, Encoder, Header
 log = logging.getLogger("mosaik.storage")
 
 
+def shared_marker(group: bytes, peer: bytes) -> str:
+    """Return the name of the object which says that a copy of the log refers to the same snapshots."""
+    return f"shared-{group[:8].hex()}-{peer[:8].hex()}"
+
+
 class SnapshotArchive:
     """The snapshots of one node's log of one group. It compresses and checks them off the loop.
 
@@ -37,6 +42,7 @@ class SnapshotArchive:
         self._has_previous_keys = len(keys) > 1
         self._group = bytes(group)
         self._prefix = f"{group[:8].hex()}-{peer[:8].hex()}-"
+        self._marker = shared_marker(group, peer)
         #: The files that `retain` has warned of.
         self._warned: set[str] = set()
 
@@ -48,6 +54,7 @@ class SnapshotArchive:
             with suppress(SnapshotUnavailable):  # Every read checks the key again.
                 await self.store.key_of(needed.name)
         if self._has_previous_keys:
+            await self.store.rewrite(self._marker)
             await self.store.rewrite(self._prefix)
 
     async def write(

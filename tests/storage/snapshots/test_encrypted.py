@@ -12,7 +12,7 @@ from mosaik import EncryptionKey
 from mosaik.errors import InvalidSnapshot, StorageMismatch
 from mosaik.primitives.encryption import BLOCK_SIZE, OVERHEAD
 from mosaik.storage.snapshots import open_snapshot_store
-from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.snapshots.archive import SnapshotArchive, shared_marker
 from mosaik.storage.snapshots.encrypted import EncryptedSnapshotStore
 
 KEY, NEW_KEY = EncryptionKey.generate(), EncryptionKey.generate()
@@ -100,3 +100,12 @@ async def test_retain_warns_once_of_each_snapshot_without_the_first_key(
         assert path.exists()
         assert caplog.text.count(path.name) == 1
     assert "latest" not in caplog.text
+
+
+async def test_change_of_key_keeps_the_marker_of_shared_snapshots(tmp_path: Path) -> None:
+    group, peer = bytes(32), bytes([1]) * 32
+    marker = shared_marker(group, peer)
+    await put(store_in(tmp_path, KEY), marker, b"note")
+    files = open_snapshot_store("file", data_dir=tmp_path)
+    await SnapshotArchive(files, group=group, peer=peer, keys=(NEW_KEY, KEY)).apply_keys(None)
+    assert await store_in(tmp_path, NEW_KEY).names(marker) == [marker]
