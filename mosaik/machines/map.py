@@ -18,7 +18,7 @@ from mosaik.primitives.encoding.canonical import may_hold_set
 from mosaik.primitives.encoding.chunks import decode_records, encode_records, require_end
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.declared_types import require_round_trip
-from mosaik.primitives.encoding.fingerprint import describe_shape
+from mosaik.primitives.encoding.schema import describe_shape
 from mosaik.primitives.encoding.type_info import find_unhashable
 from mosaik.primitives.ids import Digest
 

@@ -25,7 +25,7 @@ from mosaik._util.pacing import Budget
 from mosaik.discovery import Discovery
 from mosaik.errors import DialError, InvalidTicket, LinkClosed, MosaikError, StreamClosed
 from mosaik.groups.results import Watch
-from mosaik.primitives.encoding.fingerprint import describe_shape
+from mosaik.primitives.encoding.schema import describe_shape
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry
 from mosaik.streams.settings import Settings

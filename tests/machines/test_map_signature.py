@@ -2,6 +2,7 @@
 
 import enum
 import itertools
+import json
 import os
 import subprocess
 import sys
@@ -18,7 +19,7 @@ from msgspec import Meta, Struct
 
 from mosaik import Digest, PeerId
 from mosaik.machines import Counter, Map, NoOp
-from mosaik.primitives.encoding.fingerprint import describe_shape
+from mosaik.primitives.encoding.schema import describe_shape
 from mosaik.tickets import Hs256, Jwt
 
 T = TypeVar("T")
@@ -81,6 +82,10 @@ class PointDict(TypedDict):
     x: int
 
 
+class Sparse(TypedDict, total=False):
+    x: int
+
+
 class PointTuple(NamedTuple):
     x: int
     y: str
@@ -99,7 +104,7 @@ X, Y = ("x", int), ("y", str)
 A, B = struct(X, tag="a"), struct(X, tag="b")
 ONE = struct(X)
 
-#: The types of one row are encoded alike. No two rows are.
+#: The types of one row have one signature. No two rows have.
 SHAPES: list[list[Any]] = [
     [int, Id, Annotated[int, Meta(title="a count")]],
     [Annotated[int, Meta(ge=0)]],
@@ -118,13 +123,18 @@ SHAPES: list[list[Any]] = [
     [dict[int, int]],
     [dict[int, str]],
     [struct(X, Y), struct(Y, X, name="Other"), PointData, PointDict],
-    [struct(X, Y, array_like=True), PointTuple, tuple[int, str]],
-    [struct(Y, X, array_like=True), tuple[str, int]],
-    [ONE, Box[int], Crate[int], struct(("z", int), rename={"z": "x"}), struct(X, frozen=True)],
+    [struct(X, Y, array_like=True), PointTuple],
+    [struct(Y, X, array_like=True)],
+    [tuple[int, str]],
+    [tuple[str, int]],
+    [
+        *(ONE, Box[int], Crate[int], struct(("z", int), rename={"z": "x"}), struct(X, frozen=True)),
+        # The field is always encoded, so its default does not matter.
+        *(struct(("x", int, 1)), struct(("x", int, 2)), struct(X, forbid_unknown_fields=True)),
+    ],
     [Box[str]],
     [struct(X, rename={"x": "z"})],
-    [struct(X, forbid_unknown_fields=True)],
-    [struct(("x", int, 1)), struct(("x", int, 2))],
+    [struct(("x", int | msgspec.UnsetType, msgspec.UNSET)), Sparse],
     [struct(("x", int, 1), omit_defaults=True)],
     [struct(("x", int, 2), omit_defaults=True)],
     [A, struct(X, name="a", tag=True)],
@@ -140,7 +150,9 @@ SHAPES: list[list[Any]] = [
     [enum.IntEnum("Bits", {"A": 1, "B": 2}), Literal[2, 1]],
     [enum.IntFlag("Bits", {"A": 1, "B": 2})],
     [Literal["1", "2"]],
-    [Link, Even, Odd],
+    [Link],
+    [Even, Odd],
+    [struct(("a", Link), ("b", Link)), struct(("b", Link), ("a", Link))],
     [struct(("next", struct(("next", None)) | None))],
     [Tree],
 ]
@@ -185,27 +197,27 @@ def signatures() -> dict[str, str]:
 
 # These values are stored beside logs. If one changes, existing stores no longer open.
 GOLDEN_SHAPE = [
-    "0 map [1, 2]",
-    "1 str []",
-    '2 record{"fields":[false,true,false],"names":["level","name","roles"],'
-    '"omitted":["c0",null,"93a472656164a561646d696ea57772697465"]} [3, 4, 5]',
-    '3 "high"|"low"|null []',
-    '4 str{"max_length":40} []',
-    "5 set [1]",
+    ["(root)", "map"],
+    ["[key]", "str"],
+    ["[value]", "record"],
+    ["[value].level", '"high" | "low" | null, default c0'],
+    ["[value].name", 'str{"max_length":40}'],
+    ["[value].roles", "set, default 93a472656164a561646d696ea57772697465"],
+    ["[value].roles[item]", "str"],
 ]
 GOLDEN = {
     "NoOp": "36b1aa9c64c047e20e0f36f98986c51c0ee2e01ef8c84b46e63fd5099234da7b",
     "Counter": "c55273ac8039990351db09931aec995ca9e0cdef0680c708d5ce0797004a2d66",
-    "Map(str, str)": "9721f690d8d67e35cc06d5f3ace6f5a9b85c45792ff0abd65fd408fa9a6348b3",
-    "Map(str, User)": "72b336617f3662f7377476eed2aee822a2117d24416bf4bbf5558fb204790be3",
-    "Map(str, Tree)": "887f643d6d19d7dba12285f08d27cf1d22a41b24698aa2bf015c7f236b5e5caf",
-    "all shapes": "2b7f5cdfd6fffb49d197457e16dcab4d3eddb475550b583283254934eb0f101d",
+    "Map(str, str)": "f9949e51f9e912eafbfeb99ea9598cf7be73ba7de9824d56ad98a197004f4fa8",
+    "Map(str, User)": "e8a636897eb6fb560533394b3164318218bdb9097efadf88b12d1a1097e69be6",
+    "Map(str, Tree)": "78db84f34fd78a4853781d280091b8b7b447e124ed413c26d627b4b8c1151b04",
+    "all shapes": "a561b50de485b313385c787c0143f6877eb5b84271272fec23ac8e52d5914b63",
     "Jwt": "6b5f6d3c898cfd3eb8978da78de4f34f978c147afded98006fd9575f14dae3b8",
 }
 
 
 def test_shape_description_is_pinned() -> None:
-    assert describe_shape(dict[str, User]).splitlines() == GOLDEN_SHAPE
+    assert json.loads(describe_shape(dict[str, User])) == GOLDEN_SHAPE
 
 
 def test_signatures_are_pinned() -> None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from typing import Any, Final
 
-from msgspec import inspect
+from msgspec import UNSET, inspect
 
 from mosaik.primitives.encoding.annotations import (
     added_constants,
@@ -16,8 +18,8 @@ from mosaik.primitives.encoding.annotations import (
     union_members,
 )
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.fingerprint import describe_node, encoded_default
-from mosaik.primitives.encoding.records import is_default, is_model, since_of
+from mosaik.primitives.encoding.labels import constants_of, encoded_default, label_of
+from mosaik.primitives.encoding.records import fields_of, is_default, is_model, since_of
 from mosaik.primitives.encoding.type_info import (
     Record,
     added_fields,
@@ -51,6 +53,11 @@ def describe_schema(of: Any, version: int) -> dict[str, str]:
     return dict(_schemas(of)(version))
 
 
+def describe_shape(of: Any) -> str:
+    """Return the whole schema of a type as text, for a signature that has no versions."""
+    return json.dumps(_schemas(of)(sys.maxsize))
+
+
 @cached_by_type
 def _schemas(of: Any) -> Callable[[int], list[tuple[str, str]]]:
     Codec[Any](of)
@@ -58,7 +65,7 @@ def _schemas(of: Any) -> Callable[[int], list[tuple[str, str]]]:
 
     @lru_cache
     def describe(version: int) -> list[tuple[str, str]]:
-        return sorted(_Describer(marks, version).describe(root, "", {}))
+        return sorted(_Describer(marks, version).describe(root, ""))
 
     return describe
 
@@ -114,40 +121,41 @@ class _Describer:
         self._version = version
         self._marks = marks
         self._later = {cls for cls, since in marks.classes.items() if since > version}
+        #: The paths of the records that enclose the current part, and of those that contain themselves.
+        self._paths: dict[int, str] = {}
+        self._recursive: set[int] = set()
 
-    def describe(
-        self, part: inspect.Type, path: str, outer: dict[int, str], note: str = ""
-    ) -> Iterator[tuple[str, str]]:
-        """Yield the entries of a part. `outer` has the paths of the records that enclose it."""
+    def describe(self, part: inspect.Type, path: str, note: str = "") -> Iterator[tuple[str, str]]:
+        """Yield the entries of a part."""
         shapes: list[str] = []
-        members = list(members_of(part))
+        members = sorted(members_of(part), key=lambda it: repr(getattr(it, "tag", None)))
         later = [it for it, since in self._marks.constants(part).items() if since > self._version]
         for member in members:
-            if later and isinstance(member, _CONSTANTS):
-                shapes += _constants_without(member, later)
+            if isinstance(member, _CONSTANTS):
+                shapes += constants_of(member, later)
             elif not isinstance(member, Record):
-                label, below = describe_node(member)
-                shapes += label.split("|") if isinstance(member, _CONSTANTS) else [label]
-                for step, child in zip(_steps(member), below, strict=False):
-                    yield from self.describe(child, f"{path}[{step}]", outer)
+                shapes.append(label_of(member))
+                for step, child in zip(_steps(member), children_of(member), strict=False):
+                    yield from self.describe(child, f"{path}[{step}]")
             elif len(members) > 1 and class_of(member) in self._later:
                 continue
             elif (tag := getattr(member, "tag", None)) is None:
-                shapes.append(_record_shape(member, outer))
-                yield from self._fields(member, path, outer)
+                shapes.append(_record_shape(member, self._paths))
+                yield from self._fields(member, path)
             else:
-                yield _join(path, tag), _record_shape(member, outer)
-                yield from self._fields(member, _join(path, tag), outer)
+                yield _join(path, tag), _record_shape(member, self._paths)
+                yield from self._fields(member, _join(path, tag))
         if shapes or path:
             yield path or _ROOT, (" | ".join(sorted(shapes)) or "tagged") + note
 
-    def _fields(self, part: Record, path: str, outer: dict[int, str]) -> Iterator[tuple[str, str]]:
-        if id(part) in outer:
+    def _fields(self, part: Record, path: str) -> Iterator[tuple[str, str]]:
+        if id(part) in self._paths:
+            self._recursive.add(id(part))
             return
-        outer = {**outer, id(part): path or _ROOT}
+        self._paths[id(part)] = path or _ROOT
         added = added_fields(part)
         config = getattr(class_of(part), "__struct_config__", None)
-        for position, field in enumerate(part.fields):
+        for position, field in sorted(enumerate(part.fields), key=lambda it: it[1].encode_name):
             note = f", at position {position}" if is_positional(part) else ""
             # A default gives the meaning of a value only if the encoding can leave the field out.
             if field.name in added:
@@ -157,16 +165,19 @@ class _Describer:
                 note += f", since {since}, default {encoded_default(default)}"
             elif config and config.omit_defaults and not field.required:
                 note += f", default {encoded_default(field.default)}"
+            elif _may_be_absent(part, field):
+                note += ", optional"
             if field.name != UNSET_FIELDS:
-                yield from self.describe(field.type, _join(path, field.encode_name), outer, note)
+                yield from self.describe(field.type, _join(path, field.encode_name), note)
+        # Repeating records that contain each other would take exponential time.
+        if id(part) not in self._recursive:
+            del self._paths[id(part)]
 
 
-def _constants_without(part: inspect.LiteralType | inspect.EnumType, later: list[Any]) -> list[str]:
-    if isinstance(part, inspect.EnumType):
-        values: Any = tuple(each.value for each in part.cls if each not in later)
-    else:
-        values = tuple(each for each in part.values if each not in later)
-    return describe_node(inspect.LiteralType(values))[0].split("|") if values else []
+def _may_be_absent(part: Record, field: inspect.Field) -> bool:
+    if value_class(part) is dict:
+        return not field.required
+    return any(it.name == field.name and it.default is UNSET for it in fields_of(class_of(part)))
 
 
 def _steps(part: inspect.Type) -> Iterable[object]:
@@ -175,9 +186,9 @@ def _steps(part: inspect.Type) -> Iterable[object]:
     return ("item",) if isinstance(part, inspect.CollectionType) else ("key", "value")
 
 
-def _record_shape(part: Record, outer: dict[int, str]) -> str:
-    if id(part) in outer:
-        return f"same as {outer[id(part)]}"
+def _record_shape(part: Record, paths: dict[int, str]) -> str:
+    if id(part) in paths:
+        return f"same as {paths[id(part)]}"
     shape = "tuple" if is_positional(part) else "model" if is_model(class_of(part)) else "record"
     if isinstance(part, inspect.StructType) and part.tag is not None:
         return f"{shape} with {'tag' if part.array_like else part.tag_field}={part.tag!r}"
