@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.calls import Command, Query, describe_misuse
@@ -50,18 +50,14 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     * `name` identifies the machine and is part of the group id. Only a base class may omit it.
     * `version` is the newest version that the class implements. It starts at 1.
 
-    Args:
-        types: The type arguments of a generic machine, in the order of its type variables.
-            `Table(str, int)` is the same as `Table[str, int]()`.
-
     Raises:
         ConfigError: When the class is defined, if a declaration is invalid. When it is instantiated,
-            if it has no name or a type argument cannot be encoded.
+            if it has no name.
     """
 
     __name: ClassVar[str] = ""
     __version: ClassVar[int] = 1
-    __definition: Definition
+    __definition: ClassVar[Definition]
     __context: ApplyContext | None = None
     __is_querying = False
     __query_context: Callable[[], ApplyContext] | None = None
@@ -84,21 +80,15 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             cls.__version = version
         remember_scope(cls)
         declare_methods(cls, {each for each in dir(Machine) if not each.startswith("_")})
-        cls.__definition = cls.__define(())
-        cls.__definition.require_no_later_fields()
-        for base in cls.__bases__:
-            is_generic = bool(getattr(base, "__parameters__", ()))
-            if issubclass(base, Machine) and base.__name == cls.__name != "" and not is_generic:
-                cls.__definition.require_extension_of(base.__definition)
-
-    @classmethod
-    def __define(cls, types: tuple[Any, ...]) -> Definition:
         bases = [each for each in cls.__mro__ if each not in Machine.__mro__]
-        definition = Definition(cls, bases, cls.__version, types)
+        cls.__definition = Definition(cls, bases, cls.__version)
         if cls.restore is not Machine.restore:
             # It may keep references into the state, such as an index, which would bypass a guard.
-            definition.state.guardable.clear()
-        return definition
+            cls.__definition.state.guardable.clear()
+        cls.__definition.require_no_later_fields()
+        for base in cls.__bases__:
+            if issubclass(base, Machine) and base.__name == cls.__name != "":
+                cls.__definition.require_extension_of(base.__definition)
 
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         # The state is created here, so that a subclass need not call `__init__`.
@@ -111,26 +101,12 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         self.__definition.state.reset(vars(self))
         return self
 
-    def __init__(self, *types: Any) -> None:
-        if not types:
-            return
-        variables = getattr(type(self), "__parameters__", ())
-        if len(types) != len(variables):
-            raise ConfigError(
-                f"{type(self).__name__} takes {len(variables)} type arguments, not {len(types)}"
-            )
-        vars(self).update(_Machine__types=types, _Machine__definition=self.__define(types))
-        self.__definition.state.reset(vars(self))
+    def __init__(self) -> None:
+        """Take no arguments. A subclass may take its settings."""
 
     def __getstate__(self) -> dict[str, Any]:
-        derived = [
-            f"_Machine__{it}" for it in ("definition", "context", "is_querying", "query_context")
-        ]
+        derived = [f"_Machine__{it}" for it in ("context", "is_querying", "query_context")]
         return {name: value for name, value in vars(self).items() if name not in derived}
-
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        Machine.__init__(self, *state.get("_Machine__types", ()))
-        vars(self).update(state)
 
     if not TYPE_CHECKING:  # With `__setattr__`, type checkers would accept any assignment.
 
@@ -148,10 +124,6 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     def __set_undeclared(self, name: str, value: Any) -> None:  # pyright: ignore[reportUnusedFunction]  # see above
         cls = type(self)
-        if name == "__orig_class__":  # `Table[str, int]()` sets it after `__init__`.
-            if self.__definition is cls.__definition:
-                Machine.__init__(self, *get_args(value))
-            return
         if cls.restore is not Machine.restore:
             is_lost = self.__context is not None and not hasattr(self, name)
         else:
@@ -266,7 +238,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         definition = self.__definition
         handlers = (*definition.commands.values(), *definition.queries.values())
         state = (each.of for each in definition.state.attributes.values())
-        return _tuple_of(Any, *(each.result_type for each in handlers), *state)
+        return _tuple_of(Any, *(each.method.result for each in handlers), *state)
 
     def signature(self) -> Digest:
         """Return the digest of the machine's name. Override it to add settings that affect commands."""

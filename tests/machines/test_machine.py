@@ -1,9 +1,14 @@
 """`Machine`: declarations, calls, versions and results."""
 
+# One machine takes its types from a variable.
+# mypy: disable-error-code="valid-type"
+# pyright: basic, reportInvalidTypeForm=false
+
 from __future__ import annotations
 
 import copy
 import pickle
+import types
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Final, Generic, TypeVar
@@ -20,6 +25,7 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.testing import MachineHarness
 
 V = TypeVar("V")
+GENERIC: Final[Any] = Generic
 
 
 @dataclass
@@ -75,17 +81,20 @@ class SeatsV2(Seats, version=2):
         self.count = len(self.taken)
 
 
-class Cell(Machine, Generic[V], name="cell"):
-    values: list[V] = []
+def cell_of(kind: Any) -> Any:
+    class Cell(Machine, name="cell"):
+        values: list[kind] = []
 
-    @command
-    def push(self, value: V) -> list[V]:
-        self.values.append(value)
-        return self.values
+        @command
+        def push(self, value: kind) -> list[kind]:
+            self.values.append(value)
+            return self.values
 
-    @query
-    def has(self, value: V) -> bool:
-        return value in self.values
+        @query
+        def has(self, value: kind) -> bool:
+            return value in self.values
+
+    return Cell
 
 
 class Guest(pydantic.BaseModel):
@@ -189,26 +198,20 @@ def test_old_code_restores_a_snapshot_of_new_code_before_the_upgrade() -> None:
 
 
 @pytest.mark.parametrize("value", [Guest(name="ann"), Point(1), Booking("ann"), (1, "a")], ids=repr)
-def test_generic_machine_takes_its_types_at_construction(value: Any) -> None:
-    of: Any = tuple[int, str] if type(value) is tuple else value.__class__
-    cell = MachineHarness(lambda: Cell[Any](of))
-    cell.execute(Cell[Any].push(value))
-    assert cell.execute(Cell[Any].push(value)) == [value, value]
-    assert cell.query(Cell[Any].has(value))
+def test_machine_in_a_function_takes_its_types_from_the_arguments(value: Any) -> None:
+    cls = cell_of(tuple[int, str] if type(value) is tuple else value.__class__)
+    cell = MachineHarness[Any, Any, Any](cls)
+    cell.execute(cls.push(value))
+    assert cell.execute(cls.push(value)) == [value, value]
+    assert cell.query(cls.has(value))
     with pytest.raises(CodecError):
-        cell.execute(Cell[Any].push(5))
-    assert copy.deepcopy(cell.machine).command_type == cell.machine.command_type
+        cell.execute(cls.push(5))
+    assert copy.deepcopy(cell.machine).values == [value, value]
 
 
-def test_generic_machine_takes_its_types_from_a_subscript_or_a_base() -> None:
-    class Numbers(Cell[int]): ...
-
-    assert (
-        internals_of(Numbers()).schema(1)
-        == internals_of(Cell[int]()).schema(1)
-        == internals_of(Cell[Any](int)).schema(1)
-        != internals_of(Cell[Any](str)).schema(1)
-    )
+def test_generic_machine_is_refused_with_a_remedy() -> None:
+    with pytest.raises(ConfigError, match=r"Table is generic.*in a function"):
+        types.new_class("Table", (Machine, GENERIC[V]), {"name": "table"})
 
 
 def test_annotations_may_name_a_class_of_the_enclosing_function() -> None:

@@ -6,15 +6,12 @@ one asserts that its line is an error.
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar, assert_type
+from typing import Any, assert_type
 
 from mosaik import Client, Machine, Network, command, query
 from mosaik.groups import GroupKey
 from mosaik.machines import Command, Counter, Map, Query
 from mosaik.testing import MachineHarness
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class Seats(Machine, name="seats", version=2):
@@ -40,22 +37,11 @@ class SeatsV3(Seats, version=3):
         return super().reserve(seat, who.title())
 
 
-class Table(Machine, Generic[K, V], name="table"):
-    rows: dict[K, V] = {}
-
-    @command
-    def put(self, key: K, value: V) -> V:
-        return self.rows.setdefault(key, value)
-
-
 def test_class_access_builds_a_call_and_instance_access_runs_the_method() -> None:
     assert isinstance(assert_type(Seats.reserve("A1"), Command[int]), Command)
     assert isinstance(assert_type(Seats.owner("A1"), Query[str | None]), Query)
     assert assert_type(SeatsV3().reserve("A1"), int) == 1
     assert assert_type(MachineHarness(Seats).execute(Seats.reserve("A1")), int) == 1
-    assert (
-        assert_type(MachineHarness(Table[str, int]).execute(Table[str, int].put("a", 2)), int) == 2
-    )
 
 
 async def check_machine(network: Network, key: GroupKey) -> None:
@@ -69,7 +55,6 @@ async def check_machine(network: Network, key: GroupKey) -> None:
     Seats.reserve(1)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     Seats.reserve("A1", name="ann")  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
     Seats.release("A1")  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
-    Table[str, int].put("a", "b")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     group.execute(Seats.owner("A1"))  # type: ignore[arg-type]  # pyright: ignore[reportCallIssue, reportArgumentType]
     group.query(Seats.reserve("A1"))  # type: ignore[arg-type]  # pyright: ignore[reportCallIssue, reportArgumentType]
 

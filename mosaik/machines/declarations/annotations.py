@@ -1,20 +1,16 @@
-"""Evaluate, check and specialize the annotations in the body of a `Machine`."""
+"""Evaluate and check the annotations in the body of a `Machine`."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from inspect import currentframe
 from types import SimpleNamespace
-from typing import Annotated, Any, Final, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, Final, get_origin, get_type_hints
 from weakref import WeakKeyDictionary
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.primitives.encoding.declared_types import require_round_trip
-
-#: The types that a generic machine's type variables stand for.
-Bindings = Mapping[Any, Any]
-
 
 #: The global and local names at each machine's class statement.
 _scopes: Final = WeakKeyDictionary[type, tuple[dict[str, Any], dict[str, Any]]]()
@@ -36,7 +32,7 @@ def remember_scope(cls: type) -> None:
 
 
 def _is_type(value: object) -> bool:
-    return isinstance(value, type | TypeVar) or get_origin(value) is not None
+    return isinstance(value, type) or get_origin(value) is not None
 
 
 def evaluate(annotation: Any, owner: type, where: str) -> Any:
@@ -44,7 +40,6 @@ def evaluate(annotation: Any, owner: type, where: str) -> Any:
     module, local = _scopes.get(owner) or (vars(sys.modules[owner.__module__]), {})
     # Methods are left out of the scope, so that one named `list` or `set` hides no type.
     scope = local | {name: each for name, each in vars(owner).items() if _is_type(each)}
-    scope |= {each.__name__: each for each in getattr(owner, "__type_params__", ())}
     holder = SimpleNamespace(__annotations__={"it": annotation})
     try:
         return get_type_hints(holder, module, scope, include_extras=True)["it"]
@@ -63,34 +58,3 @@ def require_supported(
         check(of)
     except CodecError as error:
         raise ConfigError(f"{where}: {error}") from error
-
-
-def bare(of: Any) -> Any:
-    """Return the class of an annotation, without type arguments and metadata."""
-    if get_origin(of) is Annotated:
-        return bare(get_args(of)[0])
-    return get_origin(of) or of
-
-
-def variables_of(of: Any) -> tuple[Any, ...]:
-    """Return the type variables in an annotation."""
-    if isinstance(of, TypeVar):
-        return (of,)
-    return getattr(of, "__parameters__", ()) if get_origin(of) else ()
-
-
-def substitute(of: Any, bindings: Bindings) -> Any:
-    """Replace the type variables in an annotation. Those without a binding are kept."""
-    if isinstance(of, TypeVar):
-        return bindings.get(of, of)
-    variables = variables_of(of)
-    return of[tuple(bindings.get(each, each) for each in variables)] if variables else of
-
-
-def bind_variables(cls: type, arguments: tuple[Any, ...]) -> dict[type, Bindings]:
-    """Return the bindings of a generic class with these type arguments, and those of its bases."""
-    own = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
-    found: dict[type, Bindings] = {}
-    for base in reversed(vars(cls).get("__orig_bases__", cls.__bases__)):
-        found |= bind_variables(bare(base), tuple(substitute(a, own) for a in get_args(base)))
-    return found | {cls: own}

@@ -22,17 +22,15 @@ import msgspec
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.calls import Command, describe_misuse, preview
 from mosaik.machines.declarations.annotations import (
-    bare,
-    bind_variables,
     evaluate,
     require_supported,
-    substitute,
 )
 from mosaik.machines.declarations.methods import NAME_FIELD, Method
 from mosaik.machines.declarations.schedule import FireTimer
 from mosaik.machines.declarations.state import Attribute, DeclaredState
 from mosaik.machines.values.classes import kinds_within, numbers_within, require_storable_state
 from mosaik.machines.values.sets import stable_set_type
+from mosaik.primitives.encoding.annotations import class_in
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import is_too_deep
 from mosaik.primitives.encoding.records import is_record
@@ -48,13 +46,11 @@ class _Nothing(msgspec.Struct, tag="", tag_field=NAME_FIELD):
 class Handler(NamedTuple):
     """What a machine needs to run one command or query.
 
-    The types have the machine's type arguments filled in. `run` takes a machine and a call.
-    `arguments_version` returns the version that a call's arguments need; it is None if that is always 1.
+    `run` takes a machine and a call. `arguments_version` returns the version that a call's arguments need;
+    it is None if that is always 1.
     """
 
     method: Method
-    call_type: Any
-    result_type: Any
     run: Callable[[Any, Any], Any]
     arguments_version: Callable[[Any], int] | None
 
@@ -67,6 +63,11 @@ def is_mutable(value: object) -> bool:
 
 def declare_methods(cls: type, reserved: Collection[str]) -> None:
     """Check the body of a new class and declare its methods. `reserved` holds the names of `Machine`."""
+    if getattr(cls, "__parameters__", ()):
+        raise ConfigError(
+            f"{cls.__name__} is generic, but a machine must name its types; define the class in a "
+            "function that takes them as arguments"
+        )
     annotations = inspect.get_annotations(cls)
     for name, value in vars(cls).items():
         where = f"{cls.__name__}.{name}"
@@ -91,19 +92,16 @@ def declare_methods(cls: type, reserved: Collection[str]) -> None:
 
 
 class Definition:
-    """Everything that is derived from a machine's class and its type arguments.
+    """Everything that is derived from a machine's class.
 
-    `bases` are the class and those of its bases that may declare something, in resolution order. Type
-    variables without an argument stand for any value. `commands` and `queries` have the handlers by the class
-    of their calls. An invalid declaration raises `ConfigError`.
+    `bases` are the class and those of its bases that may declare something, in resolution order.
+    `commands` and `queries` have the handlers by the class of their calls. An invalid declaration raises
+    `ConfigError`.
     """
 
-    def __init__(
-        self, cls: type, bases: list[type], version: int, arguments: tuple[Any, ...] = ()
-    ) -> None:
+    def __init__(self, cls: type, bases: list[type], version: int) -> None:
         self._name = cls.__name__
         self._version = version
-        self._bindings = bind_variables(cls, arguments)
         self.commands: Final[dict[type, Handler]] = {}
         self.queries: Final[dict[type, Handler]] = {}
         members = {name: each for base in reversed(bases) for name, each in vars(base).items()}
@@ -123,10 +121,8 @@ class Definition:
                 )
             table = self.commands if method.base is Command else self.queries
             table[method.call] = self._handler(method, f"{self._name}.{attribute}")
-        self.command_type: Final = _union(
-            [*(it.call_type for it in self.commands.values()), FireTimer]
-        )
-        self.query_type: Final = _union([each.call_type for each in self.queries.values()])
+        self.command_type: Final = _union([*self.commands, FireTimer])
+        self.query_type: Final = _union([*self.queries])
         self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
         self.state: Final = DeclaredState(self._name, self._attributes(bases, members))
 
@@ -136,15 +132,8 @@ class Definition:
                 f"{where} has since={method.since}, but the machine's version is {self._version}; "
                 f"declare the class with version={method.since}"
             )
-        bindings = self._bindings[method.owner]
-        call_type = method.call
-        if method.variables:
-            call_type = call_type[tuple(bindings.get(each, Any) for each in method.variables)]
-        require_supported(call_type, where)
-        result_type = substitute(method.result, bindings)
-        arguments = {name: substitute(of, bindings) for name, of in method.arguments.items()}
-        run = _runner(method, arguments)
-        return Handler(method, call_type, result_type, run, required_version_of(call_type))
+        require_supported(method.call, where)
+        return Handler(method, _runner(method), required_version_of(method.call))
 
     def required_version(self, request: object) -> int:
         handler = self.commands.get(type(request)) or self.queries.get(type(request))
@@ -156,7 +145,7 @@ class Definition:
 
     def result_type(self, request: object) -> Any:
         handler = self.commands.get(type(request)) or self.queries.get(type(request))
-        return Any if handler is None else handler.result_type
+        return Any if handler is None else handler.method.result
 
     @cached_property
     def command_codec(self) -> Codec[Any]:
@@ -190,14 +179,14 @@ class Definition:
             path: shape
             for each in self.commands.values()
             if each.method.since <= version
-            for path, shape in describe_schema(each.call_type, version).items()
+            for path, shape in describe_schema(each.method.call, version).items()
         }
 
     def describe_types(self) -> dict[str, str]:
         """Return the kinds of values in each part of the state, and the numbers of all enum members."""
         state = {name: each.of for name, each in self.state.attributes.items()}
         handlers = (*self.commands.values(), *self.queries.values())
-        types = (*state.values(), self.command_type, *(each.result_type for each in handlers))
+        types = (*state.values(), self.command_type, *(each.method.result for each in handlers))
         parts = [kinds_within(of, name, set()) for name, of in state.items()]
         kinds: dict[str, set[str]] = {}
         for path, kind in chain(*parts, *map(numbers_within, types)):
@@ -209,8 +198,8 @@ class Definition:
         for each in (*self.commands.values(), *self.queries.values()):
             if each.arguments_version is None:
                 continue
-            current = describe_schema(each.call_type, self._version)
-            for path, shape in describe_schema(each.call_type, sys.maxsize).items():
+            current = describe_schema(each.method.call, self._version)
+            for path, shape in describe_schema(each.method.call, sys.maxsize).items():
                 if current.get(path) != shape:
                     raise ConfigError(
                         f"{self._name}.{path} is marked with a Since above the machine's version, "
@@ -244,7 +233,7 @@ class Definition:
                         f"{where} has no default. Give it its value in the empty state, or annotate "
                         "it as Final if it is a setting that __init__ assigns"
                     )
-                of = substitute(evaluate(annotation, base, where), self._bindings[base])
+                of = evaluate(annotation, base, where)
                 require_supported(of, where, require_storable_state)
                 attributes[name] = Attribute(where, of, members[name])
         return attributes
@@ -253,17 +242,17 @@ class Definition:
 def _is_constant(annotation: Any) -> bool:
     if isinstance(annotation, str):
         return _CONSTANT.match(annotation) is not None
-    return bare(annotation) in (ClassVar, Final)
+    return class_in(annotation) in (ClassVar, Final)
 
 
 def _union(types: list[Any]) -> Any:
     return reduce(lambda one, other: one | other, types) if types else _Nothing
 
 
-def _runner(method: Method, arguments: dict[str, Any]) -> Callable[[Any, Any], Any]:
+def _runner(method: Method) -> Callable[[Any, Any], Any]:
     """Return a function that runs a call on a machine."""
     function, values_of = method.function, msgspec.structs.astuple
-    sets = {name: cls for name, of in arguments.items() if (cls := stable_set_type(of))}
+    sets = {name: cls for name, of in method.arguments.items() if (cls := stable_set_type(of))}
     keywords = inspect.getfullargspec(inspect.unwrap(function)).kwonlyargs
 
     def run_positional(machine: Any, call: Any) -> Any:

@@ -26,16 +26,16 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from itertools import chain
-from typing import Annotated, Any, Final, get_args, get_origin
+from typing import Any, Final, get_args
 
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.declarations.annotations import bare
 from mosaik.machines.values.capture import Capture
 from mosaik.machines.values.classes import Classes, is_immutable
 from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.guarded import GUARDED, guard
 from mosaik.machines.values.sets import stable_set_type
 from mosaik.machines.values.stream import Reader, Writer, pack, unpack
+from mosaik.primitives.encoding.annotations import bare_type, class_in
 from mosaik.primitives.encoding.codec import Codec
 
 #: A dict with at most this many mutable values is not guarded.
@@ -55,7 +55,7 @@ class Attribute:
         self.where: Final = where
         self.of: Final = of
         self.set_type: Final = stable_set_type(of)
-        cls, items = bare(of), get_args(get_args(of)[0] if get_origin(of) is Annotated else of)
+        cls, items = class_in(of), get_args(bare_type(of))
         self.is_flat: Final = cls in _CONTAINERS and bool(items) and all(map(is_immutable, items))
         if problem := _mismatch(of, default):
             raise ConfigError(f"{where}: the default is not of the declared type: {problem}")
@@ -196,8 +196,8 @@ class DeclaredState:
 
 def _mismatch(of: Any, default: Any) -> str:
     """Describe why a default is not of its type, as far as the codec of commands can tell."""
-    if bare(of) in _CONTAINERS and not isinstance(default, bare(of)):
-        return f"it is a {type(default).__name__}, not a {bare(of).__name__}"
+    if class_in(of) in _CONTAINERS and not isinstance(default, class_in(of)):
+        return f"it is a {type(default).__name__}, not a {class_in(of).__name__}"
     try:
         codec: Codec[Any] = Codec(of, limit=sys.maxsize)
         encoded = codec.encode(default)
