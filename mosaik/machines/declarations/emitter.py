@@ -7,8 +7,8 @@ A machine that has emitted nothing writes none.
 from __future__ import annotations
 
 import logging
-from collections import UserList, deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections import deque
+from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any, Final
 
@@ -26,11 +26,10 @@ log = logging.getLogger("mosaik.groups")
 
 
 def _to_plain(value: Any) -> Any:
-    """Convert the containers that only state can hold to those that a watcher can decode."""
+    """Convert a deque, which only state can hold, to a list, which a watcher can decode."""
     items: Any = value
-    if isinstance(value, Mapping | deque | UserList):
-        plain = dict(items) if isinstance(value, Mapping) else list(items)
-        return msgspec.Raw(encode_canonical(plain, _encode))
+    if isinstance(value, deque):
+        return msgspec.Raw(encode_canonical(list(items), _encode))
     return to_plain(value)
 
 

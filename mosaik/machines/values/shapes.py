@@ -12,16 +12,7 @@ from __future__ import annotations
 
 import sys
 import types
-from collections import (
-    ChainMap,
-    Counter,
-    OrderedDict,
-    UserDict,
-    UserList,
-    UserString,
-    defaultdict,
-    deque,
-)
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Sequence
 from copy import deepcopy
 from datetime import date, datetime, time, timedelta, timezone
@@ -364,7 +355,6 @@ _STANDARD: Final = (
     _Deque(deque),
     *map(_Set, (set, frozenset, StableSet, StableFrozenSet)),
     *map(_Dict, (dict, OrderedDict, defaultdict, Counter)),
-    *map(_Object, (ChainMap, UserDict, UserList, UserString)),
     *map(_clock, (datetime, time)),
     *(_Scalar(cls, _reduced) for cls in (timedelta, timezone, Decimal, msgspec.msgpack.Ext)),
     *(_Scalar(cls, lambda it: (bytes(it),), cls.from_bytes) for cls in (Digest, PeerId)),

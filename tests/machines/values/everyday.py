@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-from collections import ChainMap, UserDict, UserList, defaultdict, deque
+from collections import defaultdict, deque
 from dataclasses import InitVar, dataclass, field, is_dataclass
 from datetime import datetime, time
 from enum import Enum, Flag
@@ -181,5 +181,5 @@ def describe(value: Any, seen: dict[int, int] | None = None) -> str:
     return f"{name}({', '.join(parts)})"
 
 
-_WITH_ATTRIBUTES = (Account, pydantic.BaseModel, msgspec.Struct, UserDict, UserList, ChainMap)
-_MUTABLE = (list, dict, set, deque, bytearray, UserDict, UserList, ChainMap, *MUTABLE_RECORDS)
+_WITH_ATTRIBUTES = (Account, pydantic.BaseModel, msgspec.Struct)
+_MUTABLE = (list, dict, set, deque, bytearray, *MUTABLE_RECORDS)

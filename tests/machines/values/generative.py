@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import hashlib
 import types
-from collections import ChainMap, Counter, OrderedDict, UserDict, UserList, defaultdict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -59,9 +59,6 @@ _MUTABLE: Final[tuple[Callable[[Any], Any], ...]] = (
     lambda it: OrderedDict(b=it, a=1),
     lambda it: defaultdict[str, Any](list, a=it),
     lambda it: deque([it], maxlen=3),
-    lambda it: UserDict(a=it),
-    lambda it: UserList([it]),
-    lambda it: ChainMap({"a": it}, {"b": 2}),
     lambda _: Counter("bab"),
     lambda _: {1, "a"},
     lambda _: bytearray(b"a"),
@@ -93,7 +90,7 @@ def _value(random: Random, depth: int = 2) -> Any:
 def _child(random: Random, value: Any) -> Any:
     """Return a random part of a value, by one of the routes that lead there, or None."""
     anything = value
-    if isinstance(value, dict | UserDict) and anything:
+    if isinstance(value, dict) and anything:
         key = random.choice([*anything])
         routes: list[Callable[[], Any]] = [
             lambda: anything[key],
@@ -104,7 +101,7 @@ def _child(random: Random, value: Any) -> Any:
             lambda: anything.copy()[key],
         ]
         return random.choice(routes[: random.choice((3, 3, 6))])()
-    if isinstance(value, list | tuple | deque | UserList) and anything:
+    if isinstance(value, list | tuple | deque) and anything:
         return random.choice(anything)
     return getattr(anything, random.choice(("content", "notes")), None)
 
@@ -116,11 +113,11 @@ def _modify(random: Random, target: Any, item: Any) -> Any:
         anything.update([random.choice("abcd")])
     elif isinstance(target, OrderedDict) and anything and random.random() < 0.4:
         anything.move_to_end(random.choice([*anything]), last=removes)
-    elif isinstance(target, dict | UserDict):
+    elif isinstance(target, dict):
         if removes and anything:
             return anything.popitem()[1]
         anything[random.choice(_IMMUTABLE)] = item
-    elif isinstance(target, list | deque | UserList):
+    elif isinstance(target, list | deque):
         return anything.pop() if removes and anything else anything.append(item)
     elif isinstance(target, bytearray):
         target.append(1)
