@@ -28,7 +28,7 @@ import msgspec
 from mosaik.errors import CodecError
 from mosaik.machines.values.guarded import GUARDED
 from mosaik.machines.values.sets import StableFrozenSet, StableSet
-from mosaik.primitives.encoding.records import is_model, is_object_class
+from mosaik.primitives.encoding.records import is_frozen, is_model, is_object_class
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index, Term
 
@@ -208,7 +208,7 @@ class _Object(Shape):
 
     def __init__(self, cls: Any) -> None:
         super().__init__(cls)
-        self.is_mutable = not _is_frozen(cls)
+        self.is_mutable = not is_frozen(cls)
         self._slots: dict[str, Any] = {
             name: each
             for base in cls.__mro__[::-1]
@@ -314,17 +314,6 @@ def _require_no_attributes(value: Any) -> None:
             raise UnsupportedValue(
                 f"the attribute {name!r} of a {type(value).__name__} cannot be saved; keep it elsewhere"
             )
-
-
-def _is_frozen(cls: Any) -> bool:
-    """Return True if the instances of a class cannot change and are compared by their fields."""
-    if config := getattr(cls, "__struct_config__", None):
-        return bool(config.frozen and config.eq)
-    if is_model(cls):
-        return bool(cls.model_config.get("frozen"))
-    if made := getattr(cls, "__dataclass_params__", None):
-        return bool(made.frozen and cls.__eq__ is not object.__eq__)
-    return cls.__setattr__.__name__ == "_frozen_setattrs" and cls.__eq__ is not object.__eq__
 
 
 def _split_clock(value: Any) -> tuple[Any, ...]:

@@ -112,6 +112,17 @@ def is_record(cls: Any) -> bool:
     return isinstance(cls, type) and any(hasattr(cls, mark) for mark in _MARKS)
 
 
+def is_frozen(cls: Any) -> bool:
+    """Return True if the instances of a class cannot change and are compared by their fields."""
+    if config := getattr(cls, "__struct_config__", None):
+        return bool(config.frozen and config.eq)
+    if is_model(cls):
+        return bool(cls.model_config.get("frozen"))
+    if made := getattr(cls, "__dataclass_params__", None):
+        return bool(made.frozen and cls.__eq__ is not object.__eq__)
+    return cls.__setattr__.__name__ == "_frozen_setattrs" and cls.__eq__ is not object.__eq__
+
+
 @lru_cache(maxsize=1024)
 def fields_of(cls: Any) -> tuple[RecordField, ...]:
     """Return the fields of a record class in order. Type variables are not substituted.

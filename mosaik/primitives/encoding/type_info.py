@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar, get_origin
 
 from msgspec import inspect
 
-from mosaik.primitives.encoding.records import fields_of, is_model
+from mosaik.primitives.encoding.records import fields_of, is_frozen
 from mosaik.primitives.encoding.wire_type import original_of, wire_type
 from mosaik.primitives.ids import Digest
 
@@ -171,15 +171,6 @@ def value_class(part: Record) -> Any:
 
 
 def _is_hashed_by_value(part: inspect.Type) -> bool:
-    """Return True if a record type is frozen and hashed by its fields."""
-    if not isinstance(part, Record):
+    if not isinstance(part, Record) or issubclass(cls := class_of(part), tuple):
         return True
-    cls = class_of(part)
-    if config := getattr(cls, "__struct_config__", None):
-        return bool(config.frozen and config.eq)
-    if is_model(cls):
-        return bool(cls.model_config.get("frozen"))
-    if made := getattr(cls, "__dataclass_params__", None):
-        return bool(made.frozen and made.eq)
-    # attrs generates `__hash__` only for classes that are frozen and compared by value.
-    return cls.__hash__ not in (None, object.__hash__)
+    return is_frozen(cls) and cls.__hash__ is not None
