@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from functools import lru_cache
+from functools import lru_cache, partial
+from itertools import chain, cycle, starmap
 from typing import Any, Final
 
 from msgspec import UNSET, inspect
@@ -31,13 +32,13 @@ from mosaik.primitives.encoding.type_info import (
     parts_leading_to,
     type_info,
     value_class,
+    walk,
 )
 from mosaik.primitives.encoding.wire_type import UNSET_FIELDS
 
 #: The path of the described type itself.
 _ROOT: Final = "(root)"
 _CONSTANTS: Final = (inspect.LiteralType, inspect.EnumType)
-_Measure = Callable[[Any], int]
 
 
 def describe_schema(of: Any, version: int) -> dict[str, str]:
@@ -70,7 +71,7 @@ def _schemas(of: Any) -> Callable[[int], list[tuple[str, str]]]:
     return describe
 
 
-def required_version_of(of: Any) -> _Measure | None:
+def required_version_of(of: Any) -> Callable[[Any], int] | None:
     """Return a function that gives the lowest machine version that can decode a value of the type.
 
     That is the highest `Since` among the value's union and enum members, and its fields that differ from
@@ -80,7 +81,7 @@ def required_version_of(of: Any) -> _Measure | None:
     Codec[Any](of)
     root, marks = type_info(of), _Marks(of)
     relevant = parts_leading_to(root, marks.concern)
-    return _Measurer(marks, relevant).of(root) if relevant else None
+    return partial(_Measurer(root, marks, relevant).version, root) if relevant else None
 
 
 class _Marks:
@@ -195,82 +196,45 @@ def _record_shape(part: Record, paths: dict[int, str]) -> str:
     return shape
 
 
-def _first_version(_: Any) -> int:
-    return 1
-
-
 class _Measurer:
-    """Builds the functions of `required_version_of`. They visit only the parts that lead to a `Since`."""
+    """Finds the version that a value needs. It visits only the parts that lead to a `Since`."""
 
-    def __init__(self, marks: _Marks, relevant: set[int]) -> None:
+    def __init__(self, root: inspect.Type, marks: _Marks, relevant: set[int]) -> None:
         self._marks = marks
         self._relevant = relevant
-        self._records: dict[object, _Measure] = {}
+        self._added = {id(it): added_fields(it) for it in walk(root) if isinstance(it, Record)}
 
-    def of(self, part: inspect.Type) -> _Measure:
-        members = list(members_of(part))
-        constants = self._marks.constants(part)
-        by_class: dict[Any, _Measure] = {
-            it.__class__: lambda v: constants.get(v, 1) for it in constants
-        }
-        for member in members:
-            if id(member) not in self._relevant or isinstance(member, _CONSTANTS):
-                continue
-            if isinstance(member, Record):
-                floor = self._marks.classes.get(class_of(member), 1) if len(members) > 1 else 1
-                by_class[value_class(member)] = self._record(member, floor)
-            else:
-                by_class.update(self._container(member))
-
-        def measure(value: Any) -> int:
-            for cls in value.__class__.__mro__:
-                if cls in by_class:
-                    return by_class[cls](value)
+    def version(self, part: inspect.Type, value: Any) -> int:
+        if id(part) not in self._relevant:
             return 1
+        constants, members = self._marks.constants(part), list(members_of(part))
+        found = [constants[it] for it in constants if type(it) is type(value) and it == value]
+        for member in members:
+            if not isinstance(member, Record):
+                found += starmap(self.version, _items(member, value))
+            elif isinstance(value, value_class(member)):
+                found += self._field_versions(member, value)
+                if len(members) > 1:
+                    found.append(self._marks.classes.get(class_of(member), 1))
+        return max(found, default=1)
 
-        return measure if by_class else _first_version
+    def _field_versions(self, part: Record, value: Any) -> Iterator[int]:
+        added, is_dict = self._added[id(part)], value_class(part) is dict
+        for field in part.fields:
+            item = value.get(field.name) if is_dict else getattr(value, field.name, None)
+            if field.name in added:
+                since, default = added[field.name]
+                if is_default(item, default):
+                    continue
+                yield since
+            yield self.version(field.type, item)
 
-    def _container(self, part: inspect.Type) -> dict[Any, _Measure]:
-        inner = [self.of(child) for child in children_of(part)]
 
-        def of_dict(value: Any) -> int:
-            return max([1, *map(inner[0], value), *map(inner[1], value.values())])
-
-        def of_tuple(value: Any) -> int:
-            return max([1, *(each(item) for each, item in zip(inner, value, strict=False))])
-
-        def of_items(value: Any) -> int:
-            return max(map(inner[0], value), default=1)
-
-        if isinstance(part, inspect.DictType | inspect.FrozenDictType):
-            return {dict: of_dict}
-        measure = of_tuple if isinstance(part, inspect.TupleType) else of_items
-        return dict.fromkeys((list, tuple, set, frozenset), measure)
-
-    def _record(self, part: Record, floor: int) -> _Measure:
-        key = (id(part), floor)
-        if key in self._records:  # types can be recursive
-            return self._records[key]
-        added = added_fields(part)
-        own = [(name, since, default) for name, (since, default) in added.items()]
-        inner: list[tuple[str, _Measure, Any]] = []
-        get: Any = dict[str, Any].get if value_class(part) is dict else getattr
-
-        def measure(value: Any) -> int:
-            version = floor
-            for name, since, default in own:
-                if since > version and not is_default(getattr(value, name), default):
-                    version = since
-            for name, each, omitted in inner:
-                item = get(value, name)
-                if omitted is None or not is_default(item, omitted[1]):
-                    version = max(version, each(item))
-            return version
-
-        self._records[key] = measure
-        inner += [
-            (field.name, self.of(field.type), added.get(field.name))
-            for field in part.fields
-            if id(field.type) in self._relevant
-        ]
-        return measure
+def _items(part: inspect.Type, value: Any) -> Iterable[tuple[inspect.Type, Any]]:
+    """Return the items of a container with their types, or nothing if the value is no such container."""
+    is_map = isinstance(part, inspect.DictType | inspect.FrozenDictType)
+    if not isinstance(value, dict if is_map else (list, tuple, set, frozenset)):
+        return ()
+    items: Any = value
+    # Repeating the types fits a list, a tuple, and the alternating keys and values of a map.
+    return zip(cycle(children_of(part)), chain.from_iterable(items.items()) if is_map else items)
