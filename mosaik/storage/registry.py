@@ -32,7 +32,7 @@ from mosaik.storage.engine import Probe
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, Plugin
 from mosaik.storage.protocol import Storage
 from mosaik.storage.store.pool import Store
-from mosaik.storage.url import StorageURL, check_option_names, option_names, read_options
+from mosaik.storage.url import StorageURL, read_options
 
 #: The install command of each built-in backend, for error messages. An installation whose entry
 #: points are older than its code may not know one of these schemes.
@@ -44,9 +44,6 @@ _INSTALL_COMMANDS: Final[Mapping[str, str]] = {
     "postgresql": "pip install 'mosaik-raft[postgres]'",
     "mariadb": "pip install 'mosaik-raft[mariadb]'",
     "python": "pip install mosaik-raft",
-    "faulty": "pip install mosaik-raft",
-    "slow": "pip install mosaik-raft",
-    "full": "pip install mosaik-raft",
 }
 
 
@@ -188,33 +185,25 @@ def _resolve_backend(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, 
 def _resolve(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.Struct]:
     """Return the plugin that a URL names, the URL to pass to it, and its options.
 
-    ``slow+lmdb:///path`` names a wrapper and the store that it wraps. The wrapper receives the URL
-    of that store, without the wrapper's own options.
+    ``switched+lmdb:///path`` names a wrapper and the store that it wraps. The wrapper receives the URL
+    and the options of that store.
     """
     url = StorageURL.parse(where) if isinstance(where, str) else where
-    schemes = url.scheme.split("+")
-    plugins = [load_plugin(scheme) for scheme in schemes if scheme]
-    for at, plugin in enumerate(plugins):
-        wrapped = schemes[at + 1 :]
-        if plugin.wraps and not any(wrapped):
-            raise ConfigError(
-                f"{plugin.scheme} storage wraps another backend; name that one too, as in "
-                f"{plugin.scheme}+sqlite:///var/lib/app/raft.db"
-            )
-        if wrapped and not plugin.wraps:
-            raise ConfigError(
-                f"{plugin.scheme} storage wraps no other backend, so no plus sign may follow it"
-            )
-    check_option_names(url, [plugin.options_of(url) for plugin in plugins])
-    plugin = plugins[0]
+    scheme, plus, wrapped = url.scheme.partition("+")
+    plugin = load_plugin(scheme)
     if not plugin.wraps:
+        if plus:
+            raise ConfigError(
+                f"{scheme} storage wraps no other backend, so no plus sign may follow it"
+            )
         return plugin, url, read_options(url, plugin.options_of(url))
-    own = option_names(plugin.options)
-    own_query = {name: value for name, value in url.query.items() if name in own}
-    inner_query = {name: value for name, value in url.query.items() if name not in own}
-    inner = msgspec.structs.replace(url, scheme="+".join(schemes[1:]), query=inner_query)
-    _resolve(inner)  # Report errors in the inner URL before anything is opened.
-    options = read_options(msgspec.structs.replace(url, query=own_query), plugin.options)
+    if not wrapped:
+        raise ConfigError(
+            f"{scheme} storage wraps another backend; name that one too, as in "
+            f"{scheme}+sqlite:///var/lib/app/raft.db"
+        )
+    inner = msgspec.structs.replace(url, scheme=wrapped)
+    _, _, options = _resolve(inner)
     return plugin, inner, options
 
 

@@ -235,20 +235,6 @@ _SYNC_REMEDY: Final = (
 )
 
 
-def option_names(options: type[msgspec.Struct]) -> list[str]:
-    """Return the option names that a URL may use."""
-    return [field.encode_name for field in msgspec.structs.fields(options)]
-
-
-def check_option_names(url: StorageURL, options: Sequence[type[msgspec.Struct]]) -> None:
-    """Check that one of these structs defines each of the URL's options."""
-    names = [name for each in options for name in option_names(each)]
-    for name in url.query:
-        if name not in names:
-            hint = _SYNC_REMEDY if name == "sync" else did_you_mean(name, names)
-            raise ConfigError(f"{url.scheme} storage has no option {name!r}; {hint}")
-
-
 def _require_one_of(url: StorageURL, option: str, values: Sequence[str]) -> None:
     value = url.query[option]
     if value not in values:
@@ -259,7 +245,11 @@ def _require_one_of(url: StorageURL, option: str, values: Sequence[str]) -> None
 
 def read_options(url: StorageURL, options: type[O]) -> O:
     """Convert a URL's options into their struct."""
-    check_option_names(url, [options])
+    names = [field.encode_name for field in msgspec.structs.fields(options)]
+    for name in url.query:
+        if name not in names:
+            hint = _SYNC_REMEDY if name == "sync" else did_you_mean(name, names)
+            raise ConfigError(f"{url.scheme} storage has no option {name!r}; {hint}")
     for field in msgspec.structs.fields(options):
         if field.required and field.encode_name not in url.query:
             raise ConfigError(f"{url.scheme} storage needs the option {field.encode_name!r}")

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from mosaik.errors import ConfigError, Rejected
 from mosaik.primitives.encoding.codec import to_json
 from mosaik.primitives.ids import PeerId
-from mosaik.testing.faults.disks import (
+from mosaik.testing.faults import (
     MAX_DELAY,
     DiskFaults,
     read_failed_syncs,

@@ -286,7 +286,9 @@ def test_restore_to_full_disk_leaves_log_quarantined(tmp_path: Path, capsys: Cap
     url, file = make_store("sqlite", tmp_path, 6000), tmp_path / "the.backup"
     run_json(capsys, "log", "backup", url, str(file))
     target = url_of("lmdb", tmp_path)
-    assert main(["log", "restore", str(file), f"full+{target}after=1200KiB"]) == 1
+    assert (
+        main(["log", "restore", str(file), f"{target}map_size=1280KiB&max_map_size=1280KiB"]) == 1
+    )
     assert "is incomplete" in capsys.readouterr().err
     (log,) = run_json(capsys, "log", "inspect", target, status=1)["logs"]
     assert log["quarantined"]

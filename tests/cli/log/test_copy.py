@@ -181,7 +181,9 @@ def test_corrupt_source_entry_leaves_copy_quarantined(tmp_path: Path, capsys: Ca
 
 def test_full_disk_leaves_copy_quarantined(tmp_path: Path, capsys: Capsys) -> None:
     source, target = make_store("sqlite", tmp_path, 6000), url_of("lmdb", tmp_path)
-    assert "is incomplete" in refused(capsys, source, f"full+{target}after=1200KiB")
+    assert "is incomplete" in refused(
+        capsys, source, f"{target}map_size=1280KiB&max_map_size=1280KiB"
+    )
     assert is_quarantined(target, capsys)
 
 

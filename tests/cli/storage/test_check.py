@@ -9,6 +9,7 @@ import pytest
 from mosaik.cli.app import main
 from mosaik.cli.storage.check import url_template
 from mosaik.errors import ConfigError
+from mosaik.testing.faults import DiskFaults
 from mosaik.testing.storage import Rule, RuleOutcome, RuleResult, report_card
 from mosaik.testing.storage.report_card import NOT_SELECTED
 
@@ -39,9 +40,12 @@ def test_check_prints_report_card_as_json(capsys: pytest.CaptureFixture[str]) ->
     assert [(each["rule"], each["outcome"]) for each in tried] == [("LOG-01", "passed")]
 
 
-def test_check_exits_with_status_one_on_failed_rule(capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_exits_with_status_one_on_failed_rule(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A store whose writes always fail cannot pass a rule that appends."""
-    url = "faulty+memory://{dir}?fail_write_at=1"
+    monkeypatch.setattr("mosaik.testing.faults.read_faults", lambda _: DiskFaults(full=True))
+    url = "switched+memory://{dir}"
     assert main(["storage", "check", url, "--only", "LOG-02"]) == 1
     out = capsys.readouterr().out
     assert "functional            failed" in out

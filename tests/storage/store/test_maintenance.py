@@ -56,7 +56,7 @@ def test_open_existing_opens_store_as_its_owner(durable_backend: str, tmp_path: 
 
 def test_open_existing_works_through_wrapper(durable_backend: str, tmp_path: Path) -> None:
     fill(durable_backend, tmp_path, peer=OTHER)
-    store = open_existing(f"slow+{url_of(durable_backend, tmp_path, 'delay=0s')}")
+    store = open_existing(f"switched+{url_of(durable_backend, tmp_path)}", data_dir=tmp_path)
     assert store.logs() == [identity(peer=OTHER)]
     store.close()
 

@@ -12,8 +12,8 @@ import pytest
 from mosaik.errors import ConfigError, StorageFull, StoragePoisoned
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, open_storage
+from mosaik.storage.backends.sql.sqlite import SqliteEngine
 from mosaik.testing.faults import switched as wrapper
-from mosaik.testing.faults.wrapper import WrappedEngine
 from mosaik.testing.processes.node import NodeDisk
 from tests.storage.support import PEER, entries, identity
 
@@ -87,16 +87,16 @@ def test_disk_stays_full_when_other_faults_are_added(opened: Open, disk: NodeDis
 def test_fault_set_during_failing_sync_is_not_overwritten(
     opened: Open, disk: NodeDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write = WrappedEngine[Any].write
+    write = SqliteEngine.commit
 
-    def interrupted(self: WrappedEngine[Any], batches: Any) -> None:
+    def interrupted(self: SqliteEngine, batches: Any) -> None:
         write(self, batches)
         disk.fill()
 
     append(log := opened())
     disk.fail_sync()
     with monkeypatch.context() as patched:
-        patched.setattr(WrappedEngine, "write", interrupted)
+        patched.setattr(SqliteEngine, "commit", interrupted)
         with pytest.raises(StoragePoisoned):
             append(log)
     with pytest.raises(StorageFull):

@@ -1,8 +1,9 @@
-"""The `faulty+`, `slow+` and `full+` wrappers around real stores."""
+"""The `switched+` wrapper around real stores, and groups whose disks fail."""
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import subprocess
 import sys
 import time
@@ -10,13 +11,13 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from mosaik.cli import main
 from mosaik.errors import (
     ConfigError,
-    InvalidBatch,
     Offline,
     OutcomeUnknown,
     StorageError,
@@ -27,13 +28,14 @@ from mosaik.groups import Consistency
 from mosaik.machines import Counter
 from mosaik.network import Network
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.storage import GroupLog, Writer, list_backends, open_storage
+from mosaik.storage import Change, Engine, GroupLog, Writer, list_backends, open_storage
 from mosaik.storage.store.pool import Store
+from mosaik.storage.store.store import EngineStore
+from mosaik.testing import NodeDisk
 from mosaik.testing.storage import (
     BackendUnderTest,
     Rule,
     RuleOutcome,
-    make_hard_state,
     rules,
     run_rule,
 )
@@ -51,9 +53,9 @@ class Opener:
         self.directory = directory
         self.stack = ExitStack()
 
-    def __call__(self, url: str, **where: Any) -> Store:
+    def __call__(self, url: str) -> Store:
         """Open a store. `{}` in the URL stands for the test's directory."""
-        store = open_storage(url.format(self.directory), peer=PEER, **where)
+        store = open_storage(url.format(self.directory), peer=PEER, data_dir=self.directory)
         self.stack.callback(store.close)
         return store
 
@@ -70,17 +72,15 @@ def append(log: GroupLog[Any], count: int = 1) -> None:
         log.append(entries(1, log.last_id))
 
 
-# faulty+
-
-
 def test_failed_sync_poisons_store_and_keeps_batch(opened: Opener) -> None:
-    url = "faulty+sqlite://{}/a.db?fail_sync_at=6"
+    url = "switched+sqlite://{}/a.db"
     store = opened(url)
     log = store.log(identity())
     append(log, 5)
+    NodeDisk(opened.directory).fail_sync()
     with pytest.raises(StoragePoisoned):
         append(log)
-    assert "sync of commit 6 failed" in str(store.poisoned)
+    assert "the sync failed" in str(store.poisoned)
     for use in (lambda: append(log), lambda: log.get(1), store.logs, store.idle):
         with pytest.raises(StoragePoisoned):
             use()
@@ -88,75 +88,9 @@ def test_failed_sync_poisons_store_and_keeps_batch(opened: Opener) -> None:
     assert reopened.last().index == 6
 
 
-def test_failed_write_poisons_store_and_drops_batch(opened: Opener) -> None:
-    url = "faulty+lmdb://{}/a?fail_write_at=3"
-    log = opened(url).log(identity())
-    append(log, 2)
-    with pytest.raises(StoragePoisoned):
-        append(log)
-    assert "write of commit 3 failed" in str(log.store.poisoned)
-    reopened = opened(url).log(identity())
-    assert reopened.last().index == 2
-
-
-def test_fault_fires_once_until_healthy_store_is_closed(opened: Opener) -> None:
-    url = "faulty+sqlite://{}/a.db?fail_write_at=2&fail_sync_at=4"
-    first = opened(url)
-    log = first.log(identity())
-    append(log)
-    with pytest.raises(StoragePoisoned):
-        append(log)
-    assert "write" in str(log.store.poisoned)
-    first.close()
-    second = opened(url)
-    log = second.log(identity())
-    append(log, 3)
-    with pytest.raises(StoragePoisoned):
-        append(log)
-    assert "sync" in str(log.store.poisoned)
-    third = opened(url)
-    log = third.log(identity())
-    append(log, 10)
-    third.close()
-    log = opened(url).log(identity())
-    append(log)
-    with pytest.raises(StoragePoisoned):
-        append(log)
-    assert "write" in str(log.store.poisoned)
-
-
-def test_full_at_rejects_one_commit_and_allows_retry(opened: Opener) -> None:
-    log = opened("faulty+sqlite://{}/a.db?full_at=2").log(identity())
-    append(log)
-    with pytest.raises(StorageFull, match="no space for commit 2"):
-        append(log)
-    append(log, 3)
-    assert log.last().index == 4
-
-
-def test_rejected_and_empty_commits_are_not_counted(opened: Opener) -> None:
-    log = opened("faulty+memory://?fail_sync_at=2").log(identity())
-    append(log)
-    for _ in range(3):
-        log.write(WriteBatch())
-        with pytest.raises(InvalidBatch):
-            log.append(entries(1))  # Index 1 is taken.
-    with pytest.raises(StoragePoisoned):
-        append(log)
-    assert "commit 2" in str(log.store.poisoned)
-
-
-def test_faulty_without_options_injects_nothing(opened: Opener) -> None:
-    log = opened("faulty+memory://").log(identity())
-    append(log, 20)
-    assert log.last().index == 20
-
-
-# slow+ and full+
-
-
 async def test_slow_store_blocks_writer_thread_not_event_loop(opened: Opener) -> None:
-    writer = Writer(opened("slow+memory://?delay=150ms"))
+    NodeDisk(opened.directory).slow_down(0.15)
+    writer = Writer(opened("switched+memory://"))
     log = await writer.call(lambda: writer.store.log(identity()))
     written = asyncio.Event()
     started = time.monotonic()
@@ -170,60 +104,20 @@ async def test_slow_store_blocks_writer_thread_not_event_loop(opened: Opener) ->
     await writer.close()
 
 
-def test_full_store_stays_full_until_closed(opened: Opener) -> None:
-    url = "full+lmdb://{}/a?after=1KiB"
-    store = opened(url)
-    log = store.log(identity())
-    with pytest.raises(StorageFull):
-        append(log, 100)
-    stored = log.get_range(1, 100)
-    assert 0 < sum(len(entry.sealed) for entry in stored) <= 1024
-    with pytest.raises(StorageFull):
-        log.write(WriteBatch(hard_state=make_hard_state(log, term=9)))
-    assert store.poisoned is None
-    store.close()
-    log = opened(url).log(identity())
-    assert log.get_range(1, 100) == stored
-    append(log)
-
-
-# All wrappers
-
-
-def test_url_options_are_split_between_wrappers_and_inner_store(opened: Opener) -> None:
-    store = opened("slow+faulty+lmdb://{}/a?map_size=1MiB&fail_sync_at=2&delay=1ms")
-    described = store.describe()
+def test_url_options_go_to_the_wrapped_store(opened: Opener) -> None:
+    described = opened("switched+lmdb://{}/a?map_size=1MiB").describe()
     assert described.settings["map_size"] == str(1 << 20)
-    assert described.url.startswith("slow+faulty+lmdb://")
-    log = store.log(identity())
-    append(log)
-    with pytest.raises(StoragePoisoned):
-        append(log)
-    assert "commit 2" in str(log.store.poisoned)
-    with pytest.raises(StoragePoisoned):
-        log.get(1)
-
-
-def test_wrapped_bare_scheme_uses_data_directory(opened: Opener, tmp_path: Path) -> None:
-    append(opened("faulty+sqlite", data_dir=tmp_path).log(identity()))
-    assert tmp_path.joinpath("sqlite.db").exists()
+    assert described.url.startswith("switched+lmdb://")
 
 
 @pytest.mark.parametrize(
     ("url", "message"),
     [
-        ("faulty+sqlite:///x.db?fail_sink_at=1", r"faulty\+sqlite .*did you mean fail_sync_at"),
-        ("faulty+lmdb:///x?map_sise=1", r"faulty\+lmdb .*did you mean map_size"),
-        ("faulty+sqlite:///x.db?fail_sync_at=soon", "is invalid"),
-        ("faulty+sqlite:///x.db?fail_sync_at=-1", "is invalid"),
-        ("faulty+sqlite:///x.db?sync=os", "every write is synced"),
-        ("slow+sqlite:///x.db?delay=long", "not a length of time such as"),
-        ("slow+sqlite:///x.db", "needs the option 'delay'"),
-        ("faulty", r"name that one too, as in faulty\+sqlite"),
-        ("faulty+:///x.db", "name that one too"),
-        ("faulty++sqlite:///x.db", "no other"),
+        ("switched+lmdb:///x?map_sise=1", "lmdb .*did you mean map_size"),
+        ("switched+sqlite:///x.db?sync=os", "every write is synced"),
+        ("switched", r"name that one too, as in switched\+sqlite"),
+        ("switched+:///x.db", "name that one too"),
         ("sqlite+lmdb:///x", "sqlite storage wraps no other"),
-        ("faulty+slow:///x.db?delay=1", "slow storage wraps another backend"),
     ],
 )
 def test_invalid_wrapper_url_is_rejected_before_opening(
@@ -235,10 +129,10 @@ def test_invalid_wrapper_url_is_rejected_before_opening(
 
 
 def test_unknown_scheme_part_is_reported_with_suggestion() -> None:
-    with pytest.raises(StorageError, match=r"'fualty'; .*did you mean faulty"):
-        open_storage("fualty+memory://", peer=PEER)
+    with pytest.raises(StorageError, match=r"'swiched'; .*did you mean switched"):
+        open_storage("swiched+memory://", peer=PEER)
     with pytest.raises(StorageError, match=r"'memori'; .*did you mean memory"):
-        open_storage("faulty+memori://", peer=PEER)
+        open_storage("switched+memori://", peer=PEER)
 
 
 def test_plugin_lookup_recovers_from_descriptor_exhaustion(tmp_path: Path) -> None:
@@ -253,7 +147,7 @@ soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
 for room in range(64):
     resource.setrlimit(resource.RLIMIT_NOFILE, (free + room, hard))
     try:
-        open_storage("slow+lmdb://{tmp_path}/a?delay=0", peer=bytes(32)).close()
+        open_storage("switched+lmdb", peer=bytes(32), data_dir="{tmp_path}").close()
         print(room)
         break
     except StorageError:
@@ -264,32 +158,30 @@ for room in range(64):
 
 
 def test_wrapper_is_applied_once_and_affects_every_handle(opened: Opener) -> None:
-    url = "faulty+sqlite://{}/a.db?fail_sync_at=3"
+    url = "switched+sqlite://{}/a.db"
     one, other, direct = opened(url), opened(url), opened("sqlite://{}/a.db")
-    assert one.describe().url.count("faulty+") == 1
+    assert one.describe().url.count("switched+") == 1
     append(one.log(identity("a")))
     append(other.log(identity("b")))
+    NodeDisk(opened.directory).fail_sync()
     with pytest.raises(StoragePoisoned):
         append(direct.log(identity("c")))
     with pytest.raises(StoragePoisoned):
         one.log(identity("a"))
-    opened(url)
-    with pytest.raises(ConfigError, match=r"fail_sync_at=3.*fail_sync_at=4"):
-        opened("faulty+sqlite://{}/a.db?fail_sync_at=4")
 
 
 def test_backend_list_marks_wrappers(capsys: pytest.CaptureFixture[str]) -> None:
     marked = {each.scheme for each in list_backends() if each.wraps}
-    assert marked >= {"faulty", "slow", "full"}
+    assert "switched" in marked
     assert "sqlite" not in marked
     assert main(["storage", "list"]) == 0
     lines = {line.split()[0]: line for line in capsys.readouterr().out.splitlines()}
-    assert lines["faulty"].endswith("(those of the wrapped backend)")
+    assert lines["switched"].endswith("(those of the wrapped backend)")
     assert "wrapped" not in lines["sqlite"]
 
 
 FUNCTIONAL = rules(Guarantee.FUNCTIONAL)
-WRAPPED_BACKEND = BackendUnderTest("slow+faulty+full+lmdb://{dir}/a?delay=0&after=1GiB")
+WRAPPED_BACKEND = BackendUnderTest("switched+lmdb://{dir}/a")
 
 
 @pytest.mark.slow
@@ -299,14 +191,36 @@ def test_wrapped_store_passes_functional_rules(rule: Rule) -> None:
     assert result.outcome in {RuleOutcome.PASSED, RuleOutcome.NOT_APPLICABLE}, result.detail
 
 
-# Wrappers in a running group
+# Faults in a running group
 
 
-@pytest.mark.parametrize("fault", ["fail_sync_at", "fail_write_at", "full_at"])
+def fail_commit(monkeypatch: pytest.MonkeyPatch, faults: dict[str, tuple[str, int]]) -> None:
+    """Fail one commit of each store. `faults` has the fault and the commit's number, by file name."""
+    transact, counts = EngineStore.transact, dict.fromkeys(faults, 0)
+
+    def failing(store: EngineStore, engine: Engine, changes: list[Change]) -> None:
+        name = store.url.rpartition("/")[2]
+        fault, number = faults[name]
+        counts[name] += 1
+
+        def commit(changes: list[Change]) -> None:
+            if fault == "full":
+                raise StorageFull("the disk is full")
+            if fault == "sync":
+                engine.commit(changes)
+            raise OSError(errno.EIO, f"the {fault} failed")
+
+        transact(store, Mock(commit=commit) if counts[name] == number else engine, changes)
+
+    monkeypatch.setattr(EngineStore, "transact", failing)
+
+
+@pytest.mark.parametrize("fault", ["sync", "write", "full"])
 async def test_replica_reopens_failed_store_and_continues(
-    fault: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    fault: str, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    url = f"faulty+sqlite://{tmp_path}/raft.db?{fault}=8"
+    fail_commit(monkeypatch, {"raft.db": (fault, 9)})
+    url = f"sqlite://{tmp_path}/raft.db"
     async with Network("test", data_dir=tmp_path / "node") as network, join(network, url) as group:
         await group.when().online()
         peer = network.peer
@@ -323,7 +237,7 @@ async def test_replica_reopens_failed_store_and_continues(
         assert applied >= 28
         assert applied <= await group.query(Counter.Value()) <= applied + unknown
     failed = [each for each in caplog.messages if "the store failed (1 of 3)" in each]
-    assert len(failed) == (fault != "full_at")
+    assert len(failed) == (fault != "full")
     store = open_storage(url, peer=peer)
     (identity_,) = store.logs()
     assert store.log(identity_).last().index >= applied
@@ -331,20 +245,20 @@ async def test_replica_reopens_failed_store_and_continues(
 
 
 async def test_three_replicas_agree_after_each_disk_fails(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = World()
     nodes = [await world.node() for _ in range(3)]
-    faults = ["fail_sync_at=10", "fail_write_at=14", "full_at=12"]
+    fail_commit(monkeypatch, {"0": ("sync", 11), "1": ("write", 15), "2": ("full", 13)})
     groups = [
         (
             node.groups.with_key(KEY)
             .with_state_machine(Counter())
-            .with_log_storage(f"faulty+lmdb://{tmp_path}/{number}?{fault}")
+            .with_log_storage(f"lmdb://{tmp_path}/{number}")
             .with_consensus_config(fast(bootstrap_expect=3))
             .join()
         )
-        for number, (node, fault) in enumerate(zip(nodes, faults, strict=True))
+        for number, node in enumerate(nodes)
     ]
     await settle(groups)
     applied = unknown = 0
