@@ -19,7 +19,6 @@ from mosaik.testing.harness import MachineHarness, StateChanged
 from mosaik.testing.machines.check import check_machine
 from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.processes.cluster import Cluster
-from mosaik.testing.processes.container import Container, containers
 from mosaik.testing.processes.node import ClusterNode, NodeDisk
 from mosaik.testing.processes.process import (
     NotRunning,
@@ -36,7 +35,6 @@ __all__ = [
     "AcknowledgedCommandLost",
     "Cluster",
     "ClusterNode",
-    "Container",
     "MachineHarness",
     "NodeDisk",
     "NotRunning",
@@ -53,7 +51,6 @@ __all__ = [
     "assert_replicas_agree",
     "assert_snapshot_equivalent",
     "check_machine",
-    "containers",
     "free_ports",
     "read_log",
 ]

@@ -18,10 +18,12 @@ from testcontainers.core.docker_client import DockerClient
 
 from mosaik.errors import ConfigError
 from mosaik.machines import Counter, Map
-from mosaik.testing import Cluster, Container, Recorder, assert_nothing_lost, containers
-from mosaik.testing.processes.container import run_tool
+from mosaik.testing import Recorder, assert_nothing_lost
+from tests.processes.support.container import Container, containers, run_tool
 from tests.processes.support.container_engine import fake_engine
+from tests.processes.support.hosts import hosted_cluster
 from tests.processes.support.kills import FAST
+from tests.run import ROOT
 
 
 @pytest.fixture
@@ -70,7 +72,7 @@ async def test_container_cluster_survives_kill_and_pause(
     tmp_path: Path, hosts: Sequence[Container]
 ) -> None:
     recorder = Recorder()
-    async with Cluster(tmp_path / "cluster", consensus=FAST, hosts=hosts) as cluster:
+    async with hosted_cluster(tmp_path / "cluster", consensus=FAST, hosts=hosts) as cluster:
         await cluster.wait_online()
         killed = await cluster.leader()
         await recorder.execute(killed, Map.Insert("a", "first"))
@@ -95,7 +97,7 @@ async def test_container_cluster_survives_kill_and_pause(
 @pytest.mark.slow
 async def test_node_killed_during_startup_can_restart(engine: DockerClient, tmp_path: Path) -> None:
     with containers(1, tmp_path) as hosts:
-        async with Cluster(tmp_path, nodes=1, consensus=FAST, hosts=hosts) as cluster:
+        async with hosted_cluster(tmp_path, nodes=1, consensus=FAST, hosts=hosts) as cluster:
             (node,) = cluster.nodes
             await node.kill()
             for _ in range(3):
@@ -117,9 +119,7 @@ async def test_container_node_uses_wrapper_and_mounted_machine(
     )
     wrapper = ["env", "MACHINE=Counter"]
     with containers(1, directory, path=[source]) as hosts:
-        with pytest.raises(ConfigError, match="can import only from mounted directories"):
-            Cluster(directory, nodes=1, path=[source], hosts=hosts)
-        async with Cluster(
+        async with hosted_cluster(
             directory, nodes=1, consensus=FAST, machine="mine:make", wrapper=wrapper, hosts=hosts
         ) as cluster:
             leader = await cluster.leader()
@@ -143,10 +143,14 @@ def test_two_container_clusters_coexist_and_are_removed(
 @pytest.mark.parametrize("engine", [DOCKER], indirect=True)
 def test_container_exits_when_test_process_is_killed(engine: DockerClient, tmp_path: Path) -> None:
     program = (
-        "from mosaik.testing import containers\n"
+        "from tests.processes.support.container import containers\n"
         "with containers(1, '.') as (host,): input(host.id + '\\n')"
     )
-    environ = os.environ | {"TESTCONTAINERS_RYUK_DISABLED": "true", "TMPDIR": str(tmp_path)}
+    environ = os.environ | {
+        "TESTCONTAINERS_RYUK_DISABLED": "true",
+        "TMPDIR": str(tmp_path),
+        "PYTHONPATH": str(ROOT),
+    }
     pipe = subprocess.PIPE
     with subprocess.Popen(
         [sys.executable, "-c", program], stdin=pipe, stdout=pipe, cwd=tmp_path, env=environ
@@ -198,6 +202,6 @@ def test_missing_prerequisites_are_reported(
 
 
 def test_hanging_tool_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mosaik.testing.processes.container._TOOL_TIMEOUT", 0.1)
+    monkeypatch.setattr("tests.processes.support.container._TOOL_TIMEOUT", 0.1)
     with pytest.raises(ConfigError, match=r"timed out.*an engine"):
         run_tool("sleep", "5", hint="an engine")  # as `docker` does when its engine is stuck

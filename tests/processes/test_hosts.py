@@ -13,8 +13,9 @@ import pytest
 from mosaik.errors import ConfigError
 from mosaik.machines import Map
 from mosaik.storage import list_backends
-from mosaik.testing import Cluster, Recorder, RequestFailed, assert_nothing_lost
+from mosaik.testing import Recorder, RequestFailed, assert_nothing_lost
 from tests.processes.support import namespaces as hosts_module
+from tests.processes.support.hosts import hosted_cluster
 from tests.processes.support.namespaces import NetworkNamespaces
 
 FAST = {
@@ -56,7 +57,7 @@ async def test_partitioned_leader_acknowledges_nothing(
     tmp_path: Path, hosts: NetworkNamespaces
 ) -> None:
     recorder = Recorder()
-    async with Cluster(tmp_path, storage="sqlite", consensus=FAST, hosts=hosts) as cluster:
+    async with hosted_cluster(tmp_path, storage="sqlite", consensus=FAST, hosts=hosts) as cluster:
         await cluster.wait_online()
         leader = await cluster.leader()
         others = [node for node in cluster.nodes if node is not leader]
@@ -92,7 +93,7 @@ def test_too_few_hosts_and_missing_ip_command_are_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(ConfigError, match="3 nodes need 3 hosts"):
-        Cluster(tmp_path, hosts=NetworkNamespaces(2))
+        hosted_cluster(tmp_path, hosts=NetworkNamespaces(2))
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(ConfigError, match="the command `ip`"):
         NetworkNamespaces(1).__enter__()

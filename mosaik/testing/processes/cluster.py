@@ -17,7 +17,7 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Protocol, Self
+from typing import Any, Final, Self
 
 from mosaik._util.loops import run_together
 from mosaik.client import Client
@@ -29,7 +29,6 @@ from mosaik.primitives.ids import PeerId
 from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference
 from mosaik.testing.offline import StoredLog, read_log
-from mosaik.testing.processes.container import Container
 from mosaik.testing.processes.node import DEFAULT_TIMEOUT, ClusterNode, NodeDisk
 from mosaik.testing.processes.process import NotRunning, free_ports
 from mosaik.testing.processes.proxy import (
@@ -39,15 +38,6 @@ from mosaik.testing.processes.proxy import (
     source_address,
 )
 from mosaik.transport.tls import TlsTransport
-
-
-class Host(Protocol):
-    """A place other than this machine's loopback interface where one node runs. See `Container`."""
-
-    @property
-    def address(self) -> str: ...
-    def python_command(self, wrapper: Sequence[str]) -> list[str]: ...
-    def kill(self, pid: int, signum: signal.Signals) -> None: ...
 
 
 class Cluster:
@@ -80,17 +70,14 @@ class Cluster:
             trace every applied command. If the `async with` block raises and the replicas have
             diverged, a note on the exception says where. Requires that all of 127.0.0.0/8 is local,
             as on Linux.
-        path: Extra directories from which the nodes import modules. With containers, pass `path` to
-            `containers` instead.
-        hosts: One host per node, from `containers`. By default all nodes run directly on this machine.
+        path: Extra directories from which the nodes import modules.
 
     Attributes:
         nodes: The nodes, named `node-1`, `node-2` and so on.
         key: The group key.
 
     Raises:
-        ConfigError: The number of machines or `hosts` differs from `nodes`, or `hosts` is combined
-            with `instrumented`, or containers are combined with `path`.
+        ConfigError: The number of machines differs from `nodes`.
     """
 
     def __init__(
@@ -106,17 +93,7 @@ class Cluster:
         wrapper: Sequence[str] = (),
         instrumented: bool = False,
         path: Sequence[str | os.PathLike[str]] = (),
-        hosts: Sequence[Host] | None = None,
     ) -> None:
-        if hosts is not None and (instrumented or len(hosts) != nodes):
-            raise ConfigError(
-                f"{nodes} nodes need {nodes} hosts, and hosts= cannot be combined with instrumented=True"
-            )
-        if path and any(isinstance(host, Container) for host in hosts or ()):
-            raise ConfigError(
-                "a container can import only from mounted directories; use "
-                "containers(..., path=...)"
-            )
         machines = _machine_per_node(machine, nodes)
         self.directory: Final = Path(directory).absolute()
         self.network: Final = network
@@ -128,9 +105,7 @@ class Cluster:
         self.key: Final = self._load_or_create_key()
         self.instrumented: Final = instrumented
         free = [f"127.0.0.1:{port}" for port in free_ports(2 * nodes)]
-        self.addresses: Final[Sequence[str]] = (
-            free[:nodes] if hosts is None else [host.address for host in hosts]
-        )
+        self.addresses: Final[Sequence[str]] = free[:nodes]
         """The addresses at which the nodes can be reached, for use as bootstrap addresses."""
         self._listen_addresses: Final = free[nodes:]
         shared: dict[str, Any] = {
@@ -143,8 +118,8 @@ class Cluster:
             # order, which would hide a nondeterministic state machine.
             environ["PYTHONHASHSEED"] = "random"
         self.nodes: Final = tuple(
-            self._make_node(number, storage, machines[number - 1], shared, wrapper, environ, host)
-            for number, host in enumerate(hosts or [None] * nodes, 1)
+            self._make_node(number, storage, machines[number - 1], shared, wrapper, environ)
+            for number in range(1, nodes + 1)
         )
         self._proxy = self._make_proxy() if instrumented else None
 
@@ -163,7 +138,6 @@ class Cluster:
         shared: Mapping[str, Any],
         wrapper: Sequence[str],
         environ: Mapping[str, str],
-        host: Host | None,
     ) -> ClusterNode:
         name, address = f"node-{number}", self.addresses[number - 1]
         url = storage.replace("{node}", name)
@@ -185,11 +159,8 @@ class Cluster:
             }
         group = {"key_file": "group.key", "machine": machine or "mosaik.machines:string_map"}
         settings = {"network": network, "storage": {"url": url}, "group": group, **shared}
-        python = [*wrapper, sys.executable] if host is None else host.python_command(wrapper)
-        kill = os.kill if host is None else host.kill
-        return ClusterNode(
-            name, self.directory, address, url, settings, python, options, environ, kill
-        )
+        python = [*wrapper, sys.executable]
+        return ClusterNode(name, self.directory, address, url, settings, python, options, environ)
 
     def _make_proxy(self) -> ProxyThread:
         names = [node.name for node in self.nodes]

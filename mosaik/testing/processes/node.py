@@ -24,7 +24,7 @@ from mosaik.testing.faults import (
     read_faults,
     write_faults,
 )
-from mosaik.testing.processes.process import Process, ProcessEvent, SignalSender
+from mosaik.testing.processes.process import Process, ProcessEvent
 
 #: The default timeout for waits and requests, in seconds.
 DEFAULT_TIMEOUT: Final = 30.0
@@ -54,7 +54,6 @@ class ClusterNode:
         python: Sequence[str] = (sys.executable,),
         options: Sequence[str] = (),
         environ: Mapping[str, str] | None = None,
-        kill: SignalSender = os.kill,
     ) -> None:
         self.name: Final = name
         self.data_dir: Final = directory / name
@@ -66,7 +65,7 @@ class ClusterNode:
         command = [*python, "-m", "mosaik", "node", "--config", str(self._config_file)]
         command += ["--events", "--control", "--parent", str(os.getpid()), *options]
         log = directory / f"{name}.log"
-        self.process: Final = Process(command, log=log, environ=environ, kill=kill)
+        self.process: Final = Process(command, log=log, environ=environ)
 
     @property
     def peer(self) -> PeerId:

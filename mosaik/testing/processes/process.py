@@ -9,8 +9,8 @@ import os
 import random
 import signal
 import socket
-import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, TypeGuard
 
@@ -18,17 +18,11 @@ from mosaik.errors import MosaikError
 
 #: An event reported by a process: its name under the key `event`, plus its own fields.
 ProcessEvent = Mapping[str, Any]
-#: A function with the signature of `os.kill`.
-SignalSender = Callable[[int, signal.Signals], None]
 
 #: The maximum line length in bytes. It is large because a reply may contain a whole state.
 _MAX_LINE: Final = 256 * 1024 * 1024
 #: The number of bytes from the end of the process's log to include in an error.
 _LOG_TAIL_BYTES: Final = 4000
-#: Seconds between attempts to signal a process that does not exist yet, and the limit on all
-#: attempts.
-_SIGNAL_RETRY_INTERVAL: Final = 0.05
-_SIGNAL_TIMEOUT: Final = 30.0
 #: Below Linux's ephemeral range (32768 and up), so that an outgoing connection cannot take the port
 #: of a process that is restarting.
 _PORTS: Final = range(20_000, 32_000)
@@ -65,8 +59,6 @@ class Process:
         command: The program and its arguments.
         log: The file to which standard error, and output that is not an event, is appended.
         environ: Environment variables to set in addition to this process's.
-        kill: The function that sends signals. Override it if the command only launches a process
-            elsewhere, as `docker exec` does.
     """
 
     def __init__(
@@ -75,12 +67,10 @@ class Process:
         *,
         log: Path,
         environ: Mapping[str, str] | None = None,
-        kill: SignalSender = os.kill,
     ) -> None:
         self._command = list(command)
         self._log = log
         self._environ = dict(environ or {})
-        self._kill = kill
         self._child: asyncio.subprocess.Process | None = None
         self._reader: asyncio.Task[None] | None = None
         self._event_arrived = asyncio.Condition()
@@ -224,16 +214,12 @@ class Process:
 
         Raises:
             ProcessEnded: The process is not running.
-            ProcessLookupError: The process has just exited, or has not started yet on its host.
+            ProcessLookupError: The process has just exited.
         """
-        self._kill(self.pid, signum)
+        os.kill(self.pid, signum)
 
     async def kill(self) -> None:
-        """Kill the process with SIGKILL and wait for it to exit. Do nothing if it is not running.
-
-        Raises:
-            ProcessEnded: The process runs on another host and the signal cannot be delivered.
-        """
+        """Kill the process with SIGKILL and wait for it to exit. Do nothing if it is not running."""
         await self._end(signal.SIGKILL)
 
     async def stop(self, timeout: float = 30.0) -> int:
@@ -269,23 +255,8 @@ class Process:
         return await self.wait()
 
     async def _deliver(self, signum: signal.Signals) -> None:
-        """Send a signal, retrying until it is delivered or the process has exited.
-
-        A process on another host starts later than the local command that launches it.
-        """
-        assert self._reader is not None
-        deadline = time.monotonic() + _SIGNAL_TIMEOUT
-        while self.is_running:
-            try:
-                if self._kill is os.kill:
-                    return self.send_signal(signum)
-                # Remote delivery is slow. It runs in a thread so that clients keep running;
-                # otherwise the signal would never interrupt a command.
-                return await asyncio.to_thread(self._kill, self.pid, signum)
-            except ProcessLookupError as error:
-                if time.monotonic() > deadline:
-                    raise self._make_error(f"cannot be sent {signum.name}: {error}") from error
-            await asyncio.wait([self._reader], timeout=_SIGNAL_RETRY_INTERVAL)
+        with suppress(ProcessEnded, ProcessLookupError):  # It has exited already.
+            self.send_signal(signum)
 
     def _make_error(self, description: str) -> ProcessEnded:
         log_tail = (

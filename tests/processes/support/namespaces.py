@@ -19,7 +19,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from mosaik.errors import ConfigError
-from mosaik.testing.processes.container import PORT, run_tool
+from tests.processes.support.container import PORT, run_tool
 
 if TYPE_CHECKING:
     from mosaik.testing.processes.node import ClusterNode
@@ -59,7 +59,7 @@ class NetworkNamespaces(Sequence[NetworkNamespace]):
 
     ```python
     with NetworkNamespaces(3) as hosts:
-        async with Cluster(tmp_path, hosts=hosts) as cluster:
+        async with hosted_cluster(tmp_path, hosts=hosts) as cluster:
             leader = await cluster.leader()
             hosts.unplug(leader)
     ```

@@ -15,6 +15,7 @@ import pytest
 from mosaik.testing import free_ports
 from mosaik.testing.processes.node import ClusterNode
 from mosaik.testing.processes.process import Process, ProcessEnded, RequestFailed
+from tests.processes.support.hosts import RemoteProcess
 
 Make = Callable[[str], Process]
 
@@ -187,8 +188,8 @@ async def test_kill_times_out_when_signal_cannot_be_delivered(
     def unreachable(pid: int, signum: signal.Signals) -> None:
         raise ProcessLookupError("its host is away")
 
-    monkeypatch.setattr("mosaik.testing.processes.process._SIGNAL_TIMEOUT", 0.1)
-    process = Process(["cat"], log=tmp_path / "log", kill=unreachable)
+    monkeypatch.setattr("tests.processes.support.hosts._SIGNAL_TIMEOUT", 0.1)
+    process = RemoteProcess(["cat"], log=tmp_path / "log", kill=unreachable)
     await process.start()
     with pytest.raises(ProcessEnded, match="cannot be sent SIGKILL: its host is away"):
         await process.kill()
@@ -203,7 +204,7 @@ async def test_remote_signals_are_sent_concurrently(tmp_path: Path) -> None:
         both.wait()
         os.kill(pid, signum)
 
-    processes = [Process(["cat"], log=tmp_path / "log", kill=far) for _ in range(2)]
+    processes = [RemoteProcess(["cat"], log=tmp_path / "log", kill=far) for _ in range(2)]
     await asyncio.gather(*(process.start() for process in processes))
     await asyncio.gather(*(process.kill() for process in processes))
     assert [process.exit_status for process in processes] == [-signal.SIGKILL] * 2

@@ -16,7 +16,6 @@ from testcontainers.core.container import DockerContainer
 from testcontainers.core.wait_strategies import PortWaitStrategy
 
 from mosaik.errors import ConfigError, StorageUnavailable
-from mosaik.testing.processes.container import run_tool
 from mosaik.testing.storage import (
     BackendInContainer,
     BackendUnderTest,
@@ -26,6 +25,7 @@ from mosaik.testing.storage import (
     run_rule,
 )
 from tests.docs.pages import ROOT
+from tests.processes.support.container import run_tool
 from tests.processes.test_containers import DOCKER, fake_docker
 from tests.testing.storage.test_mutants import skip_without_strace
 

@@ -80,7 +80,7 @@ def containers(
 
     ```python
     with containers(3, tmp_path) as hosts:
-        async with Cluster(tmp_path, hosts=hosts) as cluster:
+        async with hosted_cluster(tmp_path, hosts=hosts) as cluster:
             leader = await cluster.leader()
             await leader.kill()
     ```
@@ -93,7 +93,7 @@ def containers(
         path: Extra directories from which the nodes import modules, such as the state machine's.
 
     Yields:
-        The containers, to pass to `Cluster` as `hosts`.
+        The containers, to pass to `hosted_cluster` as `hosts`.
 
     Raises:
         ConfigError: testcontainers or Docker is missing, or a container cannot be started.
@@ -176,7 +176,7 @@ def _module_paths(path: Sequence[str | os.PathLike[str]]) -> list[str]:
 def run_tool(*command: str, hint: str) -> str:
     """Run an external command and return its standard output. An error ends with the remedy `hint`."""
     try:
-        result = subprocess.run(  # noqa: S603  # fixed commands, no shell
+        result = subprocess.run(
             command,
             stdin=subprocess.DEVNULL,
             capture_output=True,
