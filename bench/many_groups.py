@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import sys
 import tempfile
 import time
@@ -28,6 +29,9 @@ _OUTSTANDING: Final = 1000
 _SATURATING: Final = 256
 #: Seconds for elections and promotions to end, and for idle groups to become quiescent.
 _SETTLE: Final = 6.0
+#: Seconds for which the leaders may spread, and the multiple of an equal share that counts as spread.
+_SPREAD_TIMEOUT: Final = 60.0
+_SPREAD_SHARE: Final = 1.3
 #: Seconds within which every command must be answered.
 _COMMAND_TIMEOUT: Final = 600.0
 
@@ -43,6 +47,16 @@ class Start(msgspec.Struct, frozen=True):
     threads: float
 
 
+class Spread(msgspec.Struct, frozen=True):
+    """The most groups that one node led once they had stopped moving, or after a minute.
+
+    ``seconds`` is the time until no node led more than 1.3 times its share, or None if one still did.
+    """
+
+    most_led: int
+    seconds: float | None
+
+
 class Service(msgspec.Struct, frozen=True):
     """The behaviour of running groups.
 
@@ -53,6 +67,8 @@ class Service(msgspec.Struct, frozen=True):
         saturated_puts_per_second: The same with 256 outstanding in each.
         failed_over: The number of groups that the killed node led.
         failover_seconds: The time from the kill until every group had a leader again.
+        spread: The leaders after all groups came online.
+        spread_after_return: The leaders after the killed node was started again.
     """
 
     groups: int
@@ -62,6 +78,8 @@ class Service(msgspec.Struct, frozen=True):
     saturated_puts_per_second: float
     failed_over: int
     failover_seconds: float
+    spread: Spread
+    spread_after_return: Spread
 
 
 class Results(msgspec.Struct, frozen=True):
@@ -75,9 +93,24 @@ class Results(msgspec.Struct, frozen=True):
 class _Process:
     """A running `many_groups_node`."""
 
-    def __init__(self, child: asyncio.subprocess.Process) -> None:
-        self.child = child
+    child: asyncio.subprocess.Process
+
+    def __init__(self, directory: str, storage: str) -> None:
+        self._arguments = directory, storage
         self.peer = self.address = ""
+
+    async def start(self, others: Sequence[_Process]) -> None:
+        self.child = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-m", "bench.many_groups_node", *self._arguments),
+            *(node.address for node in others),
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+        )
+        try:
+            self.peer, self.address = await self.read()
+        except BaseException:
+            await self.kill()
+            raise
 
     async def read(self) -> Any:
         assert self.child.stdout is not None
@@ -103,15 +136,9 @@ async def _nodes(storage: str) -> AsyncGenerator[list[_Process]]:
     async with AsyncExitStack() as stack:
         for _ in range(3):
             directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="mosaik-bench-"))
-            child = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-m", "bench.many_groups_node", directory, storage),
-                *(node.address for node in nodes),
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
-            )
-            node = _Process(child)
+            node = _Process(directory, storage)
+            await node.start(nodes)
             stack.push_async_callback(node.kill)
-            node.peer, node.address = await node.read()
             nodes.append(node)
         yield nodes
 
@@ -124,12 +151,29 @@ async def _start(nodes: list[_Process], groups: int) -> Start:
     before, began = sum(await _all(nodes, "cpu")), time.perf_counter()
     await _all(nodes, "join", groups)
     seconds = time.perf_counter() - began
-    cpu, descriptors, threads, _ = map(sum, zip(*await _all(nodes, "usage"), strict=True))
+    cpu, descriptors, threads = map(sum, zip(*await _all(nodes, "usage"), strict=True))
     memory = sum(resident_mib(node.child.pid) for node in nodes)
     return Start(groups, seconds, (cpu - before) / 3, memory / 3, descriptors / 3, threads / 3)
 
 
+async def _spread(nodes: list[_Process], groups: int, began: float) -> Spread:
+    """Watch the leaders until they are spread and have stopped moving, or a minute after ``began``."""
+    allowed = math.ceil(_SPREAD_SHARE * groups / len(nodes))
+    led: list[int] = []
+    seconds, moved_at = None, began
+    while True:
+        before, led, now = led, await _all(nodes, "led"), time.perf_counter()
+        if led != before:
+            moved_at = now
+        is_spread = max(led) <= allowed and sum(led) >= 0.95 * groups  # A few may be moving.
+        seconds = (seconds or now - began) if is_spread else None
+        if now > began + _SPREAD_TIMEOUT or (is_spread and now > moved_at + _SETTLE):
+            return Spread(max(led), seconds)
+        await asyncio.sleep(0.5)
+
+
 async def _service(nodes: list[_Process], groups: int, seconds: float, idle: float) -> Service:
+    spread = await _spread(nodes, groups, time.perf_counter())
     await asyncio.sleep(_SETTLE)
     before = sum(await _all(nodes, "cpu"))
     await asyncio.sleep(idle)
@@ -138,13 +182,18 @@ async def _service(nodes: list[_Process], groups: int, seconds: float, idle: flo
     puts = sum(await _all(nodes, "load", busy, _OUTSTANDING // busy, seconds))
     saturated = sum(await _all(nodes, "load", busy, _SATURATING, 2 * seconds))
     await asyncio.sleep(_SETTLE)
-    led = [int(usage[-1]) for usage in await _all(nodes, "usage")]
+    led = await _all(nodes, "led")
     victim = nodes[led.index(max(led))]
     began = time.perf_counter()
     await victim.kill()
-    await _all([node for node in nodes if node is not victim], "replace", victim.peer)
+    survivors = [node for node in nodes if node is not victim]
+    await _all(survivors, "replace", victim.peer)
     failover = time.perf_counter() - began
-    return Service(groups, idle_cpu, busy, puts, saturated, max(led), failover)
+    await victim.start(survivors)
+    began = time.perf_counter()
+    await victim.call("join", groups)
+    returned = await _spread(nodes, groups, began)
+    return Service(groups, idle_cpu, busy, puts, saturated, max(led), failover, spread, returned)
 
 
 async def run(
@@ -195,5 +244,16 @@ def _tables(storage: str, results: Results) -> str:
             f"{many.saturated_puts_per_second / one.saturated_puts_per_second:.2f} |",
             f"| seconds to replace a killed leader of 1 and {many.failed_over:,} groups | "
             f"{one.failover_seconds:.2f} | {many.failover_seconds:.2f} | |",
+            "",
+            f"| leaders of {many.groups:,} groups | most on one node | times its share | "
+            f"within {_SPREAD_SHARE} times after, s |",
+            "|---|---:|---:|---:|",
+            _spread_row("after all are online", many.spread, many.groups),
+            _spread_row("after the killed node has started", many.spread_after_return, many.groups),
         ]
     )
+
+
+def _spread_row(label: str, spread: Spread, groups: int) -> str:
+    seconds = "not reached" if spread.seconds is None else f"{spread.seconds:.0f}"
+    return f"| {label} | {spread.most_led:,} | {3 * spread.most_led / groups:.2f} | {seconds} |"

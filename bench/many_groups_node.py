@@ -47,11 +47,14 @@ class Node:
         gc.freeze()  # as `mosaik node` does
 
     async def usage(self) -> list[float]:
-        """Return the CPU seconds so far, and the numbers of descriptors, threads and led groups."""
+        """Return the CPU seconds so far, and the numbers of descriptors and threads."""
         cpu = time.process_time()
         descriptors = len(await asyncio.to_thread(os.listdir, "/proc/self/fd"))
-        led = sum(group.is_leader for group in self._groups)
-        return [cpu, descriptors, threading.active_count(), led]
+        return [cpu, descriptors, threading.active_count()]
+
+    async def led(self) -> int:
+        """Return the number of groups that this node leads."""
+        return sum(group.is_leader for group in self._groups)
 
     async def cpu(self) -> float:
         """Return the CPU seconds so far."""

@@ -161,10 +161,14 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class TransferLeadership(msgspec.Struct, frozen=True):
-    """A request to transfer leadership to `peer`, or to the best voter. The result is `Done` or `Refused`."""
+    """A request to transfer leadership to `peer`, or to the best voter. The result is `Done` or `Refused`.
+
+    With `pin`, the new leader is pinned; see `raft.transfer`.
+    """
 
     token: int
     peer: bytes | None = None
+    pin: bool = False
 
 
 class Leave(msgspec.Struct, frozen=True):

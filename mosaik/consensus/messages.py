@@ -206,9 +206,10 @@ class InstallSnapshot(Body, frozen=True, tag=8):
 
 
 class TimeoutNow(Body, frozen=True, tag=10):
-    """The leader's request that the transfer target campaign at once (§3.10)."""
+    """The leader's request that the transfer target campaign at once (§3.10), and `pin` itself if it wins."""
 
     term: Count
+    pin: bool = False
 
 
 class ReadIndex(Body, frozen=True, tag=11):

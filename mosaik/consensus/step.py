@@ -148,6 +148,21 @@ class Consensus:
         }
 
     @property
+    def may_move_leader(self) -> bool:
+        """True at a leader that is neither pinned nor already transferring its leadership."""
+        core = self._core
+        return core.is_leader and core.transfer.target is None and not transfer.is_pinned(core)
+
+    def reluctances(self) -> dict[bytes, int]:
+        """Return the current reluctance of this replica and of each reachable voter, by peer."""
+        core = self._core
+        return {core.me.peer: core.parameters.reluctance} | {
+            voter.peer: status.reluctance
+            for voter in core.configuration.voters
+            if core.is_reachable(voter) and (status := core.peers[voter.peer].status)
+        }
+
+    @property
     def retain_index(self) -> int:
         """At the leader, the lowest index that a bonded member still needs; 0 if there is none.
 
@@ -319,10 +334,12 @@ def _on_bonded(core: Core, peer: bytes) -> None:
     core.send_to_peer(peer, core.status(nonce=ANY_STATUS))
     leader.on_bonded(core, peer)
     transfer.on_bonded(core, peer)
+    transfer.on_bond_changed(core, peer)
 
 
 def _on_unbonded(core: Core, item: Unbonded) -> None:
     core.remove_peer(item.peer)
+    transfer.on_bond_changed(core, item.peer)
     if item.goodbye:
         leave.on_goodbye(core, item.peer)
     if item.died and core.leader_id is not None and core.leader_id.peer == item.peer:

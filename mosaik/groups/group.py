@@ -508,7 +508,8 @@ class Group(Generic[C, Q, R]):
     async def transfer_leadership(self, peer: PeerId | None = None) -> None:
         """Transfer leadership to another voter (thesis §3.10). Call this on the leader.
 
-        Commands and queries that are submitted meanwhile are held and go to the new leader.
+        Commands and queries that are submitted meanwhile are held and go to the new leader. A node with
+        many groups does not move that leader until the voters, or its connections to them, change.
 
         Args:
             peer: The transfer target. By default, the leader picks the most up-to-date reachable

@@ -26,6 +26,7 @@ from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+from mosaik.groups.spreading import LeaderSpreader
 from mosaik.groups.status.roster import Roster
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest
@@ -68,6 +69,7 @@ class Groups:
         self._acceptor = Acceptor(self._find_mesh, self._count_refusal)
         self._peering = Peering(node, self._acceptor.accept)
         self._clients = ClientAcceptor(node, clients or ClientsSection(), self._active.values)
+        self._spreader = LeaderSpreader(self._active.values)
         self._closed = False
         node.accept(CLIENT_PROTOCOL, self._clients.accept)
         node.accept(OPERATOR_PROTOCOL, self._clients.accept)
@@ -143,6 +145,7 @@ class Groups:
             )
             self._active[config.group_id] = _machines[id(machine)] = running
             self._roster.add(running)
+            self._spreader.on_joined()
         else:
             _require_same(running, config, machine, storage)
         return Group(running)
@@ -178,6 +181,7 @@ class Groups:
         """Close all groups gracefully, as `Group.close` does. `Network` calls this when it closes."""
         self._closed = True
         self._acceptor.close()
+        await self._spreader.close()
         await asyncio.gather(*(running.close() for running in list(self._active.values())))
         await self._acceptor.wait_closed()
         await self._clients.close()

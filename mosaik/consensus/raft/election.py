@@ -21,7 +21,7 @@ from math import inf
 from typing import Final
 
 from mosaik.consensus.messages import RequestVote, RequestVoteReply, TimeoutNow, Vote
-from mosaik.consensus.raft import leader
+from mosaik.consensus.raft import leader, transfer
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.quorum import VoteResult, vote_result
 from mosaik.consensus.state.roles import RaftRole
@@ -147,6 +147,8 @@ def on_timeout_now(core: Core, sender: Replica, message: TimeoutNow) -> None:
     """
     if message.term == core.term and core.leader_id in (None, sender) and can_campaign(core):
         become_candidate(core, forced=True)
+        if message.pin:
+            transfer.pin_campaign(core)
 
 
 def on_leader_died(core: Core) -> None:

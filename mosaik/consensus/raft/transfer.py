@@ -2,6 +2,9 @@
 
 The leader stops accepting commands, waits until the target's log matches its own, and sends TimeoutNow. If
 the target has not taken over within an election timeout, the leader resumes normal operation.
+
+A leader that an application or operator has chosen is *pinned* until its term ends, the voters change, or a
+bond with one of them forms or ends. The core only keeps that record, for `mosaik.groups.spreading`.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ def on_transfer(core: Core, request: TransferLeadership) -> None:
     if core.transfer.token is not None:
         core.respond(Refused(core.transfer.token, core.me, "another transfer was requested"))
     core.transfer.token, core.transfer.requested_peer = request.token, request.peer
-    start(core, target)
+    start(core, target, pin=request.pin)
 
 
 def choose_target(core: Core, peer: bytes | None = None) -> Replica | None:
@@ -86,10 +89,27 @@ def on_bonded(core: Core, peer: bytes) -> None:
             core.transfer.failed_at.pop(replica, None)
 
 
-def start(core: Core, target: Replica) -> None:
+def pin_campaign(core: Core) -> None:
+    """Pin this replica as the leader of the term for which it is campaigning."""
+    core.transfer.pinned = core.term, frozenset(core.configuration.voters)
+
+
+def is_pinned(core: Core) -> bool:
+    """Return True if this replica was pinned for the current term and voters."""
+    return core.transfer.pinned == (core.term, frozenset(core.configuration.voters))
+
+
+def on_bond_changed(core: Core, peer: bytes) -> None:
+    """Drop the pin if a bond with a voter has formed or ended."""
+    if any(voter.peer == peer for voter in core.configuration.voters):
+        core.transfer.pinned = None
+
+
+def start(core: Core, target: Replica, *, pin: bool = False) -> None:
     """Start a transfer to ``target``."""
     core.transfer.target = target
     core.transfer.timeout_now_sent = False
+    core.transfer.pin = pin
     core.transfer.deadline = core.now + core.parameters.election_timeout
 
 
@@ -113,7 +133,7 @@ def tick(core: Core) -> None:
         _finish(core, succeeded=False)
     elif not state.timeout_now_sent and progress.match_index >= core.log.last_index:
         state.timeout_now_sent = True
-        core.send(target, TimeoutNow(core.term))
+        core.send(target, TimeoutNow(core.term, state.pin))
 
 
 def _has_succeeded(core: Core) -> bool:

@@ -57,7 +57,8 @@ class TransferState:
     """A leadership transfer. Owned by `raft.transfer`.
 
     `target` is None unless a transfer is in progress. `token` is None if the leader started it in order to
-    leave. `failed_at` has when a transfer to each replica last failed during this leadership.
+    leave. `failed_at` has when a transfer to each replica last failed during this leadership. `pin` is
+    the request's, and `pinned` has the term and the voters for which this replica was pinned as a target.
     """
 
     target: Replica | None = None
@@ -65,6 +66,8 @@ class TransferState:
     requested_peer: bytes | None = None
     deadline: float = inf
     timeout_now_sent: bool = False
+    pin: bool = False
+    pinned: tuple[int, frozenset[Replica]] | None = None
     failed_at: dict[Replica, float] = field(default_factory=dict[Replica, float])
 
 

@@ -290,6 +290,7 @@ class StatusReply(_Message, frozen=True, tag=41):
     has_quorum: bool
     problems: Annotated[tuple[_Text, ...], Meta(max_length=16)]
     match_indices: Annotated[tuple[tuple[_Id, Count], ...], Meta(max_length=MAX_STATUS_MEMBERS)]
+    draining: bool = False
 
 
 class ClearanceRequest(_Message, frozen=True, tag=31):

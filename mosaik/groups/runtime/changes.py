@@ -39,7 +39,7 @@ async def remove(running: RunningGroup, peer: bytes) -> None:
 async def transfer(running: RunningGroup, peer: bytes | None) -> None:
     """Transfer leadership to ``peer``, or to a voter of the core's choice."""
     await _request_change(
-        running, lambda token: TransferLeadership(token, peer), "transfer_leadership"
+        running, lambda token: TransferLeadership(token, peer, pin=True), "transfer_leadership"
     )
 
 

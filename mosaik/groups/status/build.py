@@ -127,6 +127,7 @@ def describe_to_peer(running: RunningGroup) -> StatusReply:
         has_quorum=_has_quorum(running, view),
         problems=tuple(problem.code for problem in own_problems(running, view)),
         match_indices=tuple(matches[:MAX_STATUS_MEMBERS]),
+        draining=running.state.draining.value,
     )
 
 
